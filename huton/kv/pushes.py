@@ -1,8 +1,8 @@
 """Find out, without writing anything, whether Redis commands add jobs to a queue.
 
-Libraries keep their queues in lists, streams and sorted sets, and change them with commands, transactions and scripts.
-Their workers use the same commands to record, finish and requeue jobs, so only the effect tells the two apart: a *push*
-makes such a collection longer, and removes nothing.
+Libraries keep their queues in lists, streams, sets and sorted sets, and change them with commands, transactions and
+scripts. Their workers use the same commands to record, finish and requeue jobs, so only the effect tells the two apart:
+a *push* makes such a collection longer, and removes nothing.
 """
 
 from __future__ import annotations
@@ -14,17 +14,28 @@ from typing import Final
 import attrs
 
 from huton.errors import CommandFailed
-from huton.kv.keyspace import get_record, record_kind, record_length
+from huton.kv.keyspace import get_record, record_kind, record_length, value_size
 from huton.kv.redis.calls import Call
 from huton.kv.scratch import ScratchState
 from huton.kv.scripts.operation import ScriptCall
-from huton.kv.trees.collection import LIST, SORTED_SET, STREAM
+from huton.kv.trees import tree
+from huton.kv.trees.collection import LIST, SET, SORTED_SET, STREAM
 from huton.kv.work import TOO_MUCH_WORK, WorkMeter
 from huton.statemachine import ApplyContext, StateReader
 
 __all__ = ["Push", "find_pushes", "is_follow_up"]
 
-PUSH_COMMANDS: Final = (b"LINSERT", b"LPUSH", b"LPUSHX", b"RPUSH", b"RPUSHX", b"XADD", b"ZADD")
+PUSH_COMMANDS: Final = {
+    **dict.fromkeys((b"LINSERT", b"LPUSH", b"LPUSHX", b"RPUSH", b"RPUSHX"), LIST.tag),
+    **dict.fromkeys((b"SADD", b"SDIFFSTORE", b"SINTERSTORE", b"SUNIONSTORE"), SET.tag),
+    **dict.fromkeys((b"ZADD", b"ZINCRBY"), SORTED_SET.tag),
+    **dict.fromkeys((b"ZDIFFSTORE", b"ZINTERSTORE", b"ZRANGESTORE", b"ZUNIONSTORE"), SORTED_SET.tag),
+    b"XADD": STREAM.tag,
+}
+"""The commands that add to their first key, with the tag of its type. A hash has no pop, and can always be deleted."""
+
+RECORD_OVERHEAD_BYTES: Final = 32
+"""Roughly what the storage adds to each record."""
 
 TRIAL_WORK_MAX: Final = 1_000_000
 """Trying the commands delays the node, so it ends after this much work, which is about 0.1 s."""
@@ -34,18 +45,29 @@ _CELERY_FOLLOW_UP: Final = re.compile(rb'"parent_id": ?"|"retries": ?[1-9]')
 
 @attrs.frozen
 class Push:
-    """An addition to the collection at *key*, which has *length* elements before it."""
+    """An addition to the collection at *key*, which has the type tag *kind*.
 
+    Attributes:
+        length, size: the collection's elements and bytes before the addition.
+        index_bytes: the space for the member index that a short sorted set builds all at once when it outgrows a page.
+    """
+
+    bucket: bytes
     key: bytes
+    kind: int
     length: int
-    is_sorted_set: bool
+    size: int
+    index_bytes: int
 
 
-def find_pushes(calls: Sequence[Call], state: StateReader, data_version: int) -> list[Push]:
-    """Return the pushes that *calls* would make as one write. If they take too long, go by the commands' names."""
+def find_pushes(calls: Sequence[Call], state: StateReader, data_version: int, page: int) -> tuple[list[Push], int]:
+    """Return the pushes that *calls* would make as one write, and the space that this write would add.
+
+    If the calls take too long, go by their names and sizes. *page* is the storage's page size.
+    """
     named = [call for call in calls if len(call.words) > 2 and call.words[0].upper() in PUSH_COMMANDS]
     if not named and not any(isinstance(call, ScriptCall) for call in calls):
-        return []
+        return [], 0
     context, scratch = ApplyContext(0, state.cluster_time, 0, data_version), ScratchState(state)
     meter = WorkMeter(TRIAL_WORK_MAX, data_version)
     for call in calls:
@@ -53,24 +75,16 @@ def find_pushes(calls: Sequence[Call], state: StateReader, data_version: int) ->
             call.execute(context, scratch, meter)
         except CommandFailed as error:
             if error.code == TOO_MUCH_WORK:
-                return [
-                    Push(
-                        it.words[1], _length(get_record(state, it.bucket, it.words[1])), it.words[0].upper() == b"ZADD"
-                    )
-                    for it in named
-                ]
+                return [_guess_push(it, state, page) for it in named], sum([_guess_growth(it, page) for it in named])
     pushes = []
     for _, bucket, key in dict.fromkeys(context.changes.keys(0, len(context.changes))):
         old, new = get_record(state, bucket, key), get_record(scratch, bucket, key)
         if _length(new) < _length(old):
-            return []
-        if (
-            new is not None
-            and _length(new) > _length(old)
-            and record_kind(new) in (LIST.tag, SORTED_SET.tag, STREAM.tag)
-        ):
-            pushes.append(Push(key, _length(old), record_kind(new) == SORTED_SET.tag))
-    return pushes
+            return [], 0
+        if new is not None and _length(new) > _length(old) and record_kind(new) in PUSH_COMMANDS.values():
+            pushes.append(_make_push(bucket, key, record_kind(new), old, page))
+    changes = scratch.changes.items() if pushes else ()
+    return pushes, sum([_space(key, new, page) - _space(key, state.get(key), page) for key, new in changes])
 
 
 def is_follow_up(command: bytes) -> bool:
@@ -79,6 +93,32 @@ def is_follow_up(command: bytes) -> bool:
     Celery pushes a retry or the next task of a chain as a producer would, and drops it if the push fails.
     """
     return _CELERY_FOLLOW_UP.search(command) is not None
+
+
+def _make_push(bucket: bytes, key: bytes, kind: int, record: bytes | None, page: int) -> Push:
+    length, size = _length(record), 0 if record is None else value_size(record)
+    lacks_index = kind == SORTED_SET.tag and length <= tree.PAGE_ENTRIES_MAX
+    return Push(bucket, key, kind, length, size, _space_of_records(length, size, page) if lacks_index else 0)
+
+
+def _guess_push(call: Call, state: StateReader, page: int) -> Push:
+    name, key = call.words[:2]
+    return _make_push(call.bucket, key, PUSH_COMMANDS[name.upper()], get_record(state, call.bucket, key), page)
+
+
+def _guess_growth(call: Call, page: int) -> int:
+    copies = 2 if PUSH_COMMANDS[call.words[0].upper()] == SORTED_SET.tag else 1
+    return copies * _space_of_records(len(call.words), sum(map(len, call.words)), page)
+
+
+def _space(key: bytes, record: bytes | None, page: int) -> int:
+    return 0 if record is None else _space_of_records(1, len(key) + len(record), page)
+
+
+def _space_of_records(count: int, size: int, page: int) -> int:
+    """Small records leave their pages up to half empty, and a large one does not fill its last page."""
+    size += count * RECORD_OVERHEAD_BYTES
+    return size + min(size, count * page)
 
 
 def _length(record: bytes | None) -> int:

@@ -30,7 +30,7 @@ from huton.node.cross_thread import CrossThreadReader, GuardedStorage
 from huton.node.direct_reads import DirectReads
 from huton.node.driver import ReplicaDriver
 from huton.node.event_log import EventLog
-from huton.node.job_admission import RefusalLog, check_space_for_jobs
+from huton.node.job_admission import JobAdmission, RefusalLog
 from huton.node.key_file import ClusterKeys
 from huton.node.outage_log import OutageLogger
 from huton.node.read_snapshots import ReadSnapshot, ReadSnapshots
@@ -528,8 +528,8 @@ class NodeCore:
             },
             reads_max=replica.config.requests_max,
         )
-        check_space = partial(check_space_for_jobs, replica, driver.disk.recent_free_space, lambda: self.is_broker)
-        replica.writes.queue.admit = RefusalLog(self.env.clock, check_space).admit
+        admission = JobAdmission(replica, driver.disk.recent_free_space, lambda: self.is_broker)
+        replica.writes.queue.admit = RefusalLog(self.env.clock, admission.check).admit
         self._snapshot_transfers = SnapshotTransfers(
             self.env, self._storage, driver, self.transport.connect, self.peers.protocol_version
         )

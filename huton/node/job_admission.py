@@ -8,7 +8,8 @@ every member stores the same data.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections import OrderedDict
+from collections.abc import Callable, Hashable
 from typing import Final
 
 from huton.base.text import quote_bytes
@@ -16,15 +17,17 @@ from huton.errors import CommandFailed, StorageError, StorageFull
 from huton.eventloop.env import Clock
 from huton.kv.commands import Command, TransactionCommand, decode_command
 from huton.kv.conditions import LeaseHeld
+from huton.kv.limits import LIMITS
 from huton.kv.pushes import find_pushes, is_follow_up
 from huton.kv.queues.commands import PutJobs
 from huton.kv.queues.state import DELAYED, LEASED, READY, read_queue
 from huton.kv.redis.calls import Call
 from huton.kv.scripts.operation import ScriptCall
+from huton.kv.trees.collection import SET, SORTED_SET
 from huton.replica import Replica
 from huton.storage.interface import FreeSpace
 
-__all__ = ["RefusalLog", "check_space_for_jobs"]
+__all__ = ["JobAdmission", "RefusalLog"]
 
 log = logging.getLogger("huton.node")
 
@@ -36,6 +39,12 @@ FINISH_BYTES: Final = 16 << 10
 
 JOB_OVERHEAD_BYTES: Final = 200
 """Roughly what a job needs on disk in addition to its value."""
+
+TRIAL_BYTES: Final = 64 << 20
+"""With less space than this and a reserve, the node measures each push before it accepts it."""
+
+COPY_BYTES: Final = LIMITS.written_bytes
+"""The most that one write can add. With less space, the node measures each push if the store is half full."""
 
 CHECKED_TAGS: Final = tuple([kind.__struct_config__.tag for kind in (PutJobs, TransactionCommand)])
 """The second byte of the encoded commands that can add jobs to a work queue."""
@@ -68,35 +77,97 @@ class RefusalLog:
             raise
 
 
-def check_space_for_jobs(
-    replica: Replica,
-    free_space: Callable[[], FreeSpace],
-    is_broker: Callable[[], bool],
-    command: bytes,
-    pending_bytes: int,
-) -> None:
-    """Raise ``StorageFull`` if the encoded *command* adds jobs that leave too little space to finish the others.
+class JobAdmission:
+    """Decides whether *replica*, whose storage has *free_space*, sends a command that adds jobs."""
 
-    *pending_bytes* is the size of this node's earlier commands that have not been applied yet.
-    """
-    if len(command) < 2 or command[1] not in _ALL_TAGS or replica.raft.disk_full:
-        return  # With a full disk, the leader decides: it may have space.
-    try:
-        space = free_space()
+    def __init__(self, replica: Replica, free_space: Callable[[], FreeSpace], is_broker: Callable[[], bool]) -> None:
+        self._replica = replica
+        self._free_space = free_space
+        self._is_broker = is_broker
+        self._admitted_bytes = 0
+        self._claims = _Claims()
+
+    def check(self, command: bytes, pending_bytes: int) -> None:
+        """Raise ``StorageFull`` if the encoded *command* adds jobs that leave too little space to finish the others.
+
+        *pending_bytes* is the size of this node's earlier commands that have not been applied yet.
+        """
+        # With a full disk, the leader decides: it may have space.
+        if len(command) > 1 and command[1] in _ALL_TAGS and not self._replica.raft.disk_full:
+            try:
+                self._check_jobs(command, pending_bytes)
+            except StorageFull:
+                self._replica.request_checkpoint()  # Deletions free no space until they are saved.
+                raise
+            except (CommandFailed, StorageError, OSError, MemoryError):
+                pass  # Writing or applying the command reports the error.
+        self._admitted_bytes += len(command)
+
+    def _check_jobs(self, command: bytes, pending_bytes: int) -> None:
+        space = self._free_space()
         # Pages are only partly filled, so data can need twice its size.
-        unsaved = replica.overlay.bytes_total + 2 * (pending_bytes + len(command))
+        unsaved = self._replica.overlay.bytes_total + 2 * (pending_bytes + len(command))
+        room, used = space.state - unsaved, space.state_used + unsaved
         # Only a broker keeps as much space as a work queue does. Elsewhere, a long list need not be a backlog.
-        finish_max = space.state_used + unsaved if is_broker() else 0
-        if (room := space.state - unsaved) < space.reserve + finish_max and command[1] in PUSH_TAGS:
-            _check_pushes(replica, command, room, space.reserve, finish_max)
-        ample = space.reserve + space.state_used + 2 * unsaved + JOB_OVERHEAD_BYTES * len(command)
-        if space.state <= ample and command[1] in CHECKED_TAGS:
-            _check_puts(replica, command, space, unsaved)
-    except StorageFull:
-        replica.request_checkpoint()  # Deletions free no space until they are saved.
-        raise
-    except (CommandFailed, StorageError, OSError, MemoryError):
-        return  # Writing or applying the command reports the error.
+        finish_max = used if self._is_broker() else 0
+        # A short command can store the data again, as an index or a copy, and a script can generate data.
+        spare = room - space.reserve
+        if (spare < TRIAL_BYTES or (spare < used and spare < max(finish_max, COPY_BYTES))) and command[1] in PUSH_TAGS:
+            self._claims.release(self._admitted_bytes - pending_bytes)
+            self._check_pushes(command, space, room, finish_max)
+        if spare <= used + JOB_OVERHEAD_BYTES * len(command) and command[1] in CHECKED_TAGS:
+            _check_puts(self._replica, command, space, unsaved)
+
+    def _check_pushes(self, command: bytes, space: FreeSpace, room: int, finish_max: int) -> None:
+        """Keep up to a reserve and *finish_max* of the *room* that is left if *command* needs twice its size."""
+        calls = [part for part in _new_work(command) if isinstance(part, Call)]
+        if all(call.frees_space for call in calls):
+            return
+        pushes, growth = find_pushes(calls, self._replica.state, self._replica.revisions.version, space.page)
+        # Any push may be the one that builds an index, because the trial does not see the pending ones.
+        claims: dict[Hashable, int] = {(push.bucket, push.key): push.index_bytes for push in pushes if push.index_bytes}
+        if (excess := growth - 2 * len(command) - sum(claims.values())) > 0:
+            claims[self._admitted_bytes] = excess
+        room -= self._claims.total_with(claims)
+        # Workers record their running jobs in sorted sets, with a transaction or a script, and register in sets.
+        is_compound = len(calls) > 1 or isinstance(calls[0], ScriptCall)
+        record_kinds = (SET.tag, SORTED_SET.tag) if is_compound else (SET.tag,)
+        for push in sorted(pushes, key=lambda push: push.kind in record_kinds):
+            may_be_record = push.kind in record_kinds
+            # A long backlog is stopped first, and what a worker may have sent is stopped last.
+            margin = min(max(FINISH_BYTES * push.length, push.size), space.reserve // 2)
+            if not (may_be_record or is_follow_up(command)):
+                margin += space.reserve // 2 + min(FINISH_BYTES * push.length, finish_max)
+            if room < margin and (margin or excess > space.reserve):
+                error = StorageFull(
+                    f"the disk or quota has no room for more elements in {quote_bytes(push.key)}, which has "
+                    f"{push.length:,}; nothing was written: run workers, or free some space"
+                )
+                error._is_new_job = not may_be_record
+                raise error
+        self._claims.add(claims, self._admitted_bytes + len(command))
+
+
+class _Claims:
+    """The space that pending pushes need in addition to twice their size. A claim replaces one of the same name."""
+
+    def __init__(self) -> None:
+        self._total = 0
+        # The size of each claim, and where its command ends in the bytes of all admitted commands.
+        self._claims: OrderedDict[Hashable, tuple[int, int]] = OrderedDict()
+
+    def total_with(self, claims: dict[Hashable, int]) -> int:
+        return self._total + sum([size - self._claims.get(name, (0, 0))[0] for name, size in claims.items()])
+
+    def add(self, claims: dict[Hashable, int], end: int) -> None:
+        self._total = self.total_with(claims)
+        for name, size in claims.items():
+            self._claims[name] = size, end
+            self._claims.move_to_end(name)
+
+    def release(self, applied_bytes: int) -> None:
+        while self._claims and next(iter(self._claims.values()))[1] <= applied_bytes:
+            self._total -= self._claims.popitem(last=False)[1][0]
 
 
 def _check_puts(replica: Replica, command: bytes, space: FreeSpace, unsaved: int) -> None:
@@ -112,27 +183,6 @@ def _check_puts(replica: Replica, command: bytes, space: FreeSpace, unsaved: int
                 f"the disk or quota has no room for more jobs in the queue {quote_bytes(put.name)}, which has "
                 f"{backlog:,} unfinished; nothing was written: run workers, or free some space"
             )
-
-
-def _check_pushes(replica: Replica, command: bytes, room: int, reserve: int, finish_max: int) -> None:
-    """Keep up to ``reserve + finish_max`` of the *room* that is left after *command*."""
-    calls = [part for part in _new_work(command) if isinstance(part, Call)]
-    if all(call.frees_space for call in calls):
-        return
-    for push in find_pushes(calls, replica.state, replica.revisions.version):
-        # Workers record their running jobs in sorted sets, with a transaction or a script.
-        may_be_record = push.is_sorted_set and (len(calls) > 1 or isinstance(calls[0], ScriptCall))
-        # A long backlog is stopped first, and what a worker may have sent is stopped last.
-        margin = min(FINISH_BYTES * push.length, reserve // 2)
-        if not (may_be_record or is_follow_up(command)):
-            margin += reserve // 2 + min(FINISH_BYTES * push.length, finish_max)
-        if room < margin and margin:
-            error = StorageFull(
-                f"the disk or quota has no room for more elements in {quote_bytes(push.key)}, which has "
-                f"{push.length:,}; nothing was written: run workers, or free some space"
-            )
-            error._is_new_job = not may_be_record
-            raise error
 
 
 def _new_work(data: bytes) -> tuple[Command, ...]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from huton.kv import pushes
-from huton.kv.pushes import Push, find_pushes, is_follow_up
+from huton.kv.pushes import find_pushes, is_follow_up
 from huton.kv.redis.calls import Call
 from huton.kv.scratch import ScratchState
 from huton.kv.scripts.operation import ScriptCall
@@ -21,6 +21,10 @@ def calls(text):
     ]
 
 
+def lengths(calls, state):
+    return [(push.key, push.length) for push in find_pushes(calls, state, DATA_VERSION, 4096)[0]]
+
+
 @pytest.fixture
 def state():
     state = ScratchState(CallHarness().state)
@@ -32,11 +36,14 @@ def state():
 @pytest.mark.parametrize(
     ("write", "expected"),
     [
-        ("lpush l c", [Push(b"l", 2, False)]),
-        ("XADD s 2 k v; RPUSH new a", [Push(b"s", 1, False), Push(b"new", 0, False)]),
-        ("HSET h b 1; ZREM z missing; RPUSH l c; RPUSH l d", [Push(b"l", 2, False)]),
-        ("ZADD z 2 b", [Push(b"z", 1, True)]),
-        ("redis.call('rpush', 'l', 'c')", [Push(b"l", 2, False)]),
+        ("lpush l c", [(b"l", 2)]),
+        ("XADD s 2 k v; RPUSH new a", [(b"s", 1), (b"new", 0)]),
+        ("HSET h b 1; ZREM z missing; RPUSH l c; RPUSH l d", [(b"l", 2)]),
+        ("ZADD z 2 b", [(b"z", 1)]),
+        ("redis.call('rpush', 'l', 'c')", [(b"l", 2)]),
+        ("ZINCRBY z 2 b", [(b"z", 1)]),
+        ("ZUNIONSTORE new 1 z", [(b"new", 0)]),
+        ("SADD new a", [(b"new", 0)]),
         ("ZADD z 2 a", []),
         ("XADD s MAXLEN 1 2 k v", []),
         ("LPUSH l c; LTRIM l 0 1", []),
@@ -51,14 +58,14 @@ def state():
 )
 def test_a_push_lengthens_a_queue_and_removes_nothing(state, write, expected):
     before = list(state.scan(b"", None))
-    assert find_pushes(calls(write), state, DATA_VERSION) == expected
+    assert lengths(calls(write), state) == expected
     assert list(state.scan(b"", None)) == before
 
 
 def test_a_long_write_is_judged_by_its_name(state, monkeypatch):
     monkeypatch.setattr(pushes, "TRIAL_WORK_MAX", 1_000)
-    assert find_pushes(calls("RPUSH l" + " a" * 1_000), state, DATA_VERSION) == [Push(b"l", 2, False)]
-    assert find_pushes(calls("while true do type(1) end"), state, DATA_VERSION) == []
+    assert lengths(calls("RPUSH l" + " a" * 1_000), state) == [(b"l", 2)]
+    assert lengths(calls("while true do type(1) end"), state) == []
 
 
 def test_a_celery_message_shows_whether_a_task_has_sent_it():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import contextmanager, suppress
+from random import Random
 
 import pytest
 import redis
@@ -82,6 +83,83 @@ def test_a_backlog_that_filled_the_store_drains(tmp_path, push, finish):
         for _ in range(count):
             finish(client)
         eventually(lambda: push(client, 0))
+
+
+def add_in_pipeline(client, members):
+    """Send several commands at once, so that none is applied when the node admits the others."""
+    pipeline = client.pipeline(transaction=False)
+    for member in members:
+        pipeline.zadd("q", {member: 0})
+    pipeline.execute()
+
+
+REPEAT = "for i = 1, 20 do redis.call(ARGV[1], 'q', unpack({%s})) end"
+NUMBERED = "ARGV[2] .. i"
+
+# Each way to add a few members, and the command that pops one.
+BACKLOGS = {
+    "sorted set": (lambda client, members: client.zadd("q", {members[0]: 0}), "ZPOPMIN"),
+    "increment": (lambda client, members: client.zincrby("q", 1, members[0]), "ZPOPMIN"),
+    "pipeline": (add_in_pipeline, "ZPOPMIN"),
+    "transaction": (lambda it, members: it.pipeline().zadd("q", {members[0]: 0}).incr("n").execute(), "ZPOPMIN"),
+    "set": (lambda client, members: client.sadd("q", members[0]), "SPOP"),
+    "list script": (lambda client, members: client.eval(REPEAT % NUMBERED, 0, "rpush", members[0]), "LPOP"),
+    "sorted set script": (lambda it, members: it.eval(REPEAT % f"0, {NUMBERED}", 0, "zadd", members[0]), "ZPOPMIN"),
+}
+
+
+def check_drains(directory, name, sizes, *, broker):
+    """Fill the store with members whose lengths come from *sizes*, then pop them all."""
+    push, pop = BACKLOGS[name]
+    with open_client(directory, broker=broker) as client:
+        names = iter(range(10**9))
+        fill(lambda _: push(client, [b"%09d" % next(names) + bytes(sizes()) for _ in range(7)]))
+        assert client.exists("q")
+        while client.exists("q"):
+            eventually(lambda: client.execute_command(pop, "q", *(() if broker else (3,))))
+
+
+@pytest.mark.parametrize(
+    "name", [name if name in ("pipeline", "set") else pytest.param(name, marks=pytest.mark.long) for name in BACKLOGS]
+)
+def test_a_push_that_writes_more_than_its_size_does_not_fill_the_store(tmp_path, name):
+    check_drains(tmp_path, name, lambda: len(JOB), broker=False)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(14))
+def test_a_backlog_of_random_sizes_drains(tmp_path, seed):
+    random = Random(seed)
+    size_max = random.choice([10_000, 40_000, 80_000])
+    name = list(BACKLOGS)[seed % len(BACKLOGS)]
+    check_drains(tmp_path, name, lambda: random.randint(size_max // 4, size_max), broker=random.random() < 0.5)
+
+
+def finish_hash_job(client):
+    eventually(lambda: client.hdel("q", client.hrandfield("q")))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("broker", [False, True])
+@pytest.mark.parametrize(
+    ("push", "length", "finish"),
+    [
+        (lambda client, _, job: client.lpush("q", job), "LLEN", finish_list_job),
+        (lambda client, _, job: client.xadd("q", {"job": job}), "XLEN", finish_stream_job),
+        (lambda client, number, job: client.hset("q", number, job), "HLEN", finish_hash_job),
+    ],
+    ids=["list", "stream", "hash"],
+)
+def test_jobs_that_are_larger_than_the_reserve_drain(tmp_path, push, length, finish, broker):
+    """Finishing a job of a list stores a copy of it."""
+    random = Random(0)
+    with open_client(tmp_path, broker=broker) as client:
+        if finish is finish_stream_job:
+            client.xgroup_create("q", "g", mkstream=True)
+        fill(lambda number: push(client, number, bytes(random.choice([20_000, 100_000, 600_000]))))
+        assert client.execute_command(length, "q")
+        while client.execute_command(length, "q"):
+            finish(client)
 
 
 def test_a_broker_keeps_room_for_results_and_for_the_jobs_that_jobs_add(tmp_path, caplog):
