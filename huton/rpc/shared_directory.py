@@ -8,6 +8,7 @@
     DIR/shared.next     locked by the standby: the process that will be the next owner
     DIR/shared.log      the owners' log
     DIR/shared.agent    marks the directory as owned by an agent, even while that agent restarts
+    DIR/shared.hung     the longer timeout for hangs, after a process without a standby has hung
 
 The owner is started on demand. If no process listens on ``shared.socket``, a client locks ``shared.next`` and passes
 that lock to a new process, the standby. The lock ensures that there is at most one standby, however many clients

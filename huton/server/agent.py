@@ -1,7 +1,7 @@
 """The ``huton agent`` process: one node with its Redis and HTTP servers.
 
 The agent runs until SIGINT or SIGTERM. A stopped node remains a cluster member and resumes from its stored state when
-it is restarted.
+it is restarted. An agent that hangs exits with code 1: see ``huton.server.shared_watchdog``.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from huton.rpc.shared_directory import SharedDirectory
 from huton.server.agent_ports import log_port_exposures, peer_port_exposure
 from huton.server.client_ports import ListenAddresses, start_client_ports, warn_if_insecure
 from huton.server.process_tuning import tune_interpreter
+from huton.server.shared_watchdog import Heartbeat
 from huton.server.systemd import notify
 from huton.server.tls_reload import CertificateFiles, CertificateReloader
 from huton.system.processes import raise_open_files_limit
@@ -87,6 +88,7 @@ async def _run_until_stopped(
 ) -> None:
     env = system_env(config, may_block=True)
     async with trio.open_nursery() as nursery:
+        nursery.start_soon(Heartbeat().run, config.data_dir)
         reloader = None
         if certificates is not None and config.tls is not None and listen_addresses.tls is not None:
             reloader = CertificateReloader(env, certificates, config.tls, listen_addresses.tls)

@@ -177,6 +177,7 @@ class _SharedNodeProcess:
         """Serve clients until the node is no longer needed, or a successor has taken it over."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._handle_signals)
+            nursery.start_soon(self._heartbeat.run, self._directory.path, self._has_standby)
             if self._predecessor is None:
                 self._start_serving(nursery)
             try:
@@ -357,7 +358,6 @@ class _SharedNodeProcess:
         """Follow the clients: keep a standby and the right deployment for them, and shut down once they have left."""
         while True:
             await trio.sleep(POLL_INTERVAL_S)
-            self._heartbeat.has_loop_run = True
             self._check_directory()
             if self._shutdown.is_set():
                 if self._core is None:
@@ -398,9 +398,12 @@ class _SharedNodeProcess:
         descriptors = [connection.fileno() for connection in self._clients if connection.fileno() >= 0]
         return count_hung_up(descriptors) < len(descriptors)
 
+    def _has_standby(self) -> bool:
+        return (standby := self._standby) is not None and standby.poll() is None
+
     def _ensure_standby(self) -> None:
         """Keep a standby process running, which takes over the node if this process is killed or hangs."""
-        if self._standby is not None and self._standby.poll() is None:
+        if self._has_standby():
             return
         if self._standby_lock is not None and not self._directory.is_standby_lock(self._standby_lock):
             self._unlock_standby()

@@ -3,6 +3,8 @@
 The owner writes a heartbeat to a pipe while its event loop runs or waits for the disk. The standby counts only the
 silence that it has witnessed, so time in which both are suspended does not count. After the kill, it takes over as
 after a crash: the owner's file lock is free only when that process is dead.
+
+A process without a standby, such as an agent, applies the same rules to itself in a thread, and exits.
 """
 
 from __future__ import annotations
@@ -13,11 +15,19 @@ import sys
 import threading
 import time
 import traceback
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import Final
+from functools import partial
+from pathlib import Path
+from types import FrameType
+from typing import Final, NoReturn
 
-from huton.system.process_usage import Activity, read_activity
+import trio
+
+from huton.storage.permissions import inherit_access
+from huton.system.process_usage import Activity, read_activity, read_lock_wait
 from huton.system.processes import kill_process, read_available
+from huton.system.signals import exit_after
 
 __all__ = ["HANG_TIMEOUT_S", "Heartbeat", "Silence", "Watchdog"]
 
@@ -32,7 +42,18 @@ RECOVERY_S: Final = 600.0
 INTERVAL_S: Final = 1.0
 """The time between two heartbeats, and between two checks of the standby."""
 
-DISK_MODULES: Final = ("huton.storage.", "huton.system.files.", "logging.")
+EXIT_TIMEOUT_S: Final = 5
+"""How long a process that has hung tries to report that."""
+
+TIMEOUT_FILE: Final = "shared.hung"
+"""A process that exits because it has hung leaves the next one's timeout in this file; see ``Watchdog``."""
+
+STORAGE_MODULES: Final = ("huton.storage.",)
+
+DEBUGGER_MODULES: Final = ("bdb.", "_pydevd_bundle.")
+"""The modules in which pdb, debugpy and PyCharm hold a thread at a breakpoint."""
+
+DISK_MODULES: Final = (*STORAGE_MODULES, "huton.system.files.", "logging.")
 """The modules in which the event loop can block on the disk."""
 
 IDLE_CPU_SHARE: Final = 0.02
@@ -40,14 +61,26 @@ IDLE_CPU_SHARE: Final = 0.02
 
 
 class Heartbeat:
-    """The owner's side.
-
-    Attributes:
-        has_loop_run: the event loop, which runs in the main thread, must set this more often than ``INTERVAL_S``.
-    """
+    """The side of the process that runs the node, whose event loop is in the main thread."""
 
     def __init__(self) -> None:
-        self.has_loop_run = True
+        self._ticks = 0
+
+    async def run(self, directory: Path, has_standby: Callable[[], bool] = lambda: False) -> NoReturn:
+        """Show that the event loop runs. Until cancelled, exit with code 1 if the process hangs without a standby.
+
+        Args:
+            directory: the data directory.
+            has_standby: is called in another thread.
+        """
+        stopped = threading.Event()
+        _start_watching(os.getpid(), partial(self._watch_self, directory / TIMEOUT_FILE, has_standby, stopped))
+        try:
+            while True:
+                self._ticks += 1
+                await trio.sleep(INTERVAL_S / 2)
+        finally:
+            stopped.set()
 
     def open_pipe(self) -> int:
         """Return the read end of a new pipe, which receives heartbeats until that end is closed.
@@ -66,20 +99,80 @@ class Heartbeat:
 
     def _send(self, pipe: int) -> None:
         with suppress(OSError):
-            while True:
-                cpu_s = time.process_time()
-                time.sleep(INTERVAL_S)
-                is_idle = time.process_time() - cpu_s < IDLE_CPU_SHARE * INTERVAL_S
-                if self.has_loop_run or (is_idle and _is_loop_in_disk_call()):
-                    self.has_loop_run = False
+            for is_alive in self._check_regularly():
+                if is_alive:
                     os.write(pipe, b".")
         os.close(pipe)
 
+    def _watch_self(self, file: Path, has_standby: Callable[[], bool], stopped: threading.Event) -> None:
+        silence = Silence(HANG_TIMEOUT_S)
+        with suppress(OSError, ValueError):
+            silence.timeout_s = max(HANG_TIMEOUT_S, float(file.read_bytes()))
+        for is_alive in self._check_regularly():
+            if stopped.is_set():
+                return
+            if is_alive or has_standby():
+                was_longer = silence.timeout_s > HANG_TIMEOUT_S
+                silence.end()
+                if was_longer and silence.timeout_s == HANG_TIMEOUT_S:
+                    with suppress(OSError):
+                        file.unlink()
+            elif silence.extend(read_activity(os.getpid())):
+                exit_after(EXIT_TIMEOUT_S)
+                with suppress(OSError):
+                    file.write_text(f"{2 * silence.timeout_s}\n")
+                    inherit_access(file, shared=True)
+                stack = "".join(traceback.format_stack(sys._current_frames()[threading.main_thread().ident or 0]))
+                log.error("exiting after a hang of %g s; the event loop is at:\n%s", silence.timeout_s, stack.rstrip())
+                os._exit(1)
 
-def _is_loop_in_disk_call() -> bool:
-    # Inspecting the stack costs nothing until the loop stalls, and needs no marker around each call.
-    stack = traceback.walk_stack(sys._current_frames()[threading.main_thread().ident or 0])
-    return any(f"{frame.f_globals.get('__name__')}.".startswith(DISK_MODULES) for frame, _ in stack)
+    def _check_regularly(self) -> Iterator[bool]:
+        """Yield every ``INTERVAL_S`` whether the node has run in that time, or is delayed by something else."""
+        waits: dict[int, int] = {}
+        while True:
+            ticks, cpu_s = self._ticks, time.process_time()
+            time.sleep(INTERVAL_S)
+            is_idle = time.process_time() - cpu_s < IDLE_CPU_SHARE * INTERVAL_S
+            earlier_waits, waits = waits, _find_storage_waits()
+            if waits and waits == earlier_waits:
+                yield False
+            else:
+                yield self._ticks != ticks or _is_loop_in(DEBUGGER_MODULES) or (is_idle and _is_loop_in(DISK_MODULES))
+
+
+def _is_loop_in(modules: tuple[str, ...]) -> bool:
+    # Inspecting the stack needs no marker around each call.
+    return any(name.startswith(modules) for name in _modules(sys._current_frames()[threading.main_thread().ident or 0]))
+
+
+def _find_storage_waits() -> dict[int, int]:
+    """If every thread in storage code waits for a lock there, return their ``read_lock_wait``. Otherwise return {}.
+
+    Only storage code releases those locks, so the same result twice shows a deadlock. With a slow disk, one of the
+    threads waits for the disk instead.
+    """
+    frames, waits = sys._current_frames(), {}
+    native_ids = {thread.ident: thread.native_id for thread in threading.enumerate()}
+    for ident, frame in frames.items():
+        in_storage = [name.startswith(STORAGE_MODULES) for name in _modules(frame)]
+        if any(in_storage):
+            native_id = native_ids.get(ident)
+            if not in_storage[0] or native_id is None or (switches := read_lock_wait(native_id)) is None:
+                return {}
+            waits[native_id] = switches
+    return waits
+
+
+def _modules(frame: FrameType) -> list[str]:
+    """Return the module of each frame of a stack, the innermost first, with a dot at the end."""
+    return [f"{caller.f_globals.get('__name__')}." for caller, _ in traceback.walk_stack(frame)]
+
+
+def _start_watching(pid: int, watch: Callable[[], None]) -> None:
+    try:
+        threading.Thread(target=watch, name="huton-watchdog", daemon=True).start()
+    except RuntimeError as error:
+        log.warning("cannot watch process %d for hangs: %s", pid, error)
 
 
 class Silence:
@@ -128,10 +221,7 @@ class Watchdog:
 
     def start(self) -> None:
         """Watch in a thread, until the owner has exited."""
-        try:
-            threading.Thread(target=self._watch, name="huton-watchdog", daemon=True).start()
-        except RuntimeError as error:
-            log.warning("cannot watch process %d for hangs: %s", self._pid, error)
+        _start_watching(self._pid, self._watch)
 
     def _watch(self) -> None:
         while True:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import re
 import sys
+import threading
 from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
 import attrs
 
-__all__ = ["Activity", "ProcessUsage", "read_activity", "read_process_usage"]
+__all__ = ["Activity", "ProcessUsage", "read_activity", "read_lock_wait", "read_process_usage"]
 
 
 @attrs.frozen
@@ -42,7 +43,7 @@ def read_process_usage() -> ProcessUsage:
 
 @attrs.frozen
 class Activity:
-    """What another process is doing.
+    """What a process is doing, apart from the thread that asks.
 
     Attributes:
         state: ``held`` if the disk or a debugger holds one of its threads, otherwise ``running`` if one has or wants a
@@ -60,10 +61,24 @@ def read_activity(pid: int) -> Activity | None:
         with suppress(OSError):
             process, states = Path("/proc", str(pid)), set()
             for thread in (process / "task").iterdir():
-                with suppress(OSError):  # The thread has ended.
-                    states.add(_read_stat(thread)[0])
+                if thread.name != str(threading.get_native_id()):
+                    with suppress(OSError):  # The thread has ended.
+                        states.add(_read_stat(thread)[0])
             cpu_s = sum(map(int, _read_stat(process)[11:13])) / os.sysconf("SC_CLK_TCK")
             return Activity("held" if states & {b"D", b"t"} else "running" if b"R" in states else "waiting", cpu_s)
+    return None
+
+
+def read_lock_wait(native_id: int) -> int | None:
+    """If this process's thread *native_id* waits for a lock, return how often it has begun to wait for anything.
+
+    Return None if it runs, if it waits for something else, such as the disk, or without Linux's ``/proc``.
+    """
+    with suppress(OSError):
+        thread = Path("/proc/self/task", str(native_id))
+        if b"futex" in (thread / "wchan").read_bytes():
+            switches = re.search(rb"(?m)^voluntary_ctxt_switches:\s+(\d+)", (thread / "status").read_bytes())
+            return None if switches is None else int(switches[1])
     return None
 
 

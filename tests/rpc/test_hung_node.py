@@ -1,4 +1,4 @@
-"""The standby of a shared directory replaces a node process that hangs, and no other."""
+"""A node process or an agent that hangs is ended, and no other."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import huton
+from huton.backend.remote import open as remote_open
 from huton.rpc import shared_directory
 from huton.rpc.shared_directory import LOG_FILE
 from huton.server.shared_watchdog import HANG_TIMEOUT_S, RECOVERY_S, Silence
@@ -26,15 +27,18 @@ from tests.workers.server import node_processes
 SILENCE_S = 6
 """Replaces ``HANG_TIMEOUT_S``. A stall of ``--stalls`` does not reach it."""
 
+needs_proc = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+
 # Only the first node process runs this. It has a fault once the file of that name exists beside its directory.
 NODE = """
-import os, pathlib, threading, time
+import os, pathlib, sys, threading, time
 from huton.base.pacing import pace
 from huton.kv.machine import KeyValueMachine
 from huton.node.system import _ThreadOffload
 from huton.rpc import shared_directory
-from huton.server import shared_process
+from huton.server import agent, shared_process, shared_watchdog
 from huton.storage import journal
+from huton.storage.lmdb import LmdbStorage
 
 def before(owner, name, fault, action):
     def call(*args, real=getattr(owner, name), **kwargs):
@@ -44,6 +48,17 @@ def before(owner, name, fault, action):
             file.unlink()
         return real(*args, **kwargs)
     setattr(owner, name, call)
+
+def deadlock_in_storage():
+    lock = threading.Lock()
+    exec("with lock, lock: pass", {{"__name__": "huton.storage.faulty", "lock": lock}})
+
+def stop_at_breakpoint():
+    import pdb
+    commands, user = os.pipe()
+    threading.Timer({timeout} + 4, os.write, (user, b"continue\\n")).start()
+    pdb.Pdb(stdin=open(commands), stdout=sys.stderr, nosigint=True).set_trace()
+    pass
 
 def spin():
     while True:
@@ -59,13 +74,23 @@ before(Process, "_check_directory", "deadlock", threading.Event().wait)
 before(Process, "_unlock_standby", "deadlock while closing", threading.Event().wait)
 before(journal, "sync_file", "endless loop", spin)
 before(journal, "sync_file", "slow disk", lambda: time.sleep({timeout} + 4))
+before(journal, "sync_file", "storage deadlock", deadlock_in_storage)
+before(journal, "sync_file", "breakpoint", stop_at_breakpoint)
+before(LmdbStorage, "__init__", "storage deadlock at start", deadlock_in_storage)
+before(LmdbStorage, "__init__", "slow disk at start", lambda: time.sleep({timeout} + 4))
+before(Process, "_prepare", "deadlock at start", threading.Event().wait)
+before(agent, "warn_if_insecure", "deadlock of an agent", threading.Event().wait)
 before(KeyValueMachine, "apply", "long command", work)
 _ThreadOffload.may_run_inline = True
 shared_directory.NODE_PROCESS_CODE = (
     "import os, pathlib; from huton.server.shared_process import main;"
     "pathlib.Path({directory!r}, 'standby').write_text(str(os.getpid())); main()"
 )
-shared_process.HANG_TIMEOUT_S = {timeout}
+shared_process.HANG_TIMEOUT_S = shared_watchdog.HANG_TIMEOUT_S = {timeout}
+if sys.argv[1] == "agent":
+    from huton.config import Config
+    config = Config(name="a", data_dir=sys.argv[2], bind="127.0.0.1:0", expect=1, shared=True)
+    agent.run_agent(config, agent.ListenAddresses(resp=None, http=None))
 shared_process.main()
 """
 
@@ -95,7 +120,12 @@ def node(data: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[huton.sync.Nod
 @pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.parametrize(
-    "fault", ["SIGSTOP", *(pytest.param(fault, marks=pytest.mark.long) for fault in ("deadlock", "endless loop"))]
+    "fault",
+    [
+        "SIGSTOP",
+        *(pytest.param(fault, marks=pytest.mark.long) for fault in ("deadlock", "endless loop")),
+        pytest.param("storage deadlock", marks=[pytest.mark.long, needs_proc]),
+    ],
 )
 def test_a_hung_node_is_replaced_and_each_write_is_applied_once(node: huton.sync.Node, data: Path, fault: str) -> None:
     first, bucket, counts = owner_pid(data), node.bucket("b"), []
@@ -135,7 +165,7 @@ def test_a_node_that_hangs_while_it_closes_is_replaced(node: huton.sync.Node, da
 @pytest.mark.slow
 @pytest.mark.long
 @pytest.mark.real_time
-@pytest.mark.parametrize("cause", ["slow disk", "long command", "suspended machine"])
+@pytest.mark.parametrize("cause", ["slow disk", "long command", "breakpoint", "suspended machine"])
 def test_a_node_that_is_only_delayed_stays(node: huton.sync.Node, data: Path, cause: str) -> None:
     first = owner_pid(data)
     if cause != "suspended machine":
@@ -162,6 +192,54 @@ def test_the_replacement_gets_twice_the_time(node: huton.sync.Node, data: Path) 
         assert node.bucket("b").increment("n") == count
 
     wait_until(lambda: f"which hung for {2 * SILENCE_S} s" in (data / LOG_FILE).read_text())
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    "fault", ["deadlock at start", pytest.param("storage deadlock at start", marks=needs_proc), "slow disk at start"]
+)
+def test_a_node_that_hangs_before_it_has_a_standby_is_replaced(
+    data: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    (file := data.parent / fault).touch()
+    code = NODE.format(directory=str(data.parent), timeout=SILENCE_S)
+    monkeypatch.setattr(shared_directory, "NODE_PROCESS_CODE", code)
+    with ThreadPoolExecutor() as pool:
+        opening = pool.submit(open_directory, data)
+        wait_until(file.read_text)
+        monkeypatch.undo()
+        with opening.result() as node:
+            assert node.bucket("b").increment("n") == 1
+
+    assert (f"after a hang of {SILENCE_S} s" in (data / LOG_FILE).read_text()) == ("deadlock" in fault)
+
+
+@pytest.mark.real_time
+def test_opening_fails_if_the_node_process_never_listens(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(remote_open, "LISTEN_TIMEOUT_S", 0.1)
+    data.mkdir()
+    lock = shared_directory.SharedDirectory(data).try_lock()  # As a process that hangs in its imports holds it.
+    try:
+        with pytest.raises(huton.NoLeader, match="has not started"):
+            huton.sync.open(data, request_timeout=0.1)
+    finally:
+        os.close(lock)
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.real_time
+def test_a_hung_agent_exits_and_its_next_run_gets_twice_the_time(data: Path) -> None:
+    command = [sys.executable, "-c", NODE.format(directory=str(data.parent), timeout=SILENCE_S), "agent", str(data)]
+    for timeout_s in (SILENCE_S, 2 * SILENCE_S):
+        (data.parent / "deadlock of an agent").touch()
+        agent = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+
+        assert agent.returncode == 1
+        assert f"after a hang of {timeout_s} s" in agent.stderr
+        assert "in _serve" in agent.stderr
 
 
 def checks_until_hung(silence: Silence, state: str | None = None, cpu_share: float = 0) -> int | None:
@@ -191,7 +269,7 @@ def test_a_heartbeat_ends_the_silence_and_many_restore_the_timeout(heartbeats: i
 
 
 @pytest.mark.real_time
-@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@needs_proc
 def test_the_activity_of_a_process_is_read() -> None:
     with subprocess.Popen(["sh", "-c", "while :; do :; done"]) as process:
         try:

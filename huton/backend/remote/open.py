@@ -21,7 +21,7 @@ from huton.rpc.blocking_client import BlockingClient
 from huton.rpc.client import RpcClient, SharedNodeClient
 from huton.rpc.endpoints import ClientConfig, make_clients
 from huton.rpc.mapped_reader import MappedReader
-from huton.rpc.shared_directory import AGENT_FILE, RELEASE_FILE, SharedDirectory
+from huton.rpc.shared_directory import AGENT_FILE, LOG_FILE, RELEASE_FILE, SharedDirectory
 from huton.rpc.thread_writes import ThreadWriter
 from huton.storage.markers import DirectoryIdentity
 
@@ -29,6 +29,9 @@ __all__ = ["open_cluster", "open_shared", "release_directory"]
 
 CONNECT_RETRY_S: Final = 0.005
 """The delay between connection attempts while the node's process is starting, or is replacing one that exited."""
+
+LISTEN_TIMEOUT_S: Final = 60.0
+"""How long a client waits for a node process to listen. Its predecessor may first write a final backup, or hang."""
 
 RELEASE_TIMEOUT_S: Final = 4.0
 """How long the last client waits for the node's process to exit. The process then finishes closing by itself."""
@@ -60,7 +63,8 @@ async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
 
     async def dial() -> trio.abc.Stream:
         deadline = clock.now() + config.request_timeout * 1e9
-        while True:
+        # Counting attempts leaves out the time in which the machine is suspended or overloaded.
+        for _ in range(round(max(LISTEN_TIMEOUT_S, config.request_timeout) / CONNECT_RETRY_S)):
             connection = connect()
             if connection is not None:
                 return stream_from_socket(trio.socket.from_stdlib_socket(connection))
@@ -70,6 +74,7 @@ async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
                     f"{AGENT_FILE} from that directory"
                 )
             await trio.sleep(CONNECT_RETRY_S)
+        raise NoLeader(f"the node process for {directory.path} has not started: see {LOG_FILE} in that directory")
 
     client = SharedNodeClient(dial, clock, config.request_timeout, directory.describe_owner)
     blocking_client = BlockingClient(connect, config.request_timeout, directory.describe_owner)
