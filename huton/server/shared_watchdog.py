@@ -19,7 +19,6 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from types import FrameType
 from typing import Final, NoReturn
 
 import trio
@@ -142,7 +141,7 @@ class Heartbeat:
 
 def _is_loop_in(modules: tuple[str, ...]) -> bool:
     # Inspecting the stack needs no marker around each call.
-    return any(name.startswith(modules) for name in _modules(sys._current_frames()[threading.main_thread().ident or 0]))
+    return any(name.startswith(modules) for name in _read_stacks()[threading.main_thread().ident or 0])
 
 
 def _find_storage_waits() -> dict[int, int]:
@@ -151,10 +150,10 @@ def _find_storage_waits() -> dict[int, int]:
     Only storage code releases those locks, so the same result twice shows a deadlock. With a slow disk, one of the
     threads waits for the disk instead.
     """
-    frames, waits = sys._current_frames(), {}
+    waits = {}
     native_ids = {thread.ident: thread.native_id for thread in threading.enumerate()}
-    for ident, frame in frames.items():
-        in_storage = [name.startswith(STORAGE_MODULES) for name in _modules(frame)]
+    for ident, stack in _read_stacks().items():
+        in_storage = [name.startswith(STORAGE_MODULES) for name in stack]
         if any(in_storage):
             native_id = native_ids.get(ident)
             if not in_storage[0] or native_id is None or (switches := read_lock_wait(native_id)) is None:
@@ -163,9 +162,15 @@ def _find_storage_waits() -> dict[int, int]:
     return waits
 
 
-def _modules(frame: FrameType) -> list[str]:
-    """Return the module of each frame of a stack, the innermost first, with a dot at the end."""
-    return [f"{caller.f_globals.get('__name__')}." for caller, _ in traceback.walk_stack(frame)]
+def _read_stacks() -> dict[int, list[str]]:
+    """Return the modules on each thread's stack, the innermost first, each with a dot at the end.
+
+    No frame may outlive this call. It would keep its variables alive, such as a transaction that pins pages.
+    """
+    return {
+        ident: [f"{caller.f_globals.get('__name__')}." for caller, _ in traceback.walk_stack(frame)]
+        for ident, frame in sys._current_frames().items()
+    }
 
 
 def _start_watching(pid: int, watch: Callable[[], None]) -> None:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import subprocess
 import sys
+import weakref
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -17,7 +19,7 @@ import huton
 from huton.backend.remote import open as remote_open
 from huton.rpc import shared_directory
 from huton.rpc.shared_directory import LOG_FILE
-from huton.server.shared_watchdog import HANG_TIMEOUT_S, RECOVERY_S, Silence
+from huton.server.shared_watchdog import HANG_TIMEOUT_S, RECOVERY_S, Silence, _find_storage_waits
 from huton.system.process_usage import Activity, read_activity
 from tests.rpc.test_handover import open_directory
 from tests.rpc.test_shared import owner_pid
@@ -240,6 +242,21 @@ def test_a_hung_agent_exits_and_its_next_run_gets_twice_the_time(data: Path) -> 
         assert agent.returncode == 1
         assert f"after a hang of {timeout_s} s" in agent.stderr
         assert "in _serve" in agent.stderr
+
+
+def test_looking_for_a_deadlock_keeps_no_variable_alive() -> None:
+    """A node rarely collects garbage, and a forgotten transaction would keep the store from reusing its pages."""
+
+    def use_transaction() -> weakref.ref:
+        transaction = Silence(0)
+        assert _find_storage_waits() == {}
+        return weakref.ref(transaction)
+
+    gc.disable()
+    try:
+        assert use_transaction()() is None
+    finally:
+        gc.enable()
 
 
 def checks_until_hung(silence: Silence, state: str | None = None, cpu_share: float = 0) -> int | None:
