@@ -2,7 +2,7 @@
 
 A full store refuses those writes, so a backlog that had filled it could never drain. This applies to the puts of work
 queues, and to pushes (``huton.kv.pushes``). The node that receives the write decides by its own free space, because
-every member stores the same data.
+every member stores the same data. It also refuses any large write that does not fit.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final
 from huton.base.text import quote_bytes
 from huton.errors import CommandFailed, StorageError, StorageFull
 from huton.eventloop.env import Clock
-from huton.kv.commands import Command, TransactionCommand, decode_command
+from huton.kv.commands import Command, TransactionCommand, decode_command, frees_space
 from huton.kv.conditions import LeaseHeld
 from huton.kv.limits import LIMITS
 from huton.kv.pushes import find_pushes, is_follow_up
@@ -39,6 +39,9 @@ FINISH_BYTES: Final = 16 << 10
 
 JOB_OVERHEAD_BYTES: Final = 200
 """Roughly what a job needs on disk in addition to its value."""
+
+SMALL_BYTES: Final = 32 << 10
+"""A write of up to this size is left to the reserve, unless it adds jobs."""
 
 TRIAL_BYTES: Final = 64 << 20
 """With less space than this and a reserve, the node measures each push before it accepts it."""
@@ -93,7 +96,8 @@ class JobAdmission:
         *pending_bytes* is the size of this node's earlier commands that have not been applied yet.
         """
         # With a full disk, the leader decides: it may have space.
-        if len(command) > 1 and command[1] in _ALL_TAGS and not self._replica.raft.disk_full:
+        size = len(command)
+        if size > 1 and (command[1] in _ALL_TAGS or size > SMALL_BYTES) and not self._replica.raft.disk_full:
             try:
                 self._check_jobs(command, pending_bytes)
             except StorageFull:
@@ -101,10 +105,12 @@ class JobAdmission:
                 raise
             except (CommandFailed, StorageError, OSError, MemoryError):
                 pass  # Writing or applying the command reports the error.
-        self._admitted_bytes += len(command)
+        self._admitted_bytes += size
 
     def _check_jobs(self, command: bytes, pending_bytes: int) -> None:
         space = self._free_space()
+        if len(command) > max(SMALL_BYTES, space.reserve // 4):
+            _check_fits(command, space.state + space.reserve - self._replica.overlay.bytes_total - pending_bytes)
         # Pages are only partly filled, so data can need twice its size.
         unsaved = self._replica.overlay.bytes_total + 2 * (pending_bytes + len(command))
         room, used = space.state - unsaved, space.state_used + unsaved
@@ -168,6 +174,14 @@ class _Claims:
     def release(self, applied_bytes: int) -> None:
         while self._claims and next(iter(self._claims.values()))[1] <= applied_bytes:
             self._total -= self._claims.popitem(last=False)[1][0]
+
+
+def _check_fits(command: bytes, free_bytes: int) -> None:
+    """Refuse any write that is too large for the reserve to absorb. No deletion can follow a checkpoint that fails."""
+    if len(command) > free_bytes and not frees_space(command):
+        raise StorageFull(
+            f"the disk or quota has no room for a write of {len(command):,} bytes; nothing was written: free some space"
+        )
 
 
 def _check_puts(replica: Replica, command: bytes, space: FreeSpace, unsaved: int) -> None:
