@@ -1,8 +1,8 @@
 """Decide whether an empty node with autopilot joins a cluster, helps to form one, or waits. No I/O.
 
 The node probes every address of its ``peers``. If they belong to one cluster, the node joins it. If they belong to
-several, it waits for an operator. While an address is silent, the node takes no part in a bootstrap, because a cluster
-may be hidden there.
+several, it waits until only one is left. While an address is silent, the node takes no part in a bootstrap, because a
+cluster may be hidden there.
 
 More than ``expect`` empty nodes may start at once, and must still form only one cluster. A node therefore proposes one
 only if every other node that it knows has a larger id and *yields* to it: that node has no silent address either, has
@@ -40,6 +40,9 @@ REPLY_TTL_NS: Final = 5_000_000_000
 SECOND_CLUSTER_WAIT_NS: Final = 2_000_000_000
 """After a cluster is found, the other addresses have this long to show a second one."""
 
+FORGET_CLUSTER_NS: Final = 20_000_000_000
+"""An address no longer belongs to its cluster once it has been silent for this long, while another cluster replied."""
+
 CLUSTER_GONE: Final = "If that cluster is gone for good, restart this node"
 
 
@@ -54,8 +57,10 @@ class PeerSurvey:
         # The end of the last probe of each address, and the node that replied to it.
         self._results: dict[str, tuple[int, NodeId | None]] = {}
         self._yielded_at: dict[NodeId, int] = {}
-        # The cluster of the last reply from each address. Silence changes nothing, so an outage decides no conflict.
+        # The cluster of the last reply from each address. It outlasts a short outage, so that decides no conflict.
         self._clusters: dict[str, bytes | None] = {}
+        # Since when each of these addresses has been silent while another cluster replied.
+        self._silent_since: dict[str, int] = {}
         self._found_at: int | None = None
 
     @property
@@ -77,6 +82,7 @@ class PeerSurvey:
                 self._results[event.address] = now, None if event.member is None else event.member.id
                 if event.member is not None:
                     self._clusters[event.address] = event.cluster_id
+                self._forget_stopped_clusters(now)
                 if event.cluster_id is not None and self._found_at is None:
                     self._found_at = now
         elif isinstance(event, MessageReceived) and isinstance(notice := event.message, BootstrapNotice):
@@ -85,6 +91,16 @@ class PeerSurvey:
             }
             if notice.pledged is None and self._me in [member.id for member in notice.known]:
                 self._yielded_at[event.sender] = now
+
+    def _forget_stopped_clusters(self, now: int) -> None:
+        """Let the operator end a split by stopping one cluster. An outage of all may be this node's own fault."""
+        known = {address: id for address, id in self._clusters.items() if id is not None}
+        running = [id for address, id in known.items() if self._results[address][1] is not None]
+        stopped = [address for address, id in known.items() if running and id not in running]
+        self._silent_since = {address: self._silent_since.get(address, now) for address in stopped}
+        for address, since in self._silent_since.items():
+            if now - since >= FORGET_CLUSTER_NS:
+                del self._clusters[address]
 
     def probe_addresses(self, now: int) -> list[Effect]:
         """Return the probes that are due."""
@@ -124,8 +140,8 @@ class PeerSurvey:
         if len(found) < 2:
             return None
         return (
-            f"an operator to choose between the clusters {' and '.join(found)}: set cluster_id, or list only one "
-            "cluster in peers. A silent cluster still counts: if one is gone for good, restart this node"
+            f"an operator to choose between the clusters {' and '.join(found)}: set cluster_id, list only one "
+            f"cluster in peers, or stop one of them. A stopped cluster counts for {FORGET_CLUSTER_NS // 10**9} s"
         )
 
     def describe_obstacle(self, now: int, known: Collection[NodeId], expect: int) -> str:

@@ -18,7 +18,7 @@ from huton.bootstrap import (
     SendMessage,
 )
 from huton.bootstrap.single_node import NO_PEERS_WAIT_NS as NOW
-from huton.bootstrap.survey import REPLY_TTL_NS, SECOND_CLUSTER_WAIT_NS, PeerSurvey
+from huton.bootstrap.survey import FORGET_CLUSTER_NS, REPLY_TTL_NS, SECOND_CLUSTER_WAIT_NS, PeerSurvey
 from huton.raft.types import Member
 from huton.wire import BootstrapNotice, BootstrapProposal, encode_bootstrap
 
@@ -94,13 +94,28 @@ def test_an_address_that_hangs_delays_the_join_only_briefly() -> None:
 
 
 @pytest.mark.parametrize("way_out", [AddressesResolved((B.address,)), found(C, None)])
-def test_an_operator_ends_a_conflict_and_an_outage_does_not(way_out) -> None:
+def test_an_operator_ends_a_conflict_and_a_short_outage_does_not(way_out) -> None:
     node, _ = new_node(found(B, FIRST), found(C, SECOND))
 
     assert node.step(LATER, AddressProbed(C.address, None)) == []
     assert f"{SECOND.hex()} at {C.address}: set cluster_id" in node.describe_obstacle(LATER)
-    assert "if one is gone for good, restart this node" in node.describe_obstacle(LATER)
+    assert "or stop one of them" in node.describe_obstacle(LATER)
     assert node.step(LATER, way_out) == [JoinCluster(FIRST)]
+
+
+def test_a_conflict_ends_when_one_cluster_stays_silent_while_the_other_replies() -> None:
+    """An interruption of the silence starts it again, and so does an outage of both, which may be this node's own."""
+    node, _ = new_node(found(B, FIRST), found(C, SECOND))
+    silent_b, silent_c = AddressProbed(B.address, None), AddressProbed(C.address, None)
+    rounds = [[silent_c], [found(C, SECOND), silent_c], [silent_b, silent_c], [silent_b, silent_c]]
+
+    for number, events in enumerate(rounds):
+        assert [effect for event in events for effect in node.step(number * LATER, event)] == []
+    back_at = len(rounds) * LATER
+    assert node.step(back_at, found(B, FIRST)) + node.step(back_at, silent_c) == []
+
+    assert node.step(back_at + FORGET_CLUSTER_NS - 1, silent_c) == []
+    assert node.step(back_at + FORGET_CLUSTER_NS, silent_c) == [JoinCluster(FIRST)]
 
 
 def test_a_promise_ends_when_its_cluster_has_been_recovered() -> None:
