@@ -585,6 +585,16 @@ class NodeCore:
         if effect.is_outvoted:
             self._retire(driver, QUARANTINED)
             self._member_nursery.start_soon(self._quarantine, driver)
+        elif driver.replica.comparison.is_disputed:
+            self._member_nursery.start_soon(self._mark_disputed)
+
+    async def _mark_disputed(self) -> None:
+        """Protect the state from a snapshot. A member that has fallen behind can no longer show that it differs."""
+        try:
+            with trio.CancelScope(shield=True):
+                await self.env.offload.run_sync(self._storage.mark_disputed)
+        except OSError as error:
+            log.error("cannot mark this member's state as disputed, so a snapshot may delete it: %s", error)
 
     async def _quarantine(self, driver: ReplicaDriver) -> None:
         """Mark the state of the retired *driver*, so that no later start serves it. Then end this member's tasks."""

@@ -31,7 +31,7 @@ from huton.storage.long_keys import (
 from huton.storage.records import PAYLOAD_OFFSET, VERSION
 from huton.storage.scrub import has_damage_mark, mark_damage
 
-__all__ = ["LmdbState", "LmdbStateReader", "PinnedRecords", "open_state"]
+__all__ = ["HEADROOM_DIVISOR", "LmdbState", "LmdbStateReader", "PinnedRecords", "open_state"]
 
 SUMMARY_INTERVAL_ENTRIES: Final = 4096
 """The number of new log entries after which the log summary is saved again.

@@ -21,7 +21,7 @@ import msgspec
 from huton.errors import CorruptRecord
 from huton.raft.types import Snapshot
 from huton.storage.lmdb_env import LmdbEnvironment, create_environment
-from huton.storage.lmdb_state import PinnedRecords
+from huton.storage.lmdb_state import HEADROOM_DIVISOR, PinnedRecords
 from huton.system import files
 from huton.system.fsync import sync_directory, sync_file
 
@@ -146,7 +146,7 @@ class FileSnapshotWriter:
         snapshot: the metadata that the sender announced.
         size: the announced size in bytes.
         digest: the announced BLAKE2b digest.
-        map_size_bytes: the map size of the new state.
+        map_size_bytes: the quota of the new state.
         check_free_space: raises if the disk has fewer than the given number of bytes free.
         check: raises if the state in a directory does not match the given metadata.
     """
@@ -174,7 +174,8 @@ class FileSnapshotWriter:
         self._unsynced = 0
         self._finished = False
         create_environment(path, map_size_bytes, {})
-        self._state = LmdbEnvironment(path, map_size_bytes, readahead=False)
+        headroom = map_size_bytes // HEADROOM_DIVISOR
+        self._state = LmdbEnvironment(path, map_size_bytes, readahead=False, headroom_bytes=headroom)
 
     def write(self, data: bytes) -> None:
         if len(data) > self._remaining_bytes:

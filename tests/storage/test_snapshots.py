@@ -14,7 +14,7 @@ import lmdb
 import msgspec
 import pytest
 
-from huton.errors import CorruptRecord
+from huton.errors import CorruptRecord, NoRoom
 from huton.storage.interface import SnapshotReader, SnapshotWriter, Storage
 from huton.storage.lmdb import LmdbStorage
 from huton.storage.lmdb_env import LmdbEnvironment
@@ -396,3 +396,38 @@ def test_snapshot_without_a_file_outlives_its_storage_safely(sender: LmdbStorage
         sender.close()
         with pytest.raises(ValueError, match="closed"):
             reader.read(0, 1)
+
+
+@pytest.mark.parametrize("eighths", [7, 8])
+def test_full_state_fits_a_receiver_with_the_same_quota(tmp_path: Path, eighths: int) -> None:
+    """The state may reach into the reserve of its quota, and into the headroom beyond it."""
+    quota = 2 << 20
+    sender, receiver = [
+        open_lmdb_storage(tmp_path / name, "n1", IDENTITY.incarnation, map_size_bytes=quota, reserve_bytes=quota)
+        for name in ("sender", "receiver")
+    ]
+    with closing(sender), closing(receiver):
+        for storage in (sender, receiver):
+            storage.save_cluster_info(CLUSTER_INFO)
+            storage.persist([persist_term(1), persist(entry(1), first=1)])
+        sender.checkpoint([(b"%d" % key, bytes(quota // 8)) for key in range(eighths)], snapshot_at(1, 1))
+
+        with closing(sender.read_snapshot()) as reader:
+            with closing(receiver.write_snapshot(reader.snapshot, reader.size, reader.digest)) as writer:
+                send(reader.read(0, reader.size), writer)
+                receiver.restore(writer)
+            with pytest.raises(NoRoom, match="quota"):
+                receiver.write_snapshot(reader.snapshot, 2 * quota, reader.digest)
+
+        assert receiver.state().get(b"6") == bytes(quota // 8)
+
+
+def test_snapshot_may_use_half_of_the_disk_reserve(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    storage = open_lmdb_storage(tmp_path, "n1", IDENTITY.incarnation, map_size_bytes=1 << 20, reserve_bytes=1000)
+    with closing(storage):
+        storage.save_cluster_info(CLUSTER_INFO)
+        monkeypatch.setattr(files, "free_disk_bytes", lambda path: 2000)
+
+        storage.write_snapshot(snapshot_at(1, 1), 1500, b"").close()
+        with pytest.raises(NoRoom, match="1501 bytes needed, 1500 available"):
+            storage.write_snapshot(snapshot_at(1, 1), 1501, b"")

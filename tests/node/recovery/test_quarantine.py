@@ -52,6 +52,12 @@ async def wait_repaired(node: Node, differences: int = 0) -> None:
     await until(lambda: core(node).driver.is_open and not core(node).driver.replica.comparison.differing, "the repair")
 
 
+async def write_beyond_log(cluster: LocalCluster, index: int) -> None:
+    """Write until the running members have compacted the entry *index*."""
+    while any(core(node).driver.replica.raft.log.base_index < index for node in cluster.nodes.values()):
+        await write(cluster.node("n1"), 20)
+
+
 async def verify(cluster: LocalCluster, name: str) -> tuple[int, list[str]]:
     """Run ``huton verify`` on the member *name*, and return the exit code and each member's result."""
     done = await trio.to_thread.run_sync(huton, "verify", "--json", "--data-dir", str(cluster.directory / name))
@@ -65,6 +71,8 @@ async def test_outvoted_member_is_repaired_while_it_stays_open(tmp_path: Path) -
         name = await cluster.leader()
         other = next(node for node in cluster.nodes.values() if node.name != name)
         for _ in range(2):
+            # The scan of a repaired state would find the next difference before the increment.
+            await until(lambda: not core(cluster.node(name)).driver.replica.comparison.is_copy, "the scan")
             node = await plant(cluster, name)
             before, view = await node.metrics(), core(node).open_read_snapshot()
 
@@ -126,8 +134,7 @@ async def test_without_a_majority_nothing_changes_until_an_operator_decides(
         await plant(cluster, "n1")
         await cluster.stop("n3")
         await cluster.node("n2").bucket("a").increment("n")
-        while any(core(node).driver.replica.raft.log.base_index < 30 for node in cluster.nodes.values()):
-            await write(cluster.node("n2"), 20)
+        await write_beyond_log(cluster, 30)
         assert await verify(cluster, "n2") == (1, ["no-majority", "no-majority", "no-reply"])
         await cluster.start("n3")
         await until(lambda: "no majority confirms it" in caplog.text, "a withheld snapshot")
@@ -140,3 +147,21 @@ async def test_without_a_majority_nothing_changes_until_an_operator_decides(
         await cluster.start("n1")
         await cluster.ready()
         assert [await node.bucket("a").get("n") for node in cluster.nodes.values()] == [b"1001"] * 3
+
+
+async def test_snapshot_does_not_destroy_a_disputed_state(tmp_path: Path) -> None:
+    """The only correct member falls behind, and has lost the hashes that showed the difference when it returns."""
+    async with local_cluster(tmp_path, checkpoint_bytes=20_000, log_entries_kept=1, log_bytes_kept=0) as cluster:
+        await plant(cluster, "n1")
+        await cluster.stop("n3")
+        await write_beyond_log(cluster, 30)
+        assert await verify(cluster, "n2") == (1, ["no-majority", "no-majority", "no-reply"])
+        await until(lambda: any(tmp_path.glob("n2/state.*/disputed")), "the marker")
+        await cluster.stop("n2")
+        await cluster.start("n3")
+        await cluster.ready()
+        await write_beyond_log(cluster, core(cluster.node("n1")).driver.replica.raft.log.last_index + 1)
+
+        await cluster.start("n2")
+
+        await until((tmp_path / "n2" / "quarantine").exists, "the old state")
