@@ -265,6 +265,7 @@ class Autopilot:
             id=id,
             silent_ns=silent_ns,
             earlier_silent_ns=0 if progress.data_version else self._earlier_silences.get(id, 0),
+            reported_ns=0 if known is None else raft.cluster_time - known.at,
             is_connected=id in self._reachable,
             is_up=is_up,
             is_caught_up=is_up and not lags and raft.has_caught_up(id),

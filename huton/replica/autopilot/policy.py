@@ -29,6 +29,7 @@ class MemberView:
     Attributes:
         silent_ns: the time since its last reply, or since the leader's election.
         earlier_silent_ns: if it has not replied to this leader, for how long it had been silent under earlier ones.
+        reported_ns: the time since the leader first heard of its current phase.
         is_connected: whether the leader has a connection to it.
         is_up: whether it is connected, and has replied within the last election timeout.
         is_caught_up: whether it is up and keeps pace with the log.
@@ -41,6 +42,7 @@ class MemberView:
     id: NodeId
     silent_ns: int = 0
     earlier_silent_ns: int = 0
+    reported_ns: int = 0
     is_connected: bool = True
     is_up: bool = True
     is_caught_up: bool = True
@@ -95,7 +97,7 @@ def find_obstacle(view: ClusterView, member: MemberView, waited_ns: int) -> str:
     if _change_voters(view) is not None:
         return "a change of voters"
     can_change = _successors(view) or len(view.voters) > _expected_voters(view)
-    if can_change and not all(voter.is_up and voter.silent_ns <= waited_ns for voter in view.voters):
+    if can_change and not _have_voters_replied(view, waited_ns):
         return "a voter to reply or to be replaced"
     return ""
 
@@ -127,6 +129,10 @@ def _successors(view: ClusterView) -> list[MemberView]:
     """Return the learners that can take a vote, those with disk space first."""
     successors = [learner for learner in view.learners if _is_willing(learner) and learner.is_caught_up]
     return sorted(successors, key=lambda learner: learner.is_full)
+
+
+def _have_voters_replied(view: ClusterView, within_ns: int) -> bool:
+    return all(voter.is_up and voter.silent_ns <= within_ns for voter in view.voters)
 
 
 def _has_failed(view: ClusterView, member: MemberView) -> bool:
@@ -166,7 +172,8 @@ def _change_voters(view: ClusterView) -> Decision | None:
         return Decision(kind, view.now, successors[0].id, departing[0].id)
     if not is_cluster_full(view):
         successors = [learner for learner in successors if not learner.is_full]
-    if not successors:
+    # A voter may have been killed just before the successor started. The successor must then take that vote.
+    if not successors or not _have_voters_replied(view, successors[0].reported_ns):
         return None
     # Two voters stop if either fails, so a sole voter waits until it can go on to three.
     expect = _expected_voters(view)
