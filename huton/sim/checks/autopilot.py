@@ -1,7 +1,7 @@
 """Check autopilot against its documented rules, and that it finishes its work.
 
-The checks use neither the policy nor its view of the members. They keep their own records of the replies that each
-leader has accepted, and take settings, disks and deletions from the simulated world.
+The checks use neither the policy, nor its view of the members, nor the leader's record of their progress. They watch
+the messages of each leader, and take settings, connections, disks and deletions from the simulated world.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from huton.raft.events import ChangeMembers, PeerRestarted, PeerUnreachable, Timeout
-from huton.raft.messages import AppendEntriesReply, PreVoteReply
+from huton.raft.events import ChangeMembers, DiskSpaceChanged, PeerRestarted, PeerUnreachable, PersistDeferred, Timeout
+from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply
 from huton.raft.state import RaftState
 from huton.raft.types import Configuration, Index, NodeId, RecoveredState, Role, Snapshot, Term
-from huton.replica import PeerReachable, PrepareStop, Receive, Send
+from huton.replica import Event, PeerReachable, PrepareStop, Receive, Send
 from huton.sim.checks.base import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.run_state import RunState
@@ -36,9 +36,12 @@ class AutopilotRules(Check):
 
     name = "autopilot"
     source = "docs/membership.md"
-    sent_types = (PhaseApproved, PreVoteReply)
+    sent_types = (AppendEntries, PhaseApproved, PreVoteReply)
     received_types = (AppendEntriesReply, PhaseReport, PhaseApproved)
-    event_types = (Timeout, ChangeMembers, PeerRestarted, PrepareStop, PeerReachable, PeerUnreachable)
+    event_types = (
+        *(Timeout, ChangeMembers, PeerRestarted, PrepareStop, PeerReachable, PeerUnreachable),
+        *(DiskSpaceChanged, PersistDeferred),
+    )
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
@@ -46,6 +49,15 @@ class AutopilotRules(Check):
         self._replied_at: dict[tuple[Term, NodeId], int] = {}
         self._said_full: dict[tuple[Term, NodeId], bool] = {}
         self._reports: dict[tuple[Term, NodeId], PhaseReport] = {}
+        # The commit index of that leader when the report arrived.
+        self._committed_at_report: dict[tuple[Term, NodeId], Index] = {}
+        # Since when that leader may count each member as silent.
+        self._silent_since: dict[tuple[Term, NodeId], int] = {}
+        # The last heartbeat round that it has sent to each member, and the last one that an earlier process may echo.
+        self._round_sent: dict[tuple[Term, NodeId], int] = {}
+        self._stale_round: dict[tuple[Term, NodeId], int] = {}
+        # What the simulated disk has last told each running process.
+        self._is_disk_full: dict[NodeId, bool] = {}
         # The setting of each process, by its node and its epoch.
         self._expects: dict[tuple[NodeId, int], int] = {}
         self._ever_stopped: dict[NodeId, None] = {}
@@ -61,6 +73,7 @@ class AutopilotRules(Check):
     def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
         ids, id = self.world.ids, self.world.ids[member.name]
         self._connected[id], self._starting[id], self._expects[id, member.incarnation] = {}, 0, member.expect
+        self._is_disk_full[id] = False
         lost = [ids[name] for name, node in self.world.members.items() if node.lost_reason and node.incarnation]
         self._lost_before.setdefault(id, lost)
 
@@ -69,27 +82,26 @@ class AutopilotRules(Check):
             self._starting[self.world.ids[member.name]] = snapshot.index
 
     def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
-        message, key, progress = event.message, (state.current_term, event.sender), state.progress.get(event.sender)
+        message, key = event.message, (state.current_term, event.sender)
         self._check_readiness(member, state)
-        if progress is None:
+        if state.role is not Role.LEADER or key not in self._round_sent:
             return
         if isinstance(message, PhaseReport):
             known = self._reports.get(key)
             if known is None or known.epoch != message.epoch or known.phase < message.phase:
-                self._reports[key] = message
+                self._reports[key], self._committed_at_report[key] = message, state.commit_index
         elif isinstance(message, AppendEntriesReply) and message.term == key[0]:
-            if message.full:
-                self._ever_full[event.sender] = None
-            if message.round >= progress.restart_round:
-                self._replied_at[key], self._said_full[key] = state.cluster_time, message.full
+            if message.full and event.sender not in self._ever_full:
+                raise self.violation(f"{self.world.names[event.sender]} reports a full disk, but has space")
+            if message.round > self._stale_round.get(key, -1):
+                self._replied_at[key] = self._silent_since[key] = state.cluster_time
+                self._said_full[key] = message.full
 
-    def on_event(
-        self,
-        member: SimMember,
-        state: RaftState,
-        event: Timeout | ChangeMembers | PeerRestarted | PrepareStop | PeerReachable | PeerUnreachable,
-    ) -> None:
-        if isinstance(event, PrepareStop):
+    def on_event(self, member: SimMember, state: RaftState, event: Event) -> None:
+        if isinstance(event, DiskSpaceChanged | PersistDeferred):
+            self._is_disk_full[state.id] = isinstance(event, PersistDeferred) or not event.has_space
+            self._ever_full[state.id] = None
+        elif isinstance(event, PrepareStop):
             self._ever_stopped[state.id] = None
             self._starting.pop(state.id, None)
         self._check_readiness(member, state)
@@ -97,11 +109,16 @@ class AutopilotRules(Check):
             self._connected[state.id][event.peer] = None
         elif isinstance(event, PeerUnreachable):
             self._connected[state.id].pop(event.peer, None)
+            if state.role is Role.LEADER and (key := (state.current_term, event.peer)) in self._silent_since:
+                timeout_ago = state.cluster_time - self.world.options.election_timeout_ns
+                self._silent_since[key] = min(self._silent_since[key], timeout_ago)
         elif state.role is not Role.LEADER:
             return
         elif isinstance(event, PeerRestarted):
-            self._reports.pop((state.current_term, event.peer), None)
-            self._said_full.pop((state.current_term, event.peer), None)
+            key = state.current_term, event.peer
+            self._reports.pop(key, None)
+            self._said_full.pop(key, None)
+            self._silent_since[key] = state.cluster_time
         elif isinstance(event, ChangeMembers):
             if event.ban and state.log.last_cluster_time == state.cluster_time:
                 self._bans.setdefault((state.log.last_index, state.current_term), event.remove)
@@ -140,6 +157,10 @@ class AutopilotRules(Check):
             elif id in new.voters and id not in old.voters:
                 if not self._is_eligible(state, id, 1) or (state.current_term, id) not in self._said_full:
                     yield f"promotes {names[id]}, which is silent or stopping"
+                if all(each in new.voters or not self._is_leaving(state, each) for each in old.voters):
+                    for lost in self._lost_before[id]:
+                        if lost in new.voters and self._is_surely_silent(state, lost):
+                            yield f"promotes {names[id]}, but keeps the deleted {names[lost]}"
                 if self._is_full(state, id) and not self._needs_full_voter(state, old, new):
                     yield f"promotes {names[id]}, which is full, without need"
 
@@ -170,29 +191,28 @@ class AutopilotRules(Check):
         return id != state.id and silent_ns >= self.world.options.election_timeout_ns
 
     def _is_full(self, state: RaftState, id: NodeId) -> bool:
-        return state.disk_full if id == state.id else self._said_full.get((state.current_term, id), False)
+        return self._is_disk_full[id] if id == state.id else self._said_full.get((state.current_term, id), False)
 
     def _is_eligible(self, state: RaftState, id: NodeId, timeouts: int) -> bool:
         """Return whether *id* may vote, and has been silent for fewer than this many election *timeouts*."""
-        report, progress = self._reports.get((state.current_term, id)), state.progress[id]
+        key = state.current_term, id
+        report = self._reports.get(key)
         return (
             report is not None
             and report.phase < Phase.STOPPING
-            and state.cluster_time - progress.last_contact_at < timeouts * self.world.options.election_timeout_ns
+            and state.cluster_time - self._silent_since[key] < timeouts * self.world.options.election_timeout_ns
         )
 
     # ------------------------------------------------------------------ approvals
 
     def _check_readiness(self, member: SimMember, state: RaftState) -> None:
         assert member.replica is not None
-        if state.disk_full:
-            self._ever_full[state.id] = None
         if state.id not in self._starting or member.replica.autopilot.delays_readiness:
             return
         copied_at, scan = self._starting.pop(state.id), member.replica.comparison.scans.get(state.id)
         if copied_at and self.world.compares_states and (scan is None or scan.index <= copied_at):
             raise self.violation(f"{member.name} is ready, but has not compared the state that it has copied")
-        if state.disk_full and not any(
+        if self._is_disk_full[state.id] and not any(
             2 * sum([id in self._ever_full for id in each.voters]) >= len(each.voters)
             for each in (self.run_state.initial_configuration, *self.run_state.configurations.values())
         ):
@@ -201,7 +221,13 @@ class AutopilotRules(Check):
     def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
         assert member.replica is not None
         message, name = send.message, self.world.names[send.to]
-        if isinstance(message, PhaseApproved) and message.phase is not Phase.STARTING:
+        if isinstance(message, AppendEntries):
+            key, event = (message.term, send.to), self.run_state.event
+            if isinstance(event, PeerRestarted) and event.peer == send.to:
+                self._stale_round[key] = self._round_sent.get(key, -1)
+            self._round_sent[key] = message.round
+            self._silent_since.setdefault(key, message.stamp)
+        elif isinstance(message, PhaseApproved) and message.phase is not Phase.STARTING:
             for problem in self._approval_problems(member.replica.raft.state, send.to, message.phase):
                 raise self.violation(f"{member.name} allows {name} to be {message.phase.name.lower()}, but {problem}")
         elif isinstance(message, PreVoteReply) and message.removed_at:
@@ -221,14 +247,15 @@ class AutopilotRules(Check):
     def _approval_problems(self, state: RaftState, id: NodeId, phase: Phase) -> Iterator[str]:
         names, voters = self.world.names, state.log.configurations.at(state.commit_index).voters
         if phase is Phase.RUNNING:
-            if not state.progress[id].match_index:
-                yield "that member has no data yet"
+            needed = max(self._committed_at_report.get((state.current_term, id), 0), 1)
+            if self.world.members[names[id]].storage.durable_last_index < needed:
+                yield f"the disk of that member lacks entry {needed}"
             if id not in voters and self._is_eligible(state, id, 1):
                 for lost in self._lost_before[id]:
                     if lost in voters:
                         yield f"the deleted {names[lost]} is still a voter"
         elif id in voters:
-            for peer in state.progress:
+            for peer in [each.id for each in state.configuration.members]:
                 timeouts = REPLACE_AFTER_TIMEOUTS if peer in self._connected[state.id] else 0
                 if peer not in voters and self._is_eligible(state, peer, timeouts):
                     yield f"{names[peer]} could take its vote"
