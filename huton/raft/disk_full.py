@@ -6,7 +6,7 @@ essential writes:
 
 - terms and votes;
 - a new leader's no-op, and the uncommitted entries before it;
-- membership changes, which can replace the members that are full;
+- membership changes, which can replace the members that are full, and the uncommitted entries before them;
 - log compaction, which frees space.
 
 Source: rule D6 in docs/disk.md. Raft thesis §6.2 explains how a leader that cannot commit blocks the cluster.

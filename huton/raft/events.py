@@ -160,7 +160,7 @@ class DiskSpaceChanged:
         has_space: whether there is space for commands.
         reserve_bytes: the bytes of commands that this node still accepts from the leader although its disk is full. The
             last accepted command may exceed this limit.
-        log_full: whether the driver would defer any command, even one that frees space.
+        log_full: whether half of the reserve is gone. The rest is kept for membership changes.
     """
 
     has_space: bool

@@ -79,6 +79,8 @@ def _entries_accepted_when_full(state: RaftState, message: AppendEntries) -> tup
       no-op is committed. These entries are few, because a leader with a full disk only accepts commands that free
       space.
     - Commands that free space.
+    - Commands that the leader has failed to commit for an election timeout. It appended them before it knew that its
+      quorum was full, and they block all later entries, including membership changes.
     - Other commands, up to a small allowance (``state.reserve_bytes``), because the leader's disk may fill up slightly
       later than the follower's.
     """
@@ -87,7 +89,9 @@ def _entries_accepted_when_full(state: RaftState, message: AppendEntries) -> tup
         count += 1
         if entry.kind is not EntryKind.COMMAND or entry.term != message.term or state.frees_space(entry.data):
             continue
-        if state.log.term_at(Index(message.prev_log_index + count)) != entry.term:
+        index = Index(message.prev_log_index + count)
+        is_blocking = index > message.leader_commit and message.stamp - entry.stamp >= state.config.election_timeout_ns
+        if state.log.term_at(index) != entry.term and not is_blocking:
             if reserve_bytes <= 0:
                 count -= 1
                 break
@@ -161,6 +165,7 @@ def _reject(state: RaftState, leader: NodeId, message: AppendEntries) -> None:
         hint_term=hint_term,
         data_version=state.config.data_version,
         full=state.disk_full,
+        log_full=state.log_full,
     )
     state.send_when_durable(leader, reply)
 
@@ -176,6 +181,7 @@ def acknowledge(state: RaftState, leader: NodeId, matched: Index) -> None:
         hint_term=ZERO_TERM,
         data_version=state.config.data_version,
         full=state.disk_full,
+        log_full=state.log_full,
     )
     state.send_when_durable(leader, reply)
 

@@ -40,6 +40,7 @@ __all__ = [
     "has_caught_up",
     "is_change_in_progress",
     "is_quorum_full",
+    "is_quorum_log_full",
     "maybe_promote_learner",
     "new_progress",
     "notify_non_members",
@@ -231,6 +232,13 @@ def is_quorum_full(state: RaftState) -> bool:
             writable = {id: id == state.id or not state.progress[id].disk_full for id in _responsive_members(state)}
             return vote_result(state.quorums, writable) is not True
     return False
+
+
+def is_quorum_log_full(state: RaftState) -> bool:
+    """Leader: return whether a command could only be committed in the space that is kept for membership changes."""
+    full = [peer for peer, progress in state.progress.items() if progress.log_full and peer in state.voters]
+    writable = {id: id not in full for id in _responsive_members(state)}
+    return bool(full) and vote_result(state.quorums, writable) is not True
 
 
 def _joint_configuration(old: Configuration, new: Configuration) -> Configuration:

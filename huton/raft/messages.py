@@ -125,6 +125,7 @@ class AppendEntriesReply:
         hint_term: the follower's term at ``hint_index``. 0 on success.
         data_version: the newest data version that the follower can read.
         full: whether the follower's disk is full. Older versions omit it.
+        log_full: whether only the space for membership changes is left on that disk. Older versions omit it.
     """
 
     term: Term
@@ -135,6 +136,7 @@ class AppendEntriesReply:
     hint_term: Term
     data_version: int = 1
     full: bool = False
+    log_full: bool = False
 
 
 @attrs.frozen(kw_only=True)

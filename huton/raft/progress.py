@@ -109,6 +109,7 @@ class Progress:
             moves it at least one election timeout into the past.
         data_version: the newest data version that it can read; 0 before its first reply.
         disk_full: whether it has reported a full disk.
+        log_full: whether it has reported that only the space for membership changes is left.
         catch_up_index, catch_up_at: for a learner, a recent commit index, which it must reach to be caught up, and the
             cluster time at which that was the commit index.
         latency_sample_index, latency_sample_at: last index and send time of the message being timed; index 0 if none.
@@ -133,6 +134,7 @@ class Progress:
     last_contact_at: int = 0
     data_version: int = 0
     disk_full: bool = False
+    log_full: bool = False
     catch_up_index: Index = Index(0)
     catch_up_at: int = 0
     latency_sample_index: Index = Index(0)

@@ -153,7 +153,7 @@ class RaftState:
         stepped_at: when the last event was processed.
         disk_full: whether only commands that free disk space are accepted.
         reserve_bytes: bytes of other commands that a full disk still accepts from a leader.
-        log_full: whether the disk is so full that no command fits, not even one that frees space.
+        log_full: whether only the space for membership changes is left on the disk.
         halted: whether the core has stopped after a disk failure.
         effects: the effects of the current step.
     """

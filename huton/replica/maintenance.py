@@ -129,7 +129,7 @@ class LeaderMaintenance:
         a backlog, and not at all if an empty entry is enough.
         """
         if self._raft.log_full:
-            return self._disk_probe_due()  # No entry fits, and a failed write ends the leadership.
+            return self._disk_probe_due()  # The remaining space is kept for membership changes.
         due, probe = self._due_for_state(), self._disk_probe_due()
         return probe if due is None or (probe is not None and probe[0] < due[0]) else due
 

@@ -6,10 +6,11 @@ import attrs
 import pytest
 
 from huton.raft.effects import Apply, FailureReason, Persist, ProposalUndecided, RequestRejected
-from huton.raft.events import Checkpointed, DiskSpaceChanged, PersistDeferred, Persisted, Receive
+from huton.raft.events import Checkpointed, DiskSpaceChanged, PersistDeferred, Persisted, Propose, Receive
 from huton.raft.log import MARK_BYTES
 from huton.raft.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
-from huton.raft.types import Entry, EntryKind, Index, MemberRole, NodeId, Role, Term
+from huton.raft.types import INTERNAL_REQUEST_ID, Entry, EntryKind, Index, MemberRole, NodeId, Role, Term
+from huton.replica.comparison.scan import SCAN_ENTRY
 from huton.replica.disk_queue import DiskQueue, free_space_after
 from huton.storage.interface import FreeSpace
 from tests.raft.harness import (
@@ -338,6 +339,36 @@ def test_leader_with_space_rejects_commands_that_no_quorum_can_store() -> None:
     request = cluster.change_members(N1, member_of(N4, MemberRole.LEARNER))
     cluster.settle()
     assert done(cluster, request)
+
+
+@pytest.mark.parametrize(("full", "rejected"), [([N2], 0), ([N2, N3], 2)])
+def test_leader_keeps_half_of_the_reserve_of_its_quorum(full: list[NodeId], rejected: int) -> None:
+    """Neither deletes nor expiry may use it. The scan that a new member waits for may."""
+    cluster = make_cluster()
+    leader = cluster.servers[N1]
+    leader.raft.state.frees_space = lambda _: True
+    for id in full:
+        cluster.step(id, DiskSpaceChanged(has_space=False, log_full=True))
+    run_heartbeats(cluster)
+    requests = (1, b"less"), (INTERNAL_REQUEST_ID, b"expire"), (INTERNAL_REQUEST_ID, SCAN_ENTRY)
+
+    effects = leader.raft.step(cluster.now, Propose(requests))
+
+    appended = [entry.data for write in of_type(effects, Persist) for entry in write.entries]
+    assert appended == [command for _, command in requests[rejected:]]
+
+
+@pytest.mark.parametrize(
+    ("age", "commit", "accepted"), [(ELECTION_NS, 0, True), (ELECTION_NS - 1, 0, False), (ELECTION_NS, 1, False)]
+)
+def test_full_follower_accepts_a_command_that_blocks_the_log(age: int, commit: int, accepted: bool) -> None:
+    """The leader appended it just before it learned that its quorum is full. Other members have not stored it."""
+    raft = make_follower(term=1)
+    raft.step(NOW, DISK_FULL)
+    entries = (Entry(Term(1), EntryKind.COMMAND, 0, b"more"),)
+    message = attrs.evolve(append(N2, 1, commit=commit).message, entries=entries, stamp=age)
+
+    assert bool(of_type(raft.step(NOW, Receive(N2, message)), Persist)) is accepted
 
 
 def disk_with(free: int) -> FreeSpace:

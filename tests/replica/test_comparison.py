@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from huton.raft.events import ChangeMembers, Timeout
+from huton.raft.events import ChangeMembers, DiskSpaceChanged, Timeout
 from huton.raft.types import DATA_VERSION, Member, MemberRole
 from huton.replica import Replica
 from huton.replica.applier import HOLDER_KEY, AppliedState
@@ -179,3 +179,18 @@ def test_scheduled_scan_finds_a_dormant_difference() -> None:
 
     assert [replica.comparison.is_outvoted for replica in replicas] == [False, True, False]
     assert len({send.message.scan.index for _, send in cluster.sent if getattr(send.message, "scan", None)}) == 1
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_leader_without_reserve_starts_a_scan_only_for_a_copy(is_copy: bool) -> None:
+    cluster = started(3)
+    for name in reversed(cluster.names):
+        cluster.step(name, DiskSpaceChanged(has_space=False, log_full=True))
+        run(cluster)
+    asker = cluster.nodes["n2"]
+    asker._applied.is_copy = is_copy
+    asker.comparison.request_scan(cluster.now)
+
+    run(cluster)
+
+    assert len(asker.comparison.scans) == (3 if is_copy else 0)

@@ -14,6 +14,7 @@ from huton.raft.effects import DropSnapshot, Persist, PersistSnapshot
 from huton.raft.events import DiskSpaceChanged, PersistDeferred, Persisted
 from huton.raft.types import Configuration, Entry, EntryKind, HardState, Index, Snapshot, Term
 from huton.replica import Checkpoint
+from huton.replica.comparison.scan import SCAN_ENTRY
 from huton.replica.disk_queue import DiskQueue, checkpoint_fits, free_space_after
 from huton.storage.checkpoint_batch import CheckpointBatch
 from huton.storage.interface import FreeSpace
@@ -86,15 +87,26 @@ def test_full_disk_and_freed_space_are_each_reported_once() -> None:
     assert queue.finish_checkpoint(FREE_SPACE).snapshot == snapshot(1)
 
 
-def test_commands_may_use_half_of_the_reserve_and_other_writes_all() -> None:
+def test_commands_may_use_most_of_the_reserve_and_other_writes_all() -> None:
     """A new leader needs the reserve to commit earlier entries before it serves reads."""
     left = free_space_after([persist(1, 1, size=100_000)], NO_FREE_SPACE)
     assert left is not None
     assert left.log < -100_000
-    assert free_space_after([persist(1, 1, size=1_000_000)], NO_FREE_SPACE) is None
+    assert free_space_after([persist(1, 1, size=1_300_000)], NO_FREE_SPACE) is not None
+    assert free_space_after([persist(1, 1, size=1_500_000)], NO_FREE_SPACE) is None
     assert free_space_after([persist(1, 1, count=0)], NO_FREE_SPACE) == NO_FREE_SPACE
     assert checkpoint_fits(checkpoint(1), FREE_SPACE)
     assert not checkpoint_fits(checkpoint(1), NO_FREE_SPACE)
+
+
+def test_only_membership_changes_and_their_scans_use_the_floor() -> None:
+    floor = attrs.evolve(FREE_SPACE, log=-1_500_000, state=-1_500_000, disk=500_000)
+    entries = (Entry(Term(1), EntryKind.CONFIGURATION, 1, b"members"), Entry(Term(1), EntryKind.COMMAND, 1, SCAN_ENTRY))
+    change = attrs.evolve(persist(1, 1), entries=entries)
+
+    assert free_space_after([change], floor) is not None
+    assert free_space_after([change, persist(2, 3)], floor) is None
+    assert not checkpoint_fits(checkpoint(1), floor)
 
 
 @given(used=st.integers(0, 900), free=st.integers(100, 100_000))
@@ -110,8 +122,8 @@ def test_two_checkpoints_fit_beside_the_state(used: int, free: int) -> None:
     reported = queue.finish_checkpoint(free_space)
 
     replaced = min(reported.changes_max, 2 * used)
-    assert replaced * page + 2 * reported.bytes_max <= free * page
-    assert reported.changes_max >= 50
+    assert replaced * page + 2 * reported.bytes_max <= (free - 25) * page
+    assert reported.changes_max >= 37
 
 
 def test_snapshot_callback_reports_the_outcome() -> None:

@@ -446,6 +446,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
             "hint_term": 5,
             "data_version": 1,
             "full": False,
+            "log_full": False,
         },
     ),
     (

@@ -250,10 +250,10 @@ class Comparison:
         raft = self._raft
         if raft.role is not LEADER or self._applied.revisions.version < COMPARISON_SINCE:
             return False
-        if raft.is_reserve_exhausted:
-            return False  # The entry would not fit, and a failed write ends the leadership.
         reports = [self._own_report(), *self._reports.values()]
-        is_wanted = any(each.wants_scan and (raft.current_term, each.applied) >= self._proposed for each in reports)
+        # The end of the reserve is kept for membership changes, and a new member is not ready without its scan.
+        askers = [each for each in reports if each.wants_scan and (each.is_copy or not raft.is_reserve_exhausted)]
+        is_wanted = any((raft.current_term, each.applied) >= self._proposed for each in askers)
         if not is_wanted or any(each.is_scanning for each in reports):
             return False
         self._proposed = (raft.current_term, raft.log.last_index + 1)

@@ -111,7 +111,7 @@ FIELDS: Final[Mapping[type, Fields]] = {
     Progress: Fields(
         "next_index match_index state probe_sent next_index_is_guess probed_base_index reading_from restart_round "
         "snapshot_round round_sent round_acknowledged commit_sent last_contact_at data_version disk_full "
-        "catch_up_index",
+        "log_full catch_up_index",
         nested="inflights",
         omitted={
             "catch_up_at": "Cluster time is always 0.",

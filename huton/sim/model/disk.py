@@ -27,7 +27,7 @@ __all__ = ["SimDisk"]
 SPACE_CHECK_NS: Final = 50_000
 """The time that a check for free disk space takes."""
 
-RESERVE_BYTES: Final = 1000
+RESERVE_BYTES: Final = 2000
 """The number of bytes of commands that can still be written to a full disk, using the node's emergency reserve."""
 
 UNLIMITED_SPACE: Final = FreeSpace(log=1 << 60, state=1 << 60, state_used=0, disk=1 << 60, reserve=0, page=0)
@@ -60,6 +60,7 @@ class SimDisk(Generic[MemberT]):
         self._stalled_actions: list[Callable[[], object]] = []
         # The faults that fill the disk, and the remaining free space.
         self._filled_by: dict[str, None] = {}
+        self._reserve_lost = 0.0
         self._free_space = UNLIMITED_SPACE
         self._draw = world.rng.series("disk", member.name)
         self._draw_count = 0
@@ -134,9 +135,13 @@ class SimDisk(Generic[MemberT]):
 
     # ------------------------------------------------------------------ disk space
 
-    def fill(self, fault: str, reserve_used: float = 0.0) -> None:
-        """Fill the disk, and also the fraction *reserve_used* of the space that the node sets aside for emergencies."""
+    def fill(self, fault: str, reserve_used: float = 0.0, *, is_lasting: bool = False) -> None:
+        """Fill the disk, and also the fraction *reserve_used* of the space that the node sets aside for emergencies.
+
+        The next checkpoint frees that fraction, unless it *is_lasting*, as if another program had taken it.
+        """
         if not self._filled_by:
+            self._reserve_lost = reserve_used if is_lasting else 0.0
             self._free_space = _reserve_only(reserve_used)
         self._filled_by[fault] = None
 
@@ -302,14 +307,14 @@ class SimDisk(Generic[MemberT]):
         self._storage.sync_checkpoint()
         if self._filled_by:
             # The checkpoint lets the log free its compacted entries.
-            self._free_space = _reserve_only()
+            self._free_space = _reserve_only(self._reserve_lost)
         self._world.record_event("checkpoint_done", self._member)
         self._member.receive(self.queue.finish_checkpoint(self._free_space))
         self._member.when_awake(self._start_write)
 
 
-def _reserve_only(used: float = 0.0) -> FreeSpace:
+def _reserve_only(used: float) -> FreeSpace:
     """Return the free space of a full disk, on which the fraction *used* of the node's reserve is taken too."""
-    reserve = 2 * RESERVE_BYTES + 2
+    reserve = RESERVE_BYTES + 1
     free = -1 - round(used * RESERVE_BYTES)
-    return FreeSpace(log=free, state=free, state_used=0, disk=reserve + 2 * free + 1, reserve=reserve, page=0)
+    return FreeSpace(log=free, state=free, state_used=0, disk=reserve + free + 1, reserve=reserve, page=0)

@@ -29,7 +29,7 @@ SCALE_UP: Final = 6
 WAIT_TIMEOUTS: Final = 120
 """Each step of a plan must end within this many election timeouts. The faults of its profile are far shorter."""
 
-OPERATIONS = ("scale", "restart", "ban", "resize", "reuse", "fill", "cramp", "overflow", "move", "unsettle")
+OPERATIONS = ("scale", "restart", "ban", "resize", "reuse", "fill", "cramp", "overflow", "enlarge", "move", "unsettle")
 OPERATIONS_PER_RUN: Final = 3
 
 FULL_DISK: Final = "fleet"
@@ -84,6 +84,7 @@ class Fleet:
             "fill": self._fill,
             "cramp": self._cramp,
             "overflow": self._overflow,
+            "enlarge": self._enlarge,
             "move": self._move,
             "unsettle": self._unsettle,
         }
@@ -184,6 +185,15 @@ class Fleet:
             node.disk.fill(FULL_DISK)
         yield from self._deploy(2)
         for node in self._world.members.values():
+            node.disk.release_space(FULL_DISK)
+
+    def _enlarge(self) -> Steps:
+        """Move to larger disks, after another program has filled the old ones and most of their reserve."""
+        old = list(self._instances)
+        for node in old:
+            node.disk.fill(FULL_DISK, 0.6, is_lasting=True)
+        yield from self._deploy()
+        for node in old:
             node.disk.release_space(FULL_DISK)
 
     def _move(self) -> Steps:

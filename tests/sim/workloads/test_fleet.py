@@ -30,7 +30,10 @@ def test_all_members_are_replaced_ten_times_under_partitions(seed: int, monkeypa
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("operation", "expect"),
-    [("resize", 5), *[(name, 3) for name in ("resize", "reuse", "fill", "cramp", "overflow", "move", "unsettle")]],
+    [
+        ("resize", 5),
+        *[(name, 3) for name in ("resize", "reuse", "fill", "cramp", "overflow", "enlarge", "move", "unsettle")],
+    ],
 )
 def test_operation_finishes_under_partitions(operation: str, expect: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fleet, "OPERATIONS", (operation,))
