@@ -27,7 +27,7 @@ __all__ = ["SimDisk"]
 SPACE_CHECK_NS: Final = 50_000
 """The time that a check for free disk space takes."""
 
-RESERVE_BYTES: Final = 2000
+RESERVE_BYTES: Final = 1000
 """The number of bytes of commands that can still be written to a full disk, using the node's emergency reserve."""
 
 UNLIMITED_SPACE: Final = FreeSpace(log=1 << 60, state=1 << 60, state_used=0, disk=1 << 60, reserve=0, page=0)
