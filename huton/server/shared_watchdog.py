@@ -119,7 +119,7 @@ class Heartbeat:
             elif silence.extend(read_activity(os.getpid())):
                 exit_after(EXIT_TIMEOUT_S)
                 with suppress(OSError):
-                    file.write_text(f"{2 * silence.timeout_s}\n")
+                    file.write_text(f"{2 * silence.timeout_s}\n", encoding="utf-8")
                     inherit_access(file, shared=True)
                 stack = "".join(traceback.format_stack(sys._current_frames()[threading.main_thread().ident or 0]))
                 log.error("exiting after a hang of %g s; the event loop is at:\n%s", silence.timeout_s, stack.rstrip())
