@@ -58,6 +58,18 @@ def test_frames_are_reassembled_from_any_split(sent: list[Frame], data: st.DataO
     assert reader.buffered == 0
 
 
+def test_whole_payload_accepts_only_exactly_one_intact_frame() -> None:
+    reader, data = FrameReader(), encode_frame(FrameKind.CLIENT, b"payload")
+    flipped = [data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(len(data))]
+    others = [data[:-1], data[:3], data + data, encode_frame(FrameKind.MESSAGE, b"payload"), *flipped]
+
+    assert reader.whole_payload(data, FrameKind.CLIENT) == b"payload"
+    assert {reader.whole_payload(other, FrameKind.CLIENT) for other in others} == {None}
+    assert FrameReader(6).whole_payload(data, FrameKind.CLIENT) is None
+    reader.feed(data[:1])
+    assert reader.whole_payload(data, FrameKind.CLIENT) is None
+
+
 def test_frame_can_be_split_at_every_byte() -> None:
     """This includes the header. No frame is returned before its last byte arrives."""
     stream = encode_frame(FrameKind.BOOTSTRAP, b"payload")
