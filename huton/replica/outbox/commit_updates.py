@@ -38,7 +38,7 @@ class CommitUpdates:
         self._send = send
         # The term, round and commit index last sent to each peer.
         self._last_sent: dict[NodeId, tuple[int, int, int]] = {}
-        # The commit index that each peer got in a write reply, kept until the matching commit update is dropped.
+        # The commit index that each peer got in another message, kept until the matching commit update is dropped.
         self._piggybacked: dict[NodeId, int] = {}
         self._held: dict[NodeId, AppendEntries] = {}
         self.deadline: int | None = None
@@ -63,13 +63,13 @@ class CommitUpdates:
             self._piggybacked.pop(to, None)
             self._held.pop(to, None)
         elif type(message) is WriteAnswers and message.applied is not None:
-            self._record_piggybacked(to, message.applied[0])
+            self.record_piggybacked(to, message.applied[0])
         elif to in self._held:
             self._flush(to)
         self._send(to, message)
 
-    def _record_piggybacked(self, to: NodeId, committed: int) -> None:
-        """Record that a reply to forwarded writes already tells the peer the commit index *committed*.
+    def record_piggybacked(self, to: NodeId, committed: int) -> None:
+        """Record that another message already tells the peer the commit index *committed*.
 
         The empty AppendEntries that would only repeat that index is dropped.
         """

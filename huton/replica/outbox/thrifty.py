@@ -21,7 +21,7 @@ from huton.raft import Raft
 from huton.raft.messages import AppendEntries, AppendEntriesReply, Stored
 from huton.raft.progress import Progress
 from huton.raft.quorum import acknowledged_by_majority
-from huton.raft.types import Entry, NodeId
+from huton.raft.types import Entry, Index, NodeId
 from huton.wire import ForwardReads, ForwardWrites, PeerMessage
 
 __all__ = ["APPEND_DELAY_NS", "FLUSH_INTERVAL_NS", "HELD_BYTES_MAX", "REQUESTER_PRIORITY_NS", "ThriftySender"]
@@ -59,13 +59,17 @@ class ThriftySender:
     Args:
         raft: the Raft core; read-only.
         send: tries to deliver a message.
+        on_commit_sent: called with a follower and the commit index that its delayed entries now carry.
 
     Attributes:
         deadline: when to call ``flush_due``; None while nothing is held.
     """
 
-    def __init__(self, raft: Raft, send: Callable[[NodeId, PeerMessage], None]) -> None:
+    def __init__(
+        self, raft: Raft, send: Callable[[NodeId, PeerMessage], None], on_commit_sent: Callable[[NodeId, int], None]
+    ) -> None:
         self._raft = raft
+        self._on_commit_sent = on_commit_sent
         self._send = send
         self._delayed_peers: dict[NodeId, None] = {}
         self._forwarded_at: dict[NodeId, int] = {}
@@ -169,7 +173,13 @@ class ThriftySender:
 
     def _flush(self, to: NodeId) -> None:
         self._held_bytes.pop(to, None)
-        for message in _merge_appends(self._held.pop(to)):
+        messages, raft = _merge_appends(self._held.pop(to)), self._raft
+        last = messages[-1]
+        if last.entries and last.leader_commit < raft.commit_index and last.term == raft.current_term:
+            # The entries were committed while they waited, and the follower can apply them without a second message.
+            messages[-1] = _join(last, last, last.entries, raft.commit_index)
+            self._on_commit_sent(to, raft.commit_index)
+        for message in messages:
             self._send(to, message)
         if not self._held:
             self.deadline = None
@@ -185,16 +195,19 @@ def _merge_appends(messages: list[AppendEntries]) -> list[AppendEntries]:
         if message.term != first.term or message.prev_log_index != first.prev_log_index + len(entries):
             return messages
         entries += message.entries
-    joined = AppendEntries(
+    return [_join(first, last, tuple(entries), last.leader_commit)]
+
+
+def _join(first: AppendEntries, last: AppendEntries, entries: tuple[Entry, ...], commit: Index) -> AppendEntries:
+    return AppendEntries(
         term=first.term,
         prev_log_index=first.prev_log_index,
         prev_log_term=first.prev_log_term,
-        leader_commit=last.leader_commit,
+        leader_commit=commit,
         round=last.round,
-        entries=tuple(entries),
+        entries=entries,
         stamp=last.stamp,
     )
-    return [joined]
 
 
 def _advances_progress(progress: Progress, reply: AppendEntriesReply) -> bool:

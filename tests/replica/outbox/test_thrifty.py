@@ -83,6 +83,18 @@ def test_no_commit_update_is_sent_between_a_commit_and_the_next_write() -> None:
     assert not any(one.arrival_times for one in notices)
 
 
+def test_lone_write_takes_five_messages() -> None:
+    """Two entries and their acknowledgements, and a commit update for the fast follower, which does not reply."""
+    recording, _, _ = run(calls=3, every=47)
+    steps = [step for step in recording.steps if 0 <= step.at - recording.requests[2].at < 12 * MS]
+    received = [step.event.message for step in steps if isinstance(step.event, Receive)]
+    appends = [message for message in received if isinstance(message, AppendEntries)]
+    index = appends[0].prev_log_index + 1
+
+    assert len(received) == 5
+    assert sorted((len(each.entries), each.leader_commit - index) for each in appends) == [(0, 0), (1, -1), (1, 0)]
+
+
 def test_held_entries_arrive_as_one_message() -> None:
     recording, _, _ = run()
     messages = [step.event.message for step in recording.steps if isinstance(step.event, Receive)]
@@ -125,7 +137,7 @@ def make_holding_sender():
     raft = record_run(read_schedule(HEAD % (3, "true", 1)))[2].leader().replica.raft
     state = raft.state
     peer, last, sent = next(iter(state.progress)), state.commit_index, []
-    sender = ThriftySender(raft, lambda _, message: sent.append(message))
+    sender = ThriftySender(raft, lambda _, message: sent.append(message), lambda *_: None)
     entries = AppendEntries(
         term=state.current_term, prev_log_index=0, prev_log_term=0, leader_commit=0, round=0, entries=(ENTRY,)
     )
@@ -145,7 +157,7 @@ def test_nearly_due_entries_are_sent_after_a_stored_message() -> None:
     sender.send(soonest - 1, "another", stored)
     sender.send(soonest, "another", stored)
 
-    assert sent[1:] == [stored, stored, entries]
+    assert sent[1:] == [stored, stored, attrs.evolve(entries, leader_commit=1)]
 
 
 def test_follower_that_rejects_entries_is_no_longer_delayed() -> None:
