@@ -149,6 +149,31 @@ def test_reactor_lingers_only_if_allowed_and_no_task_is_due(others: str) -> None
     assert any(poller.waits) is (others == "idle")
 
 
+@pytest.mark.parametrize(("apart_s", "lingers"), [(0.0005, 5), (0.01, 1)])
+def test_reactor_stops_lingering_after_input_that_comes_alone(apart_s: float, lingers: int) -> None:
+    clock, waits = trio.testing.MockClock(), []
+
+    class Alone(BusyPoller):
+        async def wait(self) -> None:
+            if len(self.waits) == 5:
+                self.scope.cancel()
+            self.waits.append(0)
+            await trio.testing.wait_all_tasks_blocked()
+            clock.jump(apart_s)
+
+        def poll(self, wait_s: float = 0.0) -> bool:
+            waits.append(wait_s)
+            return False
+
+    async def look() -> None:
+        poller = Alone()
+        with trio.CancelScope() as poller.scope:
+            await Reactor(poller, lambda: True).run()
+
+    trio.run(look, clock=clock)
+    assert waits.count(LINGER_S) == lingers
+
+
 @pytest.mark.parametrize("wanted", [False, True])
 def test_busy_reactor_uses_long_slices_unless_tasks_ran_recently(wanted: bool) -> None:
     """Each iteration takes 0.1 ms here."""
