@@ -27,7 +27,7 @@ from huton.raft.messages import (
 )
 from huton.raft.types import Configuration, EntryKind, NodeId, Role
 from huton.sim.checks.reference_quorum import voter_sets
-from huton.sim.recorder import CoreState, StepRecord
+from huton.sim.recorder import CoreState, SoleCommit, StepRecord
 
 __all__ = ["SpecStep", "SpecTrace", "Value", "make_trace"]
 
@@ -119,6 +119,8 @@ class _Translator:
         self._previous_state: dict[NodeId, CoreState] = {}
         # Each node's pending disk writes, as the specification counts them.
         self._writes: dict[NodeId, list[int]] = {node: [] for node in nodes}
+        # The nodes whose drivers are writing an entry that the core does not know yet.
+        self._ahead: set[NodeId] = set()
 
     def steps(self, records: Sequence[StepRecord]) -> Iterator[SpecStep]:
         for position, record in enumerate(records):
@@ -132,7 +134,7 @@ class _Translator:
                 node=node,
                 action=action,
                 arguments=arguments,
-                core=self._core_values(record),
+                core={} if record.node in self._ahead else self._core_values(record),
                 sent=tuple(sent),
                 votes_and_matches=self._votes_and_matches(record.after),
             )
@@ -159,8 +161,12 @@ class _Translator:
         before, after, event = self._previous_state.get(record.node), record.after, record.event
         if event is None or before is None:
             self._writes[record.node].clear()
+            self._ahead.discard(record.node)
             if before is not None:
                 yield "new_state", (after.commit_index,)
+            return
+        if isinstance(event, SoleCommit):
+            yield from self._sole_commit_actions(record.node, event, after)
             return
         yield from self._track_writes(record)
         if any(isinstance(effect, MessageRefused) for effect in record.effects):
@@ -189,6 +195,16 @@ class _Translator:
                 yield "handle_propose", (after.last_index - before.last_index,)
             case _:
                 yield from self._state_change_actions(before, after, event)
+
+    def _sole_commit_actions(self, node: NodeId, event: SoleCommit, after: CoreState) -> Iterator[Action]:
+        """Yield the ordinary actions for a commit in one step. No follower's acknowledgement counts."""
+        if event.is_finished:
+            self._ahead.discard(node)
+            yield "persisted", ()
+            yield "maybe_commit", (self._match_index({}), after.commit_index)
+        else:
+            self._ahead.add(node)
+            yield "handle_propose", (1,)
 
     def _track_writes(self, record: StepRecord) -> Iterator[Action]:
         """Track the node's pending writes, and yield ``persisted`` for each that is now synced."""

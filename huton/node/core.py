@@ -530,6 +530,7 @@ class NodeCore:
         )
         admission = JobAdmission(replica, driver.disk.recent_free_space, lambda: self.is_broker)
         replica.writes.queue.admit = RefusalLog(self.env.clock, admission.check).admit
+        replica.sole_member.may_refuse = admission.may_refuse
         self._snapshot_transfers = SnapshotTransfers(
             self.env, self._storage, driver, self.transport.connect, self.peers.protocol_version
         )

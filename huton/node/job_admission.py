@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import logging
 from collections import OrderedDict
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
+from operator import itemgetter
 from typing import Final
 
 from huton.base.text import quote_bytes
@@ -56,6 +57,7 @@ PUSH_TAGS: Final = tuple([kind.__struct_config__.tag for kind in (Call, ScriptCa
 """The second byte of the encoded commands that can push."""
 
 _ALL_TAGS: Final = frozenset(CHECKED_TAGS + PUSH_TAGS)
+_tag: Final = itemgetter(1)
 
 
 class RefusalLog:
@@ -107,21 +109,34 @@ class JobAdmission:
                 pass  # Writing or applying the command reports the error.
         self._admitted_bytes += size
 
+    def may_refuse(self, commands: Sequence[bytes], size: int) -> bool:
+        """Return False if ``check`` would admit all of *commands*, which have *size* bytes, while none is pending."""
+        tags = set(map(_tag, commands))
+        if size <= SMALL_BYTES and _ALL_TAGS.isdisjoint(tags):
+            return False
+        _, _, is_tight_for_pushes, is_tight_for_puts = self._measure(self._free_space(), size, 0)
+        return is_tight_for_pushes or (is_tight_for_puts and not tags.isdisjoint(CHECKED_TAGS))
+
+    def _measure(self, space: FreeSpace, size: int, pending_bytes: int) -> tuple[int, int, bool, bool]:
+        """Return the unsaved bytes, the most space to keep for a backlog, and whether to examine pushes and puts."""
+        # Pages are only partly filled, so data can need twice its size.
+        unsaved = self._replica.overlay.bytes_total + 2 * (pending_bytes + size)
+        spare, used = space.state - unsaved - space.reserve, space.state_used + unsaved
+        # Only a broker keeps as much space as a work queue does. Elsewhere, a long list need not be a backlog.
+        finish_max = used if self._is_broker() else 0
+        # A short command can store the data again, as an index or a copy, and a script can generate data.
+        is_tight = spare < TRIAL_BYTES or (spare < used and spare < max(finish_max, COPY_BYTES))
+        return unsaved, finish_max, is_tight, spare <= used + JOB_OVERHEAD_BYTES * size
+
     def _check_jobs(self, command: bytes, pending_bytes: int) -> None:
         space = self._free_space()
         if len(command) > max(SMALL_BYTES, space.reserve // 4):
             _check_fits(command, space.state + space.reserve - self._replica.overlay.bytes_total - pending_bytes)
-        # Pages are only partly filled, so data can need twice its size.
-        unsaved = self._replica.overlay.bytes_total + 2 * (pending_bytes + len(command))
-        room, used = space.state - unsaved, space.state_used + unsaved
-        # Only a broker keeps as much space as a work queue does. Elsewhere, a long list need not be a backlog.
-        finish_max = used if self._is_broker() else 0
-        # A short command can store the data again, as an index or a copy, and a script can generate data.
-        spare = room - space.reserve
-        if (spare < TRIAL_BYTES or (spare < used and spare < max(finish_max, COPY_BYTES))) and command[1] in PUSH_TAGS:
+        unsaved, finish_max, is_tight_for_pushes, is_tight_for_puts = self._measure(space, len(command), pending_bytes)
+        if is_tight_for_pushes and command[1] in PUSH_TAGS:
             self._claims.release(self._admitted_bytes - pending_bytes)
-            self._check_pushes(command, space, room, finish_max)
-        if spare <= used + JOB_OVERHEAD_BYTES * len(command) and command[1] in CHECKED_TAGS:
+            self._check_pushes(command, space, space.state - unsaved, finish_max)
+        if is_tight_for_puts and command[1] in CHECKED_TAGS:
             _check_puts(self._replica, command, space, unsaved)
 
     def _check_pushes(self, command: bytes, space: FreeSpace, room: int, finish_max: int) -> None:

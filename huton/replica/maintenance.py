@@ -89,6 +89,12 @@ class LeaderMaintenance:
         due = self._next_due()
         return None if due is None else due[0]
 
+    def is_due_within(self, duration_ns: int) -> bool:
+        """Return whether the state machine needs a command at most *duration_ns* after the last applied entry."""
+        overlay = self._applied.overlay
+        due = None if self._machine is None else self._machine.next_maintenance(overlay)
+        return due is not None and due[0] <= overlay.cluster_time + duration_ns
+
     def pop_due_entry(self, now: int) -> bytes | None:
         """Return the entry to propose now, if one is due. The caller must then call ``on_proposed``."""
         due = self._next_due()
@@ -157,7 +163,7 @@ class LeaderMaintenance:
         raft, applied = self._raft, self._applied
         if raft.stepped_at is None or not applied.revisions.is_counted or (raft.disk_full and applied.is_full):
             return None
-        if applied.is_full:
+        if applied.is_blocked_on_checkpoint:
             # Probe even if committed entries are waiting to be applied: they are already on disk.
             return self._written_at + self._disk_probe_interval_ns, b"", 0
         if applied.index < self._wait_index:

@@ -55,6 +55,7 @@ EVENTS: Final = {
     "committed": "a leader's commit index advanced",
     "before_sync": "a log write started",
     "after_sync": "a log write was synced",
+    "sole_write_begun": "the only member started to write an entry that it commits in one step",
     "write_deferred": "a write was deferred because the disk was full",
     "storage_full": "a write failed with StorageFull",
     "write_answered": "a write returned a result",

@@ -48,7 +48,7 @@ ROTATIONS: Final = (
     *_short_runs("core", {
         "elections": 32, "reconfigurations": 36, "full-disks": 26, "versions": 16, "catch-ups catch-ups divergence": 12,
         "moments": 16, "restarts": 14, "tails": 10, "recoveries": 9, "mixed-elections": 5, "members": 2, "downtime": 14,
-        "duplicates": 16, "overlaps": 22,
+        "duplicates": 16, "overlaps": 22, "alone": 8,
     }),
     # The API: 6,000 events per run. Most of its bugs show in the first few runs that use the feature.
     *_short_runs("core", {

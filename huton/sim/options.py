@@ -258,6 +258,8 @@ class Options:
         thrifty: whether to delay sending entries that no request is waiting for, as real nodes do. See
             ``huton.replica.outbox.outbox``.
         turns: whether a member batches requests with other events that arrive at about the same time, as real nodes do.
+        sole_commits: the share of its writes that a cluster's only member commits in one step, if it may. See
+            ``huton.replica.sole_member``.
         shortcuts: whether a follower that forms a majority with the leader commits a write that it forwarded once both
             have it on disk, without waiting for the leader's commit index. Real nodes do this. See
             ``huton.raft.follower_commit``.
@@ -298,6 +300,7 @@ class Options:
     rare_heartbeats: bool = False
     thrifty: bool = False
     turns: bool = False
+    sole_commits: float = fraction_field()
     shortcuts: bool = False
     request_timeout_ns: int = min_field(MS, 2 * SECOND)
     append_bytes_max: int = 1 << 18

@@ -17,14 +17,14 @@ from huton.raft.effects import Effect
 from huton.raft.events import Event
 from huton.raft.log import RaftLog
 from huton.raft.state import RaftState
-from huton.raft.types import Configuration, Index, NodeId, Role, Term, TermRun
+from huton.raft.types import Configuration, Entry, Index, NodeId, Role, Term, TermRun
 from huton.sim.runner import RunStopped
 from huton.sim.trace import Trace
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["CoreState", "StepRecord", "StepRecorder"]
+__all__ = ["CoreState", "SoleCommit", "StepRecord", "StepRecorder"]
 
 
 @attrs.frozen(kw_only=True)
@@ -59,6 +59,13 @@ class CoreState:
 
 
 @attrs.frozen(kw_only=True)
+class SoleCommit:
+    """A half of a commit in one step: the driver starts to write the entry, or the core learns that it is durable."""
+
+    is_finished: bool
+
+
+@attrs.frozen(kw_only=True)
 class StepRecord:
     """One step of a Raft core, or the start of a process.
 
@@ -72,7 +79,7 @@ class StepRecord:
 
     at: int
     node: NodeId
-    event: Event | None
+    event: Event | SoleCommit | None
     effects: tuple[Effect, ...]
     after: CoreState
 
@@ -91,19 +98,23 @@ class StepRecorder(Trace):
         self._records_max = records_max
         self.nodes: tuple[NodeId, ...] = ()
         self.initial_configuration = Configuration(())
+        self._cores: dict[str, Raft] = {}
         self.records: Final[list[StepRecord]] = []
 
     def on_event(self, now: int, event: str, name: str) -> None:
         """Stop the run when a member's disk is rolled back: ``Raft.tla`` does not model loss of durable state."""
         if event == "revert":
             raise RunStopped
+        if event == "sole_write_begun":
+            self._record(now, self._cores[name], SoleCommit(is_finished=False), [])
 
     def on_start(self, member: SimMember) -> None:
         """Record the initial state of the process of *member*, and start recording each step of its Raft core."""
         if member.replica is None:
             return  # The member found its disk corrupt and did not start.
         raft, world = member.replica.raft, member.world
-        original_step = raft.step
+        self._cores[member.name] = raft
+        original_step, original_commit = raft.step, raft.commit_alone
         self.nodes, self.initial_configuration = tuple(world.ids.values()), world.checks.run_state.initial_configuration
 
         def step(now: int, event: Event) -> list[Effect]:
@@ -111,11 +122,17 @@ class StepRecorder(Trace):
             self._record(world.now, raft, event, effects)
             return effects
 
+        def commit_alone(entry: Entry) -> Index:
+            index = original_commit(entry)
+            self._record(world.now, raft, SoleCommit(is_finished=True), [])
+            return index
+
         # Patch the instance, so that neither the replica nor the core needs to know about the recorder.
         raft.step = step  # type: ignore[method-assign]
+        raft.commit_alone = commit_alone  # type: ignore[method-assign]
         self._record(world.now, raft, None, [])
 
-    def _record(self, at: int, raft: Raft, event: Event | None, effects: list[Effect]) -> None:
+    def _record(self, at: int, raft: Raft, event: Event | SoleCommit | None, effects: list[Effect]) -> None:
         state = raft.state
         record = StepRecord(at=at, node=state.id, event=event, effects=tuple(effects), after=_capture_core_state(state))
         self.records.append(record)

@@ -29,6 +29,8 @@ NOT_LOWERED: Final = {
     *("BATCH_JOBS_MAX", "JOB_BYTES_MAX", "PRIORITY_MAX", "TRIES_MAX", "QUEUE_NAME_BYTES_MAX"),
     # Beyond this backlog, writes wait as they do at ``requests_bytes_max``.
     "BACKLOG_BYTES_MAX",
+    # ``append_bytes_max`` lowers this limit of a commit in one step too.
+    "ENTRY_BYTES_MAX",
     # The cache of compiled scripts belongs to the process, and does not affect results.
     "CACHE_TOKENS_MAX",
     # Limits that change replies, which the models do not predict. tests/kv/redis/test_calls.py checks the refusals.

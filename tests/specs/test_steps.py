@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from huton.sim.recorder import SoleCommit
 from huton.sim.schedule import SECOND
 from specs.steps import SpecTrace
 from specs.tlc import SPECS_DIR
@@ -43,6 +44,21 @@ def test_a_crash_is_a_new_state() -> None:
     )
 
     assert actions_of(record_trace("crash", schedule)).count("new_state") == 1
+
+
+def test_a_commit_in_one_step_is_three_ordinary_actions() -> None:
+    trace = record_trace(
+        "alone",
+        calm_schedule(duration_ns=2 * SECOND, nodes=1, sole_commits=1.0, data_version=10, build_version=10),
+        100,
+    )
+    steps = [step for step in trace.steps if isinstance(trace.records[step.record].event, SoleCommit)]
+
+    assert [(step.action, bool(step.core)) for step in steps[:3]] == [
+        ("handle_propose", False),
+        ("persisted", False),
+        ("maybe_commit", True),
+    ]
 
 
 def test_each_record_ends_in_one_step_that_is_compared() -> None:

@@ -55,7 +55,11 @@ class ExpiryConsistency(Check):
     def on_scan(self, member: SimMember, index: Index, view: ScanObservation) -> None:
         if view.bucket != TTL_BUCKET:
             return
-        found, expected = [(entry.key, entry.value, entry.mod_revision) for entry in view.found], self._model.at(index)
+        # While the next entry is applied in slices, reads already use its time.
+        is_applying = member.replica is not None and member.replica.is_applying
+        later_time = member.storage.entries[index - member.storage.base.index].stamp if is_applying else 0
+        found = [(entry.key, entry.value, entry.mod_revision) for entry in view.found]
+        expected = self._model.at(index, later_time)
         if found != expected:
             raise self.violation(f"{member.name} scans keys at index {index}: expected {expected}, got {found}")
 

@@ -184,6 +184,41 @@ class SimDisk(Generic[MemberT]):
         self.queue.persist(effect)
         self._start_write()
 
+    def start_append(self, write: Persist, on_synced: Callable[[], None]) -> bool:
+        """Start *write* outside the queue, as a blocking call does. Return False if the disk is slow or filling up.
+
+        The write takes no time, but faults can occur before its sync.
+        """
+        assert self._member.replica is not None
+        is_reported_full = self._member.replica.raft.disk_full
+        if self.slowdowns or self._stalled_by or (self._filled_by and not is_reported_full):
+            return False
+        if is_reported_full or not self.queue.idle:
+            raise Violation(
+                "disk-known", f"{self._member.name} appends directly to a log that is full or being written"
+            )
+        self._storage.write([write])
+        self._world.record_event("sole_write_begun", self._member)
+        self._world.record_event("before_sync", self._member)
+        self._world.call_later(0, partial(self._finish_append, self._member.incarnation, on_synced))
+        return True
+
+    def _finish_append(self, incarnation: int, on_synced: Callable[[], None]) -> None:
+        if self._member.incarnation != incarnation or self._member.replica is None:
+            return
+        if self.fail_next_sync:
+            self._fail_sync(0)
+            return
+        self._storage.sync()
+        self._world.record_event("after_sync", self._member)
+        on_synced()
+
+    def _fail_sync(self, seq: int) -> None:
+        self._storage.fail_sync()
+        self.failed = True
+        self._member.step(PersistFailed(seq, "injected: the sync failed"))
+        self._world.on_process_exit(self._member)
+
     def _start_write(self) -> None:
         """Start the next queued write, if one is ready."""
         write = self.queue.next_write()
@@ -205,11 +240,7 @@ class SimDisk(Generic[MemberT]):
     def _finish_write(self, write: Sequence[Persist] | PersistSnapshot) -> None:
         member = self._member
         if self.fail_next_sync:
-            self._storage.fail_sync()
-            last = write if isinstance(write, PersistSnapshot) else write[-1]
-            self.failed = True
-            member.step(PersistFailed(last.seq, "injected: the sync failed"))
-            self._world.on_process_exit(member)
+            self._fail_sync((write if isinstance(write, PersistSnapshot) else write[-1]).seq)
             return
         self._storage.sync()
         if isinstance(write, PersistSnapshot):

@@ -29,10 +29,11 @@ from huton.raft.effects import (
 )
 from huton.raft.events import PeerUnreachable, SnapshotReceived, SnapshotSent, Timeout
 from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVote, RequestVote, RequestVoteReply
-from huton.raft.types import DATA_VERSION, NodeId, RequestId, Role, Term
+from huton.raft.types import DATA_VERSION, Entry, Index, NodeId, RequestId, Role, Term
 from huton.replica import (
     Answer,
     Checkpoint,
+    Effect,
     Event,
     LocalReadReady,
     PeerReachable,
@@ -73,7 +74,7 @@ class SimInbox:
     @property
     def is_open(self) -> bool:
         """Whether new input is handled immediately rather than queued."""
-        return not self._waiting and self._world.now >= self._member.paused_until
+        return not (self._waiting or self._member.is_blocked) and self._world.now >= self._member.paused_until
 
     def put(self, action: Callable[[], object], source: str = "") -> None:
         """Call *action* now, or queue it if the process is paused. A crash discards queued actions."""
@@ -100,7 +101,7 @@ class SimInbox:
     def _wake(self, incarnation: int) -> None:
         """Handle one queued input. Each input is a separate step, so that a fault can occur between two inputs."""
         member, world = self._member, self._world
-        if member.incarnation != incarnation or member.replica is None or not self._waiting:
+        if member.incarnation != incarnation or member.replica is None or member.is_blocked or not self._waiting:
             return
         if world.now >= member.paused_until:
             self._wake_count += 1
@@ -212,6 +213,7 @@ class SimMember:
         lost_reason: why the member is permanently lost, or "" if it is not.
         removal: the last notice that the member was removed, or None.
         paused_until: the virtual time until which the process is paused.
+        is_blocked: whether the process is waiting for the sync of a commit in one step.
         build_version: the newest data format version that the member can read.
         protocol: the protocol version that the member speaks.
         expect: the autopilot setting of the member's next process.
@@ -231,6 +233,8 @@ class SimMember:
         self.lost_reason = ""
         self.removal: Removed | None = None
         self.paused_until = 0
+        self.is_blocked = False
+        self._sole_attempts = 0
         self.build_version = world.options.build_version
         self.protocol = world.options.protocol
         self.expect = world.options.expect
@@ -287,7 +291,7 @@ class SimMember:
         self._transfers_by_peer.clear()
         self._inbox.clear()
         self.connected_peers.clear()
-        self.paused_until = 0
+        self.paused_until, self.is_blocked = 0, False
         self._timer_at = None
         self.drop_clients()
         self.world.checks.on_crash(self)
@@ -467,8 +471,12 @@ class SimMember:
         replica = self.replica
         if replica is None:
             return
+        now = self.clock.read(self.world.now)
+        if not (type(event) is Submit and self.world.options.sole_commits and self._start_alone(replica, now, event)):
+            self._step_replica(replica, now, event)
+
+    def _step_replica(self, replica: Replica, now: int, event: Event) -> None:
         world = self.world
-        now = self.clock.read(world.now)
         more = self._outbox.observe(event)
         try:
             effects = replica.step(now, event, more=more)
@@ -485,6 +493,41 @@ class SimMember:
                 _EFFECT_HANDLERS[type(effect)](self, effect)
         replica.watchers.dispatch(now)
         self._set_timer()
+
+    def _start_alone(self, replica: Replica, now: int, event: Submit) -> bool:
+        """Start to commit the writes in one step, if chance and the replica allow it; return whether they did."""
+        world = self.world
+        self._sole_attempts += 1
+        is_tried = event.requests and world.rng.chance(
+            world.options.sole_commits, "sole", self.name, self._sole_attempts
+        )
+        entry = replica.sole_member.prepare(now, [source for _, source in event.requests]) if is_tried else None
+        if entry is None:
+            return False
+        index = Index(replica.raft.applied + 1)
+        write = Persist(seq=0, hard_state=None, truncate_from=None, first_index=index, entries=(entry,))
+        self.is_blocked = self.disk.start_append(write, partial(self._commit_alone, replica, now, event, entry))
+        if self.is_blocked:
+            world.record_step(self, replica.raft.state, END_OF_BATCH, [write])
+        return self.is_blocked
+
+    def _commit_alone(self, replica: Replica, now: int, event: Submit, entry: Entry) -> None:
+        world = self.world
+        self.is_blocked = False
+        self._inbox.resume()
+        results = replica.sole_member.commit(now, entry)
+        if results is None:
+            self._step_replica(replica, now, event)
+            return
+        checkpoint = replica.due_checkpoint()
+        effects: list[Effect] = [] if checkpoint is None else [checkpoint]
+        effects += [Answer(id, result) for (id, _), result in zip(event.requests, results, strict=True)]
+        world.record_step(self, replica.raft.state, event, effects)
+        for effect in effects:
+            _EFFECT_HANDLERS[type(effect)](self, effect)
+        replica.watchers.dispatch(now)
+        if replica.is_deadline_near() or replica.watchers.deadline() is not None:
+            self._set_timer()
 
     def _save_clock(self, replica: Replica, now: int) -> None:
         record = changed_record(replica.raft, self._clock_record, now, now + self.clock.wall_offset, self._boot_id)

@@ -103,8 +103,11 @@ class ExpiryModel:
             for entry in run_state.initial_keys(TTL_BUCKET)
         }
 
-    def at(self, index: int) -> list[tuple[bytes, bytes, int]]:
-        """Return (key, value, revision) for each key that exists after log entry *index*, sorted by key."""
+    def at(self, index: int, later_time: int = 0) -> list[tuple[bytes, bytes, int]]:
+        """Return (key, value, revision) for each key that exists after log entry *index*, sorted by key.
+
+        Omit the keys that expire by *later_time*.
+        """
         commands = self._run_state.commands
         while self._applied_count < len(commands) and commands[self._applied_count][0] <= index:
             self._apply(*commands[self._applied_count])
@@ -113,7 +116,7 @@ class ExpiryModel:
         for key in sorted(self._keys):
             version = next((version for version in reversed(self._keys[key]) if version.index <= index), None)
             if version is not None and version.value is not None and self._is_live(version, index):
-                found.append((key, version.value, version.revision))
+                found += [] if 0 < version.expiry <= later_time else [(key, version.value, version.revision)]
         return found
 
     def _is_live(self, version: KeyVersion, index: int) -> bool:
