@@ -104,8 +104,10 @@ class LimitOptions:
     connection_sessions: int = _limit("SESSIONS_MAX", "rpc.server_protocol")
     redis_run_commands: int = _limit("RUN_COMMANDS_MAX", "server.redis.connection")
     redis_flush_bytes: int = _limit("FLUSH_BYTES", "server.redis.connection")
-    redis_batch_keys: int = _limit("BATCH_KEYS_MAX", "server.redis.write_batching", "server.redis.pipeline")
-    redis_batch_bytes: int = _limit("BATCH_BYTES_MAX", "server.redis.write_batching")
+    redis_batch_keys: int = _limit(
+        "BATCH_KEYS_MAX", "server.redis.write_batching", "server.redis.pipeline", "server.redis.bulk"
+    )
+    redis_batch_bytes: int = _limit("BATCH_BYTES_MAX", "server.redis.write_batching", "server.redis.bulk")
     redis_fast_path_bytes: int = _limit("SINGLE_COMMAND_BYTES_MAX", "server.redis.resp", "server.redis.fast_path")
 
 

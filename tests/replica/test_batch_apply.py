@@ -142,6 +142,23 @@ def test_batched_additions_equal_separate_ones(seed: int, monkeypatch) -> None:
         assert together.apply(commands) == apart.apply(commands)
 
 
+@pytest.mark.parametrize("page_entries", [3, 64])
+def test_runs_of_pushes_equal_separate_ones(page_entries: int, monkeypatch) -> None:
+    """Runs cross page splits, and end at another end, key, bucket or number of elements."""
+    random = Random(page_entries)
+    monkeypatch.setattr(tree, "PAGE_ENTRIES_MAX", page_entries)
+    together, apart = [Member(machine, DATA_VERSION, 1 << 24) for machine in (KeyValueMachine(), one_by_one())]
+    for first in range(1, 1_000, 200):
+        calls = []
+        for _ in range(5):
+            bucket, name, key = random.choice([b"a"] * 5 + [b"b"]), random.choice([b"LPUSH", b"RPUSH"]), b"l"
+            head = random.choice([(name, key)] * 4 + [(name, b"other"), (name, key, b"extra"), (b"LPOP", key)])
+            values = [b"%0*d" % (random.choice([1, 1, 600]), number) for number in range(random.choice([1, 3, 35]))]
+            calls += [Call(bucket, (*head, value)) for value in values]
+        commands = list(enumerate(map(encode_command, calls), first))
+        assert together.apply(commands) == apart.apply(commands)
+
+
 @pytest.mark.parametrize("write", [SET, PUSH])
 def test_consecutive_writes_are_applied_as_a_batch(write: bytes) -> None:
     class RunsOnly:

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from huton.errors import Overloaded, RequestError
-from huton.kv.commands import VALUE_BYTES_MAX, frees_space
+from huton.kv.commands import VALUE_BYTES_MAX, SetSizeLimit, encode_command, frees_space
 from huton.kv.machine import KeyValueMachine
 from huton.raft.effects import Persist
 from huton.raft.events import Persisted, Timeout
@@ -21,7 +21,7 @@ from huton.raft.types import DATA_VERSION, NodeId, RaftConfig, RequestId, Role
 from huton.replica import Answer, CommandSource, Event, LocalReadReady, Replica, ReplicaConfig, Submit, SubmitReads
 from huton.server.common.listener import ConnectionStats
 from huton.server.common.reply_budget import ReplyBudget
-from huton.server.redis import write_batching
+from huton.server.redis import bulk, write_batching
 from huton.server.redis.connection import RedisConnection
 from huton.server.redis.pipeline import execute_run
 from huton.server.redis.server_state import ServerState
@@ -199,6 +199,45 @@ def test_run_is_equivalent_to_sequential_commands(sent: list[tuple[str, ...]], k
         assert answered.startswith(reply), command
         answered = answered.partition(b"\r\n")[2] if reply == b"-" else answered[len(reply) :]
     assert not answered
+
+
+class BulkNode(SingleNode):
+    """Also accepts many commands in one call."""
+
+    value_bytes_max = 5_000
+
+    async def submit_all(self, commands: list[bytes]) -> list[object]:
+        ids = [self.new_id() for _ in commands]
+        self.writes += zip(ids, commands, strict=True)
+        return [self.answer(Waiting(id)) for id in ids]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_uniform_runs_have_the_replies_and_records_of_other_runs(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Some runs have a bad key, a large value, a wrong type or another length, or meet a size limit."""
+    random, sent = Random(seed), []
+    for name in random.sample([b"SET", b"SET", b"set", b"LPUSH", b"RPUSH", b"SADD", b"HSET", b"ZADD", b"INCRBY"], 9):
+        middle = [b"1"] if name in (b"HSET", b"ZADD") else []
+        run = [[name, name + b"%d" % random.randrange(2), *middle, b"%d" % random.randrange(9)] for _ in range(9)]
+        odd = random.choice(run)
+        position, word = random.choice(
+            [(1, b""), (1, bytes(600)), (-1, bytes(5_001)), (-1, bytes(4_000)), (1, b"SET0")]
+        )
+        odd[position:] = random.choice([odd[position:], [*odd[position:], b"NX"], [word, *odd[position:][1:]]])
+        sent.append(b"".join(map(packed, run)))
+
+    def serve() -> tuple[list[bytes], list[tuple[bytes, bytes]]]:
+        node, connection = connect(DATA_VERSION, BulkNode)
+        if seed == 3:
+            run_to_completion(node, node.submit(encode_command(SetSizeLimit(connection.session.bucket, 3_000))))
+        return [exchange(node, connection, data) for data in sent], list(node.state().scan(b"a", None))
+
+    in_bulk = serve()
+    monkeypatch.setattr(bulk, "COMMANDS_MIN", 1_000)
+    monkeypatch.setattr("huton.server.redis.connection._is_uniform", lambda *_: False)
+    monkeypatch.setattr("huton.server.redis.connection._encode_uniform", lambda _: b"")
+
+    assert in_bulk == serve()
 
 
 def test_writes_do_not_wait_for_one_another() -> None:

@@ -52,6 +52,13 @@ def test_commands_round_trip(sent: list[Command], cuts: list[int]) -> None:
     assert parse(*chopped(data, cuts)) == (sent, None)
 
 
+def test_uniform_pipeline_with_any_wrong_byte_parses_as_it_does_byte_by_byte() -> None:
+    stream = packed([b"SET", b"k", b"value"]) * 4 + packed([b"SET", b"k", b"a\r\nb"])
+    for at in range(len(stream)):
+        data = stream[:at] + b"2" + stream[at + 1 :]
+        assert parse(data) == parse(*[bytes([byte]) for byte in data])
+
+
 def test_a_stream_can_be_cut_at_every_byte() -> None:
     """A command is complete with its last byte, and not before."""
     data = packed([b"SET", b"k", b"a\r\n*1\r\n$4\r\nb"]) + b"PING  'x y'\r\n" + packed([b"GET", b""])
