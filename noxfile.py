@@ -613,6 +613,7 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
         default="-m 'not long'",
     ),
     "forks": Check(PYTEST, gate=Form("-m 'slow and not long' tests/bridge/test_processes.py", 0.4)),
+    "cost": Check("python -m tests.cost", gate=Form("", 0.2)),
     "project": Check(
         sample_project,
         release=Form("", 1.7),
