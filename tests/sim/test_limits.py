@@ -29,6 +29,8 @@ NOT_LOWERED: Final = {
     *("BATCH_JOBS_MAX", "JOB_BYTES_MAX", "PRIORITY_MAX", "TRIES_MAX", "QUEUE_NAME_BYTES_MAX"),
     # Beyond this backlog, writes wait as they do at ``requests_bytes_max``.
     "BACKLOG_BYTES_MAX",
+    # The size of the leader's own entries, which no load changes.
+    "EMPTY_COMMAND_BYTES_MAX",
     # ``append_bytes_max`` lowers this limit of a commit in one step too.
     "ENTRY_BYTES_MAX",
     # The cache of compiled scripts belongs to the process, and does not affect results.
