@@ -400,8 +400,8 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "pytest": Check(
         parallel_pytest,
         commit=f"{QUICK} -k 'not {WAITING}' -n {2 * JOBS}",
-        gate=Form(f"-m 'not long' -k 'slow or {WAITING}'", 21.5),
-        release=Form("-m long", 16),
+        gate=Form(f"-m 'not long' -k 'slow or {WAITING}'", 20),
+        release=Form("-m long", 19),
     ),
     "timing": Check(
         timing_tests,

@@ -91,7 +91,7 @@ class EmbeddedProcess:
         self.process.stdin.flush()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_no_acknowledged_write_is_lost_when_one_is_killed(tmp_path: Path) -> None:
     """The other two keep writing, and the restarted process catches up."""
     peers = free_addresses(3)

@@ -81,7 +81,7 @@ def wait_for_step_down(leader: Agent, term: int) -> None:
     wait_until(has_stepped_down)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("deposed", [True, False], ids=["deposed", "gives up"])
 def test_leader_survives_stepping_down_twice(tmp_path: Path, deposed: bool) -> None:
     """The prototype crashed on a leader change.

@@ -18,7 +18,7 @@ def member_roles(child: Agent) -> dict[str, str]:
     return {one["name"]: one["part"] for one in child.client.members()}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_all_machines_are_replaced_under_load(tmp_path: Path) -> None:
     """All acknowledged writes remain after the last initial member is removed."""
     initial_members = make_agents(["a", "b", "c"], tmp_path)

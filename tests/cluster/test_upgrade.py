@@ -68,7 +68,7 @@ def data_version(child: Agent) -> int:
     return int(child.client.status()["data_version"])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.skipif(
     not configurations.__file__.endswith(".py"), reason="DATA_VERSION cannot be patched in compiled modules"
 )

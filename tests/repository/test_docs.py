@@ -398,9 +398,15 @@ def check_command(shell: Shell, block: Block, command: str, expected: str) -> bo
 # ------------------------------------------------------------------- examples
 
 
+SEARCHING_PAGES = ("docs/simulator.md", "docs/simulator-inside.md", "docs/exhaustive-search.md")
+"""The examples of these pages run searches, which the gate's session ``sim`` runs too."""
+
+
 @pytest.mark.real_time
 @pytest.mark.slow
-@pytest.mark.parametrize("page", PAGES)
+@pytest.mark.parametrize(
+    "page", [pytest.param(page, marks=pytest.mark.long if page in SEARCHING_PAGES else ()) for page in PAGES]
+)
 def test_the_examples_of_a_page_work(page: str, tmp_path: Path) -> None:
     """Run all examples of a page in order, as a reader would."""
     # Otherwise, editing the first line of a block that changes the machine would make this test run it.

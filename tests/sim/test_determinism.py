@@ -73,7 +73,7 @@ def test_seeds_give_different_runs() -> None:
     assert len(digests) == 10
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("planted", INJECTED_NONDETERMINISM)
 def test_injected_nondeterminism_is_detected(planted: str, tmp_path: Path) -> None:
     """Repeating a seed in the same process would miss all of these."""

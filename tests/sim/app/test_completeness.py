@@ -87,7 +87,7 @@ def test_every_redis_command_on_data_is_simulated_or_listed() -> None:
     assert sorted(missing) == sorted(REDIS_NOT_SIMULATED)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_default_mix_uses_every_command_condition_and_query(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fresh seeds apply each declared command and condition, and evaluate each declared query."""
     queries = Query.__subclasses__()

@@ -87,7 +87,7 @@ def test_each_reduction_saves_states() -> None:
         assert finished(SMALL["slow disks"], attrs.evolve(PLAIN, **{field.name: True})).states < plain.states, field
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_member_states_with_equal_keys_behave_alike() -> None:
     """Merged states have the same view, and each action sends the same messages and leads to the same key.
 
