@@ -11,6 +11,7 @@ apart. A driver takes three steps, and passes no event to the replica between th
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 import attr
@@ -62,8 +63,11 @@ class SoleMember:
         )
         self._last_sequence = 0
 
-    def prepare(self, now: int, sources: Sequence[WriteSource]) -> Entry | None:
-        """Return the entry that holds all of *sources*, or None if they must take the general path."""
+    def prepare(self, now: int, sources: list[WriteSource]) -> Entry | None:
+        """Return the entry that holds all of *sources*, or None if they must take the general path.
+
+        A source that turns out to be large is replaced by its bytes, so that it is not encoded again.
+        """
         raft, writes = self._raft, self._writes
         if not raft.may_commit_alone(now) or self._applied.is_blocked_on_checkpoint:
             return None
@@ -83,6 +87,8 @@ class SoleMember:
                     sequence = last_sequence = last_sequence + 1
                 size += len(command)
                 if size > self._bytes_max:
+                    if type(source) is partial:
+                        sources[len(commands)] = command
                     return None
                 if session is not previous:
                     previous, group = session, []

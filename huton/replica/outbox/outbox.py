@@ -16,12 +16,12 @@ __all__ = ["Outbox"]
 
 
 class Outbox:
-    """Delays and batches a leader's outgoing messages. A follower's messages are sent at once.
+    """Delays and batches a leader's outgoing messages. A follower's messages are never delayed.
 
     The leader's messages pass through two filters: first ``CommitUpdates``, then ``ThriftySender``.
 
     A follower does not acknowledge a commit update if that would only repeat its last acknowledgement. This happens at
-    most once for each log index, so the leader hears from the follower again by the next heartbeat but one.
+    most once for each log index, so the leader hears from the follower again within two heartbeats.
 
     Args:
         raft: the Raft core; read-only.

@@ -526,7 +526,7 @@ class SimMember:
         for effect in effects:
             _EFFECT_HANDLERS[type(effect)](self, effect)
         replica.watchers.dispatch(now)
-        if replica.is_deadline_near() or replica.watchers.deadline() is not None:
+        if replica.is_maintenance_near() or replica.watchers.deadline() is not None:
             self._set_timer()
 
     def _save_clock(self, replica: Replica, now: int) -> None:

@@ -240,6 +240,20 @@ def test_uniform_runs_have_the_replies_and_records_of_other_runs(seed: int, monk
     assert in_bulk == serve()
 
 
+def test_proxy_of_a_backend_sees_each_command_of_a_uniform_run() -> None:
+    (node, connection), seen = connect(DATA_VERSION, BulkNode), []
+
+    class Proxy:
+        def __getattr__(self, name: str) -> object:
+            seen.append(name)
+            return getattr(node, name)
+
+    connection.session.backend = Proxy()
+
+    assert exchange(node, connection, b"LPUSH a 1\r\n" * 4) == b":1\r\n:2\r\n:3\r\n:4\r\n"
+    assert seen.count("submit") == 4
+
+
 def test_writes_do_not_wait_for_one_another() -> None:
     """All writes of a run reach the replica in order, in one event."""
     node, connection = connect()
