@@ -93,8 +93,8 @@ class Run(Generic[R_co]):
     def cancel(self) -> bool:
         """Cancel the run and its descendants. Return False if it has finished or does not exist.
 
-        Once this has returned, none of them starts, or saves a step or a result. Their workers lose the leases. If the
-        call is interrupted after it has cancelled the run, workers cancel the remaining descendants.
+        Once this has returned, none of them starts or saves a result. A step that is running is still saved if it
+        succeeds. If the call is interrupted after it has cancelled the run, workers cancel the remaining descendants.
         """
         return bool(complete(trees.cancel(self._connection.access(BLOCKING), [self.id])))
 

@@ -330,7 +330,7 @@ def check(case, fault=None, target=0):
     assert increments == dict.fromkeys(names(case.instructions, "transact", "enqueue", "first"), 1)
     assert sorted(world.effects) == sorted(names(case.instructions, "step", "broken", "refused"))
     assert bool(world.failures) == bool(names(case.instructions, "broken"))
-    interruptions = (fault in ("crash before", "crash after")) + (case.cancel_after is not None)
+    interruptions = fault in ("crash before", "crash after")
     assert max(world.effects.values(), default=0) <= 1 + interruptions, f"a step was repeated: {world.effects}"
     return world.commits
 

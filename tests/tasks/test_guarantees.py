@@ -16,6 +16,8 @@ import pytest
 import huton
 from huton.runs.store import RunStore
 from huton.tasks import TaskError, TaskFailed, Tasks, UnknownRun, loops
+from huton.tasks.connection import Connection
+from huton.tasks.runtimes import ASYNCIO
 from huton.tasks.supervisor import STRAYS_MIN
 from tests.tasks.simulated import simulated, start_worker
 
@@ -52,6 +54,54 @@ def test_a_retry_after_a_cancellation_waits_for_the_running_function(tasks):
 
     assert (run.cancel(), run.retry(), run.result()) == (True, True, None)
     assert 5 <= times[1] - times[0] < 8
+
+
+@pytest.mark.parametrize("kind", ["plain", "thread of an async workflow", "async"])
+@pytest.mark.parametrize("lease", [1, 30])  # With the short one, the worker notices the cancellation during the step.
+@simulated
+def test_a_step_that_succeeds_during_a_cancellation_is_not_repeated(tasks, kind, lease):
+    calls = []
+
+    def pay():
+        calls.append(time.sleep(2))
+        return len(calls)
+
+    async def apay():
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(2)
+        calls.append(None)
+        return len(calls)
+
+    async def flow(context):
+        return await context.step("pay", apay if kind == "async" else pay)
+
+    function = (lambda context: context.step("pay", pay)) if kind == "plain" else flow
+    run = tasks.workflow(function, lease=lease).enqueue()
+    start_worker(tasks, concurrency=2)
+    time.sleep(0.5)
+
+    assert (run.cancel(), run.retry(), run.result(), len(calls)) == (True, True, 1, 1)
+
+
+@simulated
+def test_a_step_is_saved_if_its_try_is_cancelled_during_the_save(tasks, monkeypatch):
+    calls, transact = [], Connection.transact
+
+    async def delayed(connection, runtime, *args, **kwargs):
+        if runtime is ASYNCIO and len(calls) == 1:
+            await asyncio.sleep(20)
+        return await transact(connection, runtime, *args, **kwargs)
+
+    @tasks.workflow(lease=1)
+    async def flow(context):
+        await context.step("pay", calls.append, None)
+
+    monkeypatch.setattr(Connection, "transact", delayed)
+    run = flow.enqueue()
+    start_worker(tasks)
+    time.sleep(0.5)
+
+    assert (run.cancel(), run.retry(), run.result(), len(calls)) == (True, True, None, 1)
 
 
 @simulated
