@@ -30,6 +30,7 @@ from typing import Any, Final
 import attrs
 import trio
 
+from huton.errors import InvalidRequest
 from huton.runs.records import TIMEOUT_NAME, Step
 from huton.runs.store import EVENT_TIMEOUT, Waits
 from huton.tasks.attempt import Attempt
@@ -40,7 +41,7 @@ from huton.tasks.subtasks import is_busy, is_huton
 __all__ = ["Timeouts"]
 
 EXPIRED_MAX: Final = 500
-"""How many timeouts may wake one run. Each leaves a record, and a loop could poll for ever without using a step."""
+"""How many timeouts may expire in a run that waits again. Each leaves a record, and a loop could poll for ever."""
 
 SUSPENSION: Final = 2
 """The middle of a suspension's ``Order``."""
@@ -156,9 +157,8 @@ class Timeouts:
         """Return the timers for a suspension. The store keeps the deadlines of those that it has already."""
         timeouts = self._find(coroutines, (self._history.revision, SUSPENSION, 0))
         if timeouts and not self._has_room():
-            message = "%s has had %d timeouts, and further ones do not wake it: pass timeout= to context.first"
-            self._attempt.logger.warning(message, self._attempt, EXPIRED_MAX)
-            return {}
+            message = f"a run has at most {EXPIRED_MAX} expired timeouts: pass timeout= to context.first instead"
+            self._attempt.refusal = self._attempt.final(InvalidRequest(message))
         # After ``Run.retry``, no timer is among the latest, so each timeout starts again.
         ends = {subject: timer.ends_at for subject, timer in self._timers.items() if timer.name in self._latest}
         offset = time.time() - _now()
@@ -200,7 +200,7 @@ class Timeouts:
         return True
 
     def _has_room(self) -> bool:
-        return len(self._history.timeouts) + self._noted < EXPIRED_MAX
+        return len(self._history.timeouts) + self._noted <= EXPIRED_MAX
 
     def _first_expired(self) -> tuple[Order, Step] | tuple[None, None]:
         return self._history.first(("event", timer.name) for timer in self._timers.values() if not timer.is_moved)

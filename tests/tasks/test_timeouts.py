@@ -333,10 +333,10 @@ def test_a_timeout_holds_without_a_worker_and_a_retry_starts_it_again(tasks):
 
 
 @simulated
-def test_a_loop_that_polls_stops_waking_its_run(tasks, monkeypatch, caplog):
+def test_a_loop_that_polls_too_often_fails_its_run(tasks, monkeypatch):
     monkeypatch.setattr(timeouts, "EXPIRED_MAX", 2)
 
-    @tasks.workflow(tries=1)
+    @tasks.workflow
     async def flow(context):
         answer, polls = asyncio.ensure_future(context.event("answer")), 0
         while not (await asyncio.wait([answer], timeout=0.5))[0]:
@@ -344,9 +344,11 @@ def test_a_loop_that_polls_stops_waking_its_run(tasks, monkeypatch, caplog):
         return polls
 
     start_worker(tasks)
-    run = flow.enqueue()
-    time.sleep(3)
-    run.send("answer")
+    answered, unanswered = flow.enqueue(), flow.enqueue()
+    time.sleep(1.4)
+    answered.send("answer")
 
-    assert run.result() == 2
-    assert "context.first" in caplog.text
+    assert answered.result() == 2
+    with pytest.raises(TaskFailed, match=r"InvalidRequest: a run has at most 2 expired timeouts.*context\.first"):
+        unanswered.result(timeout=5)
+    assert len(unanswered.info().errors) == 1
