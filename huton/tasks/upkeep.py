@@ -37,6 +37,9 @@ __all__ = ["upkeep"]
 PAGE_RUNS: Final = 50
 """How many unfinished runs of each status a round examines."""
 
+MOVED_PAGE_RUNS: Final = 500
+"""How many ready runs a round compares with their task's queue, if tasks may use any queue and one has no worker."""
+
 FOREIGN_JOBS_MAX: Final = 100
 """How many jobs of unknown tasks a round passes, in a queue that no task uses any more."""
 
@@ -86,6 +89,7 @@ class _Keeper:
         self._seen_before: dict[object, object] = {}
         self._cursors: Final[dict[str, bytes | None]] = {}
         self._suspects: list[str] = []
+        self._outdated_queues: Final[set[str]] = set()
         self._drained: Final[dict[str, tuple[int, float]]] = {}
 
     def look(self, *, is_first: bool) -> None:
@@ -129,9 +133,7 @@ class _Keeper:
         """Find the runs whose job was deleted, and those that a client of version 0.4 has failed to wake."""
         ids, self._suspects = self._suspects, []
         for status in UNFINISHED:
-            page = self._bucket.scan(index_prefix(status), start=self._cursors.get(status), limit=PAGE_RUNS)
-            self._cursors[status] = page[-1].key + b"\0" if len(page) == PAGE_RUNS else None
-            ids += [entry.key[-32:].decode() for entry in page]
+            ids += self._next_page(status, status, PAGE_RUNS)
         ids = list(dict.fromkeys(ids))
         empty: dict[str, bool] = {}
         for run_id, entry in zip(ids, self._bucket.get_many([keys_of(each)[1] for each in ids]), strict=True):
@@ -145,23 +147,40 @@ class _Keeper:
                     if self._is_confirmed(run_id, entry.mod_revision):
                         self._lose(run_id, state.turn, state.job, reason)
 
+    def _next_page(self, cursor: str, status: str, limit: int) -> list[str]:
+        """Return the ids of the runs with *status* that follow *cursor*. After the last ones, start again."""
+        page = self._bucket.scan(index_prefix(status), start=self._cursors.get(cursor), limit=limit)
+        self._cursors[cursor] = page[-1].key + b"\0" if len(page) == limit else None
+        return [entry.key[-32:].decode() for entry in page]
+
+    def _find_outdated_queues(self) -> None:
+        """Note the queues that have a ready run whose task uses another one today."""
+        ids = self._next_page("moved", "ready", MOVED_PAGE_RUNS)
+        entries = self._bucket.get_many([key for each in ids for key in keys_of(each)])
+        for call, state in zip(entries[::2], entries[1::2], strict=True):
+            with suppress(ValueError):
+                if call and state and (queue := self._application.queue_of(Call.decode(call.value))) is not None:
+                    self._outdated_queues.update({State.decode(state.value).queue} - {self._prefix + queue})
+
     def _drain_former_queues(self) -> None:
         """Move the ready jobs of queues that no task uses and no worker serves to the queues of their tasks.
 
         If a schedule has left a queue that is still in use, take only the jobs of such schedules.
         """
         current, left = self._application.queues(), self._schedules.former_queues
-        if not current and not left:
-            return
-        for name, counts in self._node.queues().items():
-            is_unused = name.startswith(self._prefix) and name.removeprefix(self._prefix) not in current
-            is_former = bool(current) and is_unused
-            is_unserved = (
-                (is_former or name in left) and name not in self._queues and counts.ready and not counts.leased
-            )
+        unserved = {
+            name: counts
+            for name, counts in self._node.queues().items()
+            if name.startswith(self._prefix) and name not in self._queues and counts.ready and not counts.leased
+        }
+        if unserved and not current:
+            self._find_outdated_queues()
+        for name, counts in unserved.items():
+            is_former = name.removeprefix(self._prefix) not in current if current else name in self._outdated_queues
             # If nothing has changed since the last attempt, only foreign jobs are left.
             mark, period = counts.ready + counts.added, time.time() // NEW_QUEUE_S
-            if is_unserved and self._is_confirmed(name) and self._drained.get(name) != (mark, period):
+            if (is_former or name in left) and self._is_confirmed(name) and self._drained.get(name) != (mark, period):
+                self._outdated_queues.discard(name)
                 self._drained[name] = self._drain(self._node.queue(name), moves_runs=is_former) + counts.added, period
 
     def _drain(self, queue: huton.sync.Queue[bytes], *, moves_runs: bool) -> int:
@@ -197,7 +216,7 @@ class _Keeper:
             return False
         call = Call.decode(data)
         is_new = call.enqueued_at > max(self._started_at, time.time() - NEW_QUEUE_S)
-        if is_new or (queue := self._application.queue_of(call)) is None:
+        if is_new or (queue := self._application.queue_of(call)) is None or self._prefix + queue == job.queue:
             return False
         complete(self._connection.transact(BLOCKING, partial(_move, job, *parsed, self._prefix + queue), job.token))
         return True

@@ -382,6 +382,19 @@ def test_a_result_outlives_its_queue_name(shop):
         assert shop.echo.get_result(result.id).task.queue_name == "mail"
 
 
+@pytest.mark.parametrize("allowed", [["default", "new"], []])
+def test_a_run_follows_its_task_to_another_queue(shop, monkeypatch, allowed):
+    shop.echo.using(queue_name="mail").enqueue("chosen")
+    monkeypatch.setattr(shop, "echo", shop.echo.using(queue_name="mail"))
+    shop.echo.enqueue("declared")
+
+    with override_settings(TASKS={"default": {**settings.TASKS["default"], "QUEUES": allowed}}):
+        monkeypatch.setattr(shop, "echo", shop.echo.using(queue_name="new"))
+        call_command("huton_worker", burst=True, queue="new", verbosity=0)
+
+    assert sorted(shop.seen) == [("chosen",)] * bool(allowed) + [("declared",)]
+
+
 def test_a_job_without_valid_records_becomes_a_dead_letter(shop):
     queue = get_node().queue("django.tasks/default")
     queue.put(b"\x1b[2Jnot an id")

@@ -128,7 +128,7 @@ class HutonTaskBackend(BaseTaskBackend):
     def _to_call(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
         self.validate_task(task)
         module, name = task.func.__module__, task.func.__qualname__
-        find_task(module, name)  # Fail here, and not later in a worker.
+        declared = find_task(module, name)  # Fail here, and not later in a worker.
         try:
             self.huton_options.queue_name(task.queue_name)
         except ValueError as error:
@@ -145,6 +145,7 @@ class HutonTaskBackend(BaseTaskBackend):
             priority=int(task.priority),
             run_after=None if run_after is None else max(run_after, 0),  # datetime.min does not survive a conversion.
             enqueued_at=now,
+            is_on_declared_queue=task.queue_name == declared.queue_name or None,
         )
         # The caller's result shows what the task gets, such as keys that are strings.
         return Call.decode(call.encode())

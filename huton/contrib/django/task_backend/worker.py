@@ -72,8 +72,11 @@ class BackendTasks(Application):
         return set(self._backend.queues)
 
     def queue_of(self, call: Call) -> str | None:
+        allowed = self._backend.queues
         with suppress(InvalidTask):
-            if (queue := find_task(call.module, call.name).queue_name) in self._backend.queues:
+            queue = find_task(call.module, call.name).queue_name
+            # If all queues are allowed, one that the caller has chosen is still valid.
+            if queue in allowed if allowed else call.is_on_declared_queue:
                 return str(queue)
         return None
 
