@@ -31,7 +31,7 @@ from huton.bench.rpc import measure_rpc_clients
 from huton.bench.set_many import measure_set_many
 from huton.bench.size_limit import format_size_limit, measure_size_limit
 from huton.bench.soak import run_soak
-from huton.bench.tasks import format_tasks, measure_sleepers, measure_tasks
+from huton.bench.tasks import format_tasks, measure_cluster, measure_sleepers, measure_tasks
 from huton.bench.transactions import measure_transactions
 from huton.bench.watch import measure_watches
 from huton.errors import HutonError
@@ -257,18 +257,24 @@ def queue_(rounds: int, jobs: int, backlog: int, directory: Path | None, json_fi
 @rounds_option(default=3)
 @click.option("--runs", type=click.IntRange(1), default=300, show_default=True, help="Runs in each round.")
 @click.option("--sleepers", type=click.IntRange(1), help="Instead, measure huton with this many sleeping workflows.")
+@click.option("--cluster", is_flag=True, help="Instead, measure huton on three members.")
 @directory_option
 @json_option
-def tasks(rounds: int, runs: int, sleepers: int | None, directory: Path | None, json_file: Path | None) -> None:
+def tasks(
+    *, rounds: int, runs: int, sleepers: int | None, cluster: bool, directory: Path | None, json_file: Path | None
+) -> None:
     """Compare tasks and workflow steps with Huey and DBOS on a SQLite that syncs every write.
 
     Each system has four producer and eight worker threads in one process. A round enqueues its runs, and reads all
     their results. Requires `pip install huey dbos`.
     """
+    if sleepers and cluster:
+        raise click.UsageError("expected either --sleepers or --cluster")
     with _work_directory(directory) as work_dir:
-        systems = (
-            measure_sleepers(work_dir, rounds, runs, sleepers) if sleepers else measure_tasks(work_dir, rounds, runs)
-        )
+        if sleepers:
+            systems = measure_sleepers(work_dir, rounds, runs, sleepers)
+        else:
+            systems = (measure_cluster if cluster else measure_tasks)(work_dir, rounds, runs)
     click.echo("\n".join(format_tasks(systems)))
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "runs": runs, "systems": systems})
 

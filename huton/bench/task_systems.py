@@ -18,7 +18,7 @@ import attrs
 
 from huton.tasks import Context, Tasks
 
-__all__ = ["STEPS", "SYSTEMS", "Application"]
+__all__ = ["STEPS", "SYSTEMS", "Application", "start_huton"]
 
 STEPS: Final = 5
 THREADS: Final = 8
@@ -48,8 +48,9 @@ def increment(number: int) -> int:
     return number + 1
 
 
-def start_huton(directory: Path, shared: bool) -> Application:
-    tasks = Tasks(directory, shared=shared)
+def start_huton(location: Path | str, **settings: Any) -> Application:
+    """*location* is a data directory, or the address of a member."""
+    tasks = Tasks(location, **settings)
     task = tasks.task(increment)
 
     @tasks.workflow

@@ -1,4 +1,4 @@
-"""Benchmarks of ``huton.tasks``: against Huey and DBOS on SQLite, and with many sleeping workflows."""
+"""Benchmarks of ``huton.tasks``: against Huey and DBOS on SQLite, on three members, and with sleeping workflows."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from typing import Final
 
 import attrs
 
-from huton.bench.clusters import BenchError
-from huton.bench.task_systems import STEPS, SYSTEMS
+from huton.bench.clusters import BenchError, huton_cluster
+from huton.bench.task_systems import STEPS, SYSTEMS, start_huton
 
-__all__ = ["format_tasks", "measure_sleepers", "measure_tasks"]
+__all__ = ["format_tasks", "measure_cluster", "measure_sleepers", "measure_tasks"]
 
 PRODUCERS: Final = 4
 WARM_UP_RUNS: Final = 8
@@ -39,6 +39,12 @@ def measure_tasks(directory: Path, rounds: int, runs: int) -> Results:
         with _start(name, directory / f"system-{number}") as process:
             results |= _compare({name: process}, rounds, runs)
     return results
+
+
+def measure_cluster(directory: Path, rounds: int, runs: int) -> Results:
+    """Return the figures of a program that connects to the leader of three members."""
+    with huton_cluster(directory) as cluster, _start("huton", str(cluster.agents[cluster.leader()].peer)) as process:
+        return _compare({"huton, 3 members": process}, rounds, runs)
 
 
 def measure_sleepers(directory: Path, rounds: int, runs: int, sleepers: int) -> Results:
@@ -83,11 +89,12 @@ def _compare(processes: dict[str, _Process], rounds: int, runs: int) -> Results:
 
 
 @contextmanager
-def _start(name: str, directory: Path) -> Iterator[_Process]:
-    directory.mkdir(mode=0o700)
+def _start(name: str, location: Path | str) -> Iterator[_Process]:
+    if isinstance(location, Path):
+        location.mkdir(mode=0o700)
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
-    child = context.Process(target=_serve, args=(name, directory, theirs), daemon=True)
+    child = context.Process(target=_serve, args=(name, location, theirs), daemon=True)
     child.start()
     theirs.close()
     try:
@@ -101,8 +108,8 @@ def _start(name: str, directory: Path) -> Iterator[_Process]:
         ours.close()
 
 
-def _serve(name: str, directory: Path, pipe: Connection) -> None:
-    """Run the system *name*, and answer the requests of ``_Process.ask``."""
+def _serve(name: str, location: Path | str, pipe: Connection) -> None:
+    """Run the system *name* in a directory, or huton at an address, and answer the requests of ``_Process.ask``."""
 
     def measure(figure: str, count: int) -> float:
         if figure == "memory":  # Without the mapped files of the data directory.
@@ -123,6 +130,6 @@ def _serve(name: str, directory: Path, pipe: Connection) -> None:
         return count * units / (perf_counter() - started)
 
     with pipe, ThreadPoolExecutor(PRODUCERS) as producers:
-        application = SYSTEMS[name](directory)
+        application = SYSTEMS[name](location) if isinstance(location, Path) else start_huton(location)
         while True:
             pipe.send(measure(*pipe.recv()))
