@@ -23,6 +23,7 @@ from huton.backend.transactions.transaction_buffer import TransactionBuffer
 from huton.backend.transactions.turns import POLL_INTERVAL_NS, Turn, Turns
 from huton.errors import Conflict
 from huton.kv.coordination.turns import Subject, turn_lock_name
+from huton.kv.queries import ReadPoint
 
 __all__ = ["RetryPolicy", "run_with_retries"]
 
@@ -238,6 +239,19 @@ class _Attempt(TransactionBuffer):
         await super().begin()
         self.began_at = self._policy._backend.clock.now()
         self._policy._turns.poll_soon()
+
+    def try_begin(self, read_point: ReadPoint, call_soon: Callable[[Callable[[], None]], object]) -> bool:
+        if self.needs_loop or not super().try_begin(read_point, call_soon):
+            return False
+        self.began_at = self._policy._backend.clock.now()
+        if (turns := self._policy._turns).is_poll_due:
+            call_soon(turns.poll_soon)
+        return True
+
+    @property
+    def needs_loop(self) -> bool:
+        turns = self._policy._backend.held_leases.turns  # Only the event loop may create them.
+        return super().needs_loop or not isinstance(turns, Turns) or turns.are_in_use or bool(self._policy._requested)
 
     async def commit(self) -> None:
         if self.is_open:

@@ -16,6 +16,8 @@ from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
 from huton.api.node import Node
 from huton.api.open import open_or_connect
+from huton.api.queues.transaction_queue import TransactionQueue
+from huton.api.transactions import Transaction
 from huton.api.views import View
 from huton.backend.leases.lock_tasks import HeldLeases
 from huton.bridge.lifecycle import NodeRunner, open_runner
@@ -31,10 +33,11 @@ __all__ = ["Attachment", "NodeAttachment", "NodeLoop", "pin_to_process"]
 P = ParamSpec("P")
 T = TypeVar("T")
 
-BLOCKING_CLASSES: Final = (Bucket, BucketView, Node, View)
+BLOCKING_CLASSES: Final = (Bucket, BucketView, Node, Transaction, TransactionQueue, View)
 """The classes whose synchronous methods block for a round trip if the node is in another process.
 
-These methods then run in the calling thread, so that they do not block the trio event loop.
+These methods then run in the calling thread, so that they do not block the trio event loop. So do those that only
+change a transaction's buffer.
 """
 
 

@@ -7,7 +7,8 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, Generic, Unpack, cast
+from types import TracebackType
+from typing import Any, Generic, Literal, Unpack, cast
 
 from huton.api import arguments
 from huton.api import mirror as inner_mirror
@@ -24,11 +25,12 @@ from huton.base.keys import hide_keys
 from huton.bridge.forks import pin_to_process
 from huton.bridge.lifetime import NodeContext, lazy_client
 from huton.bridge.queue_threads import work_in_threads
+from huton.bridge.single_command import begin_in_caller, commit_in_caller
 from huton.bridge.threads import call
 from huton.bridge.trio_thread import enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, WrongType
-from huton.sync import D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Transaction, Ts, V
+from huton.sync import D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Ts, V
 
 
 def open(path: str | os.PathLike[str], *, timeout: Seconds | None = None, **settings: Unpack[Settings]) -> Node:
@@ -147,6 +149,23 @@ class Bucket:
 
     def __reversed__(self) -> Iterator[bytes]:
         return self.keys(reverse=True)
+
+
+class Transaction:
+    def __enter__(self) -> Transaction:
+        if not begin_in_caller(self._loop, self._inner):
+            call(self._loop, None, enter_block, self._inner)
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> Literal[False]:
+        if error is None:
+            if commit_in_caller(self._loop, self._inner):
+                return False
+            call(self._loop, None, self._inner.__aexit__, None, None, None)
+        self.close()
+        return False
 
 
 class Mirror(Generic[KeyT, V]):

@@ -12,7 +12,7 @@ replays it for each later read of its key: see ``add_operations`` and ``preview`
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
 from typing import Any, TypeVar
@@ -134,6 +134,29 @@ class TransactionBuffer:
             )
         self._read_point = (await self._backend.query(TransactionQuery()))[0]
         self.is_open = True
+
+    def try_begin(self, read_point: ReadPoint, call_soon: Callable[[Callable[[], None]], object]) -> bool:
+        """Like ``begin`` in any thread, given the latest committed state. Return False if that needs the event loop.
+
+        *call_soon* runs a function in that loop.
+        """
+        if self._finishing is not None or self._backend.data_version < TransactionCommand.since:
+            return False
+        self._read_point, self.is_open = read_point, True
+        return True
+
+    @property
+    def needs_loop(self) -> bool:
+        """Whether the commit must run in the node's event loop. Otherwise any thread may call ``commit_through``."""
+        return self._finishing is not None
+
+    async def commit_through(self, backend: TransactionBackend) -> None:
+        """Like ``commit``, with another *backend* for the same node."""
+        own, self._backend = self._backend, backend
+        try:
+            await TransactionBuffer.commit(self)
+        finally:
+            self._backend = own
 
     def close(self) -> None:
         """Close the transaction without committing."""

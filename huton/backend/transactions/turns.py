@@ -148,6 +148,11 @@ class Turns:
             self._backend.start_soon(self._serve, name)
         return Turn(self._queues[name])
 
+    @property
+    def is_poll_due(self) -> bool:
+        """Whether ``poll_soon`` would start a query. Any thread may read this, and ``are_in_use``."""
+        return (due := self._next_poll_at) is not None and self._backend.clock.now() >= due
+
     def poll_soon(self) -> None:
         """Start a background query for the keys that transactions in other processes are queuing for.
 
