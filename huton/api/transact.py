@@ -8,7 +8,10 @@ from typing import Any, Final
 
 from huton.errors import InvalidRequest
 
-__all__ = ["call_async", "call_blocking"]
+__all__ = ["call_async", "call_blocking", "is_in_transact"]
+
+_calls: Final[list[None]] = []
+"""An item for each running function of any thread. An interrupt or a fork can leave too many, but never too few."""
 
 
 async def call_async(function: Callable[..., Any], *args: Any) -> Any:
@@ -18,8 +21,12 @@ async def call_async(function: Callable[..., Any], *args: Any) -> Any:
         InvalidRequest: *function* is not callable, is a generator function, or would run inside another ``transact``.
     """
     _check_function(function)
-    result = function(*args)
-    return await result if isinstance(result, Awaitable) else result
+    _calls.append(None)
+    try:
+        result = function(*args)
+        return await result if isinstance(result, Awaitable) else result
+    finally:
+        _calls.pop()
 
 
 def call_blocking(function: Callable[..., Any], *args: Any) -> Any:
@@ -29,7 +36,11 @@ def call_blocking(function: Callable[..., Any], *args: Any) -> Any:
         InvalidRequest: as for ``call_async``, or *function* returned an awaitable or a generator.
     """
     _check_function(function)
-    result = function(*args)
+    _calls.append(None)
+    try:
+        result = function(*args)
+    finally:
+        _calls.pop()
     if isinstance(result, (Awaitable, Generator, AsyncGenerator)):
         if isinstance(result, Coroutine):
             result.close()  # Avoids the "never awaited" warning.
@@ -41,6 +52,11 @@ def call_blocking(function: Callable[..., Any], *args: Any) -> Any:
 
 
 _CALLER_CODES: Final = (call_async.__code__, call_blocking.__code__)
+
+
+def is_in_transact() -> bool:
+    """Return whether the caller is part of a function that was passed to ``transact``."""
+    return bool(_calls) and _nesting_depth() > 0
 
 
 def _check_function(function: object) -> None:

@@ -146,6 +146,10 @@ class Application(ABC):
     def on_enqueued(self, run_id: str, call: Call) -> None:  # noqa: B027  # optional
         """React to a run that a schedule has added."""
 
+    def has_finish_receivers(self) -> bool:
+        """Return whether ``on_finished`` calls the user's code. The worker then keeps the job until it has returned."""
+        return False
+
     def on_finished(self, run_id: str, call: Call, state: State, error: BaseException | None) -> None:  # noqa: B027  # optional
         """React to a run that this worker has finished."""
 

@@ -6,9 +6,7 @@ from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Any, Final
 
-import attrs
-
-from huton.runs.records import Call, State
+from huton.runs.records import Call, State, evolve
 from huton.runs.store import RunStore
 from huton.tasks.application import Application, Schedule, growing_delay
 from huton.tasks.attempt import Attempt, log
@@ -67,7 +65,7 @@ class RegisteredTasks(Application):
         return delay
 
     def configure(self, call: Call, state: State) -> State:
-        return attrs.evolve(state, timeout=self._tasks[call.path].options.timeout)
+        return evolve(state, timeout=self._tasks[call.path].options.timeout)
 
     async def bind(self, runtime: Runtime, attempt: Attempt, call: Call, state: State, _has_loop: bool, /) -> Function:
         task = self._tasks[call.path]

@@ -180,6 +180,8 @@ class Run(Generic[R_co]):
         state, suspected = self._decode(known[key]), None
         if state.is_finished:
             return state
+        if (final := await self._connection.poll(runtime, key, deadline)) is not None:
+            return final
         with closing(bucket.watch(key)) as watch:
             await runtime.open_watch(watch)
             check_at = time.monotonic() + DEAD_CHECK_S

@@ -29,6 +29,7 @@ from huton.api.queues.consumer import log as queue_log
 from huton.api.queues.queue import Queue
 from huton.backend.simulation_hook import simulated_process
 from huton.base.public import DEFINED_IN
+from huton.bridge.guesses import Guess
 from huton.bridge.trio_thread import LoopCall
 from huton.errors import LeaseLost, LockLost, LockTaken
 from huton.testing.call_format import format_call, format_error, format_result
@@ -125,6 +126,8 @@ def _replacements() -> Iterator[tuple[object, str, object]]:
                 yield value, "_method", _recorded_method(value._method, name)
             elif isfunction(value) and (name in SPECIAL_METHODS or not (name[0] == "_" or name in IGNORED_METHODS)):
                 yield cls, name, _recorded_method(value, name)
+    for name in ("commit", "acommit"):  # These replace the transactions of tasks.
+        yield Guess, name, _recorded_method(vars(Guess)[name], name)
     initialize = LoopCall.__init__
 
     def pass_on_current_call(self: LoopCall[Any], function: Callable[[], Awaitable[Any]], wake: Any) -> None:

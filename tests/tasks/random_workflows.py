@@ -296,10 +296,10 @@ def check(case, fault=None, target=0):
     world, transact = World(), Connection.transact
     interpreter = Interpreter(world, trio if case.worker == "trio" else asyncio)
 
-    async def faulty_transact(connection, runtime, *args):
+    async def faulty_transact(connection, runtime, *args, **kwargs):
         world.commits += 1
         current = fault if world.commits == target else None
-        result = None if current == "crash before" else await transact(connection, runtime, *args)
+        result = None if current == "crash before" else await transact(connection, runtime, *args, **kwargs)
         if current == "lost reply":
             raise huton.OutcomeUnknown("the reply was lost")
         if current is not None:

@@ -28,6 +28,7 @@ __all__ = [
     "QueueOptions",
     "check_job_id",
     "check_name",
+    "check_priority",
     "check_reason",
     "decode_name",
     "delay_ns",
@@ -64,7 +65,7 @@ class QueueOptions:
         """Return the command for ``Queue.put``. *bytes_max* is the node's limit on values."""
         checked_key = b"" if key is None else check_name("key", key, V9_KEY_BYTES_MAX)
         data = (self._encode(value, bytes_max),)
-        return PutJobs(self.name, data, self.settings, delay_ns(delay), _check_priority(priority), checked_key)
+        return PutJobs(self.name, data, self.settings, delay_ns(delay), check_priority(priority), checked_key)
 
     def put_many_command(self, values: object, delay: object, priority: object, bytes_max: int) -> PutJobs:
         """Return the command for ``Queue.put_many``. It must not be submitted if it has no values."""
@@ -74,7 +75,7 @@ class QueueOptions:
         data = tuple([self._encode(value, bytes_max) for value in islice(values, KEYS_MAX + 1)])
         if len(data) > KEYS_MAX:
             raise InvalidRequest(f"expected at most {KEYS_MAX:,} values, got more")
-        return PutJobs(self.name, data, self.settings, delay_ns(delay), _check_priority(priority))
+        return PutJobs(self.name, data, self.settings, delay_ns(delay), check_priority(priority))
 
     def _encode(self, value: object, bytes_max: int) -> bytes:
         if self.coder.is_raw and not isinstance(value, bytes):
@@ -96,7 +97,7 @@ def _parse_backoff(backoff: object) -> tuple[int, int]:
     return first, longest
 
 
-def _check_priority(priority: object) -> int:
+def check_priority(priority: object) -> int:
     return check_integer("priority", priority, -PRIORITY_MAX, PRIORITY_MAX)
 
 

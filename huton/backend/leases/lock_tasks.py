@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
@@ -13,6 +13,9 @@ from huton.backend.write_behind import WriteBehind
 from huton.eventloop.env import Clock
 from huton.eventloop.thread_guard import Closed
 from huton.replica.watchers import Watcher
+
+if TYPE_CHECKING:
+    from huton.backend.leases.job_ledger import Ledger
 
 __all__ = ["RELEASE_TIMEOUT_S", "TOKEN_BYTES", "HeldLeases", "TaskSleeper", "acquire_within"]
 
@@ -25,6 +28,9 @@ NODE_CLOSED_REASON: Final = "the node was closed"
 
 
 class _Consumer(Protocol):
+    @property
+    def ledger(self) -> Ledger: ...
+
     def close(self) -> None: ...
 
 
@@ -34,6 +40,7 @@ class HeldLeases:
     Attributes:
         turns: the queues in which conflicting transactions wait (``huton.backend.transactions.turns.Turns``). These
             queues use locks, which are registered here too. None until ``transact`` first needs the queues.
+        lanes: the objects that merge small transactions (``huton.backend.transactions.groups``).
         consumers: the objects that hold the leases of jobs (``huton.api.queues.consumer``), by the name of the queue.
         release_counts: see ``huton.backend.leases.job_ledger.Ledger``. An idle consumer ends, but its counts stay.
         write_behind: the cache writes that must finish before the locks are released.
@@ -42,6 +49,7 @@ class HeldLeases:
 
     def __init__(self) -> None:
         self.turns: object = None
+        self.lanes: Final[dict[tuple[bytes, bool], object]] = {}
         self.consumers: dict[bytes, _Consumer] = {}
         self.release_counts: Final[dict[int, int]] = {}
         self.write_behind: Final = WriteBehind()

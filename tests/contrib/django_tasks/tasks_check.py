@@ -32,6 +32,7 @@ from django.test.utils import setup_test_environment, teardown_test_environment
 from django.utils import timezone
 
 import huton
+from huton.backend.transactions import groups
 from huton.contrib.django import HutonTaskBackend, get_node
 from huton.contrib.django.task_backend.options import parse_task_options
 from huton.contrib.django.task_backend.worker import WorkerLost
@@ -732,18 +733,16 @@ def test_a_try_that_is_refunded_after_the_next_take_is_no_error(shop, monkeypatc
 
 
 def test_a_commit_without_a_reply_counts_as_finished(shop, monkeypatch, caplog):
-    transact, calls = huton.sync.Node.transact, []
+    submit, calls, result = groups.submit_transaction, [], shop.echo.enqueue()
 
-    def lose_the_reply(*args, **kwargs):
-        calls.append(transact(*args, **kwargs))
-        if len(calls) % 2:
-            raise huton.OutcomeUnknown("no reply")
-        return calls[-1]
+    async def lose_the_reply(*args):
+        calls.append(await submit(*args))
+        raise huton.OutcomeUnknown("no reply")
 
-    monkeypatch.setattr(huton.sync.Node, "transact", lose_the_reply)
-    result = run(shop.echo.enqueue())
+    monkeypatch.setattr(groups, "submit_transaction", lose_the_reply)
+    result = run(result)
 
-    assert (result.status, result.attempts, len(calls)) == ("SUCCESSFUL", 1, 4)
+    assert (result.status, result.attempts, len(calls)) == ("SUCCESSFUL", 1, 2)
     assert "succeeded" in caplog.text
 
 

@@ -22,6 +22,7 @@ from django.utils.json import normalize_json
 import huton
 import huton.aio
 import huton.sync
+from huton.bridge.guesses import CannotGuess, Guess, Known
 from huton.contrib.django.task_backend.options import CENTURY_S, TaskOptions, parse_task_options
 from huton.contrib.django.task_backend.results import find_task, to_result
 from huton.runs.records import RUN_ID, Call, State, keys_of
@@ -83,8 +84,9 @@ class HutonTaskBackend(BaseTaskBackend):
         result_id, call = uuid.uuid4().hex, self._to_call(task, args, kwargs)
         node = self.get_node()
         try:
-            with node.transaction() as transaction:
-                self._store(transaction, result_id, call)
+            if (guess := self._guess(node, result_id, call)) is None or not guess.commit():
+                with node.transaction() as transaction:
+                    self._store(transaction, result_id, call)
         except huton.StorageFull as error:
             with _as_running_job(error) as token, node.transaction(holding=token) as transaction:
                 self._store(transaction, result_id, call)
@@ -97,8 +99,9 @@ class HutonTaskBackend(BaseTaskBackend):
         result_id, call = uuid.uuid4().hex, self._to_call(task, args, kwargs)
         node = await self.aget_node()
         try:
-            async with node.transaction() as transaction:
-                self._store(transaction, result_id, call)
+            if (guess := self._guess(node, result_id, call)) is None or not await guess.acommit():
+                async with node.transaction() as transaction:
+                    self._store(transaction, result_id, call)
         except huton.StorageFull as error:
             with _as_running_job(error) as token:
                 async with node.transaction(holding=token) as transaction:
@@ -171,7 +174,16 @@ class HutonTaskBackend(BaseTaskBackend):
                 if defined != path:
                     raise ImproperlyConfigured(f"OPTIONS: {option}: expected the path {defined}, got {path}")
 
-    def _store(self, transaction: huton.sync.Transaction | huton.aio.Transaction, result_id: str, call: Call) -> None:
+    def _guess(self, node: huton.sync.Node | huton.aio.Node, result_id: str, call: Call) -> Guess | None:
+        """Return a guess that stores *call*, or None if that needs an ordinary transaction."""
+        guess = Guess(node, self.huton_options.bucket, Known(f"{result_id}/"))
+        try:
+            guess.run(lambda each: self._store(each, result_id, call))
+        except CannotGuess:
+            return None
+        return guess
+
+    def _store(self, transaction: object, result_id: str, call: Call) -> None:
         options = self.huton_options
         delay = 0 if call.run_after is None else max(0, call.run_after - call.enqueued_at)
         store = RunStore(transaction, options.bucket, call.enqueued_at)

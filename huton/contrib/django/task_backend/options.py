@@ -13,7 +13,7 @@ from django.utils.module_loading import import_string
 
 from huton.contrib.django.nodes import NodeSource
 from huton.contrib.django.options import options_of, parse_bucket, parse_nodes
-from huton.runs.records import Call, State
+from huton.runs.records import Call, State, evolve
 
 __all__ = ["CENTURY_S", "TaskOptions", "parse_task_options"]
 
@@ -85,7 +85,7 @@ class TaskOptions:
 
     def apply(self, call: Call, state: State) -> State:
         """Return the *state* of *call* with these settings. This also completes a record of version 0.3."""
-        return attrs.evolve(
+        return evolve(
             state,
             queue=state.queue or self.queue_name(call.queue_name),
             name=call.path,

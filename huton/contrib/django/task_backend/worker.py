@@ -199,6 +199,9 @@ class BackendTasks(Application):
         result = to_result(self._backend.alias, run_id, call, State(status="READY"))
         task_enqueued.send_robust(type(self._backend), task_result=result)
 
+    def has_finish_receivers(self) -> bool:
+        return len(task_finished.receivers) > 1  # Django has one of its own, which logs.
+
     def on_finished(self, run_id: str, call: Call, state: State, error: BaseException | None) -> None:
         result = to_result(self._backend.alias, run_id, call, State.decode(state.encode()))
         send = partial(task_finished.send_robust, type(self._backend), task_result=result)

@@ -1,0 +1,254 @@
+"""Merge the small transactions that a process commits at about the same time into one command.
+
+Each *proposal* brings its own conditions, so the command has the effect of the proposals in a row. One whose condition
+does not hold is removed, and the others are sent again.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, TypeAlias
+
+import attrs
+import trio
+
+from huton.backend.fencing import JobToken
+from huton.backend.interface import NodeBackend
+from huton.backend.leases.job_ledger import Lease, Reservation
+from huton.backend.submit import submit_transaction
+from huton.errors import (
+    CommandFailed,
+    InvalidRequest,
+    NotUpgraded,
+    OutcomeUnknown,
+    PermissionDenied,
+    RequestError,
+    StorageFull,
+)
+from huton.kv.commands import Delete, SetWithOptions, TransactionCommand
+from huton.kv.conditions import Condition
+from huton.kv.queues.commands import JobSettings, PutJobs, SettleJobs, Settlement
+
+__all__ = ["CLOSED_MESSAGE", "Proposal", "propose", "propose_and_wait"]
+
+PROPOSALS_MAX: Final = 64
+"""The most proposals in one command. A full group is sent at once."""
+
+GATHER_S: Final = 0.002
+"""How long a group waits for each further proposal, until it is as large as the last one. Those callers come back."""
+
+DELAY_MAX_S: Final = 0.05
+"""The longest wait of a group, also for the reply to the previous one. In an outage, their timeouts do not add up."""
+
+ROUNDS_MAX: Final = 4
+"""After this many commands with an unmet condition, the rest of a group is refused too."""
+
+REFUSALS: Final = (CommandFailed, InvalidRequest, NotUpgraded, PermissionDenied, StorageFull)
+"""These errors mean that nothing was written, and may concern only one proposal."""
+
+CLOSED_MESSAGE: Final = "the node was closed; the write may have happened"
+
+JobOptions: TypeAlias = tuple[bytes, JobSettings, int, int]
+"""The queue, the settings, the delay and the priority of a ``PutJobs``."""
+
+
+@attrs.define(eq=False)
+class Proposal:
+    """A validated transaction on *bucket*.
+
+    Attributes:
+        token: the lease among *conditions*, if any.
+        finishes: whether to acknowledge that job too, provided that this process holds it. Its slot then takes
+            the next job at the same time, so it must have nothing else to do.
+        reads: the keys that *conditions* concern, with their values.
+        scanned: the prefix that they concern, if any. Its only slash is its last byte.
+        writes: the new value of each key with its TTL in nanoseconds, or None to delete it.
+        wake: called in the node's event loop once there is an outcome.
+        is_withdrawn: set by a caller that has stopped waiting. If that is early enough, nothing is sent.
+        is_committed, error: the outcome. With neither, nothing was written, and only a transaction can tell why.
+    """
+
+    bucket: bytes
+    token: JobToken | None
+    finishes: bool
+    conditions: list[Condition] = attrs.Factory(list)
+    reads: dict[bytes, bytes | None] = attrs.Factory(dict)
+    scanned: bytes | None = None
+    writes: dict[bytes, tuple[bytes, int | None] | None] = attrs.Factory(dict)
+    jobs: list[tuple[JobOptions, bytes]] = attrs.Factory(list)
+    wake: Callable[[], object] = lambda: None
+    is_withdrawn: bool = False
+    is_committed: bool = False
+    error: Exception | None = None
+
+
+def propose(backend: NodeBackend, proposal: Proposal, call_soon: Callable[[Callable[[], None]], object]) -> None:
+    """Start to commit *proposal*. Any thread may call this. *call_soon* runs a function in the node's event loop."""
+    # A node exempts a command with a lease from its limit on new jobs, so the two kinds never share one.
+    lanes, key = backend.held_leases.lanes, (proposal.bucket, proposal.token is not None)
+    lane = lanes.get(key) or lanes.setdefault(key, _Lane(backend))
+    assert isinstance(lane, _Lane)
+    lane.waiting.append(proposal)
+    if lane.gathering is None or lane.is_ready:  # Otherwise the gathering task finds it, which saves a wakeup.
+        call_soon(lane.advance)
+
+
+async def propose_and_wait(backend: NodeBackend, proposal: Proposal) -> None:
+    """Like ``propose`` in the node's event loop, but return once *proposal* has an outcome."""
+    backend.guard.check_task()
+    ended = trio.Event()
+    proposal.wake = ended.set
+    propose(backend, proposal, lambda advance: advance())
+    await ended.wait()
+
+
+class _Lane:
+    """Forms the groups of one kind of proposal. Each group has a task, which gathers it and then commits it.
+
+    Attributes:
+        waiting: the proposals that are in no group yet. Each has a blocked caller, which bounds their number.
+        gathering: the scope in which a task waits for more of them, if one does. It takes them after resetting this.
+    """
+
+    def __init__(self, backend: NodeBackend) -> None:
+        self.waiting: Final = deque[Proposal]()
+        self.gathering: trio.CancelScope | None = None
+        self._backend: Final = backend
+        self._in_flight = 0
+        self._answered: Final = trio.lowlevel.ParkingLot()
+        self._expected = 0
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the next group needs no more proposals."""
+        return len(self.waiting) >= (PROPOSALS_MAX if self._in_flight else self._expected)
+
+    def advance(self) -> None:
+        """Start or end the gathering, if it is time to."""
+        if self.gathering is not None:
+            if self.is_ready:
+                self.gathering.cancel()
+        elif self.waiting:
+            with suppress(RuntimeError):  # The node's nursery has just closed.
+                if self._backend.guard.is_open:
+                    self._backend.start_soon(self._run, scope := trio.CancelScope())
+                    self.gathering = scope
+                    return
+            while self.waiting:
+                self.waiting.popleft().wake()
+
+    async def _run(self, scope: trio.CancelScope) -> None:
+        group: list[Proposal] = []
+        try:
+            try:
+                if not self.is_ready:
+                    await self._gather(scope)
+            finally:
+                self.gathering = None
+                group = [self.waiting.popleft() for _ in range(min(len(self.waiting), PROPOSALS_MAX))]
+                self.advance()
+            self._in_flight += 1
+            try:
+                await self._commit(_independent([each for each in group if not each.is_withdrawn]))
+            finally:
+                self._in_flight -= 1
+                self._expected = min(len(group) + len(self.waiting), PROPOSALS_MAX)
+                self._answered.unpark_all()
+        finally:
+            for each in group:
+                each.wake()
+
+    async def _gather(self, scope: trio.CancelScope) -> None:
+        scope.relative_deadline = DELAY_MAX_S
+        with scope:
+            while self._in_flight:
+                await self._answered.park()
+            count = 0
+            while not self.is_ready and count < len(self.waiting):
+                count = len(self.waiting)
+                await trio.sleep(GATHER_S)
+
+    async def _commit(self, proposals: list[Proposal]) -> None:
+        leases = {each: lease for each in proposals if (lease := self._begin_finish(each)) is not None}
+        try:
+            if any(lease.reservation for lease in leases.values()):
+                await trio.lowlevel.checkpoint()  # The take then leaves together with the command.
+            for _ in range(ROUNDS_MAX):
+                if not proposals:
+                    break
+                if (unmet := (await submit_transaction(self._backend, _merge(proposals, leases))).unmet) is None:
+                    for each in proposals:
+                        each.is_committed = True
+                    break
+                proposals.remove([each for each in proposals for _ in each.conditions][unmet])
+        except REFUSALS:
+            pass
+        except BaseException as error:
+            for each in proposals:
+                each.error = error if isinstance(error, Exception) else OutcomeUnknown(CLOSED_MESSAGE)
+                if each in leases:
+                    leases[each].in_doubt |= isinstance(error, OutcomeUnknown) or not isinstance(error, RequestError)
+            if not isinstance(error, Exception):
+                raise
+        finally:
+            for each, lease in leases.items():
+                lease.end_commit(committed=each.is_committed)
+                if not each.is_committed and lease.reservation is not None:
+                    lease.reservation.cancel()
+
+    def _begin_finish(self, proposal: Proposal) -> Lease | None:
+        """Return the lease that *proposal* acknowledges, if any. The caller must call its ``end_commit``."""
+        token = proposal.token if proposal.finishes else None
+        if token is None or (consumer := self._backend.held_leases.consumers.get(token.name)) is None:
+            return None
+        if (lease := consumer.ledger.by_token.get((token.id, token.fence))) is not None:
+            try:
+                lease.begin_commit()
+            except RequestError:
+                return None  # The cluster decides whether the lease has expired.
+            # A waiting suspect may need an idle worker.
+            if lease.is_running and lease.ledger.has_turn and not lease.ledger.waiting and lease.reservation is None:
+                lease.reservation = Reservation(lease.ledger)
+        return lease
+
+
+def _independent(proposals: list[Proposal]) -> list[Proposal]:
+    """Omit each proposal that depends on an earlier one's writes, because a command checks all conditions first."""
+    if len(proposals) == 1:
+        return proposals
+    accepted: list[Proposal] = []
+    written: set[bytes] = set()
+    for each in proposals:
+        if written.isdisjoint(each.reads) and written.isdisjoint(each.writes) and each.scanned not in written:
+            written.update(each.writes, [key[: key.find(b"/") + 1] for key in each.writes])
+            accepted.append(each)
+    return accepted
+
+
+def _merge(proposals: list[Proposal], leases: dict[Proposal, Lease]) -> TransactionCommand:
+    bucket = proposals[0].bucket
+    conditions: list[Condition] = []
+    acknowledged: dict[bytes, list[Settlement]] = {}
+    deleted: list[bytes] = []
+    items: dict[int | None, list[tuple[bytes, bytes]]] = {}
+    jobs: dict[JobOptions, list[bytes]] = {}
+    for each in proposals:
+        conditions += each.conditions
+        if (lease := leases.get(each)) is not None:
+            acknowledged.setdefault(lease.ledger.name, []).append(Settlement(lease.delivery.id, lease.delivery.fence))
+        for key, write in each.writes.items():
+            if write is None:
+                deleted.append(key)
+            else:
+                items.setdefault(write[1], []).append((key, write[0]))
+        for options, value in each.jobs:
+            jobs.setdefault(options, []).append(value)
+    operations = (
+        *[SettleJobs(name, tuple(settlements)) for name, settlements in acknowledged.items()],
+        *([Delete(bucket, tuple(deleted))] if deleted else ()),
+        *[SetWithOptions(bucket, tuple(pairs), ttl) for ttl, pairs in items.items()],
+        *[PutJobs(options[0], tuple(values), *options[1:]) for options, values in jobs.items()],
+    )
+    return TransactionCommand(tuple(conditions), operations)
