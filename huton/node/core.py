@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NoReturn, cast
 
 import trio
 
+import huton.kv.scripts.redis_api  # noqa: F401  # An upgrade may replace the files before the first script runs.
 from huton.access.credentials import Credentials
 from huton.config import Address, Config
 from huton.errors import (

@@ -16,10 +16,8 @@ from huton.kv.redis.replies import FailureReply, Reply, command_error, encode_re
 from huton.kv.results import CallResult, check_result_size
 from huton.kv.scratch import ScratchState
 from huton.kv.scripts.cursors import LocalCursors
-from huton.kv.scripts.redis_api import ScriptRun
 from huton.kv.scripts.store import EVALUATED, LOADED, add_script, compile_script, digest, find_script, flush_scripts
 from huton.kv.work import WorkMeter
-from huton.lua.values import show
 from huton.statemachine import ENTRY_FULL, ApplyContext, StateReader, StateWriter
 
 __all__ = ["SCRIPT_COMMANDS", "ScriptCall"]
@@ -89,6 +87,8 @@ class ScriptCall(Call, frozen=True, tag=50):
     def _run(self, environment: CallEnvironment, state: ScratchState, cursors: LocalCursors | None = None) -> Reply:
         name = self.words[0].upper()
         if name not in SCRIPT_COMMANDS:
+            from huton.lua.values import show
+
             raise command_error(f"unknown command '{show(name)}'")
         if len(self.words) < (2 if name == b"SCRIPT" else 3):
             raise arity_error(self.words)
@@ -129,6 +129,8 @@ class ScriptCall(Call, frozen=True, tag=50):
             add_script(store, EVALUATED, name, text)
             store.write_to(state)
         environment.is_read_only = is_read_only or script.is_read_only
+        from huton.kv.scripts.redis_api import ScriptRun  # A client does not need the interpreter.
+
         run = ScriptRun(environment, state, self.bucket, self.scope, self.only_frees, cursors=cursors)
         return run.execute(name, script.chunk, rest[:key_count], rest[key_count:])
 

@@ -14,15 +14,15 @@ from __future__ import annotations
 
 from hashlib import sha1
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from huton.kv.redis.refusals import Unsupported, argument_error
 from huton.kv.redis.replies import command_error
 from huton.kv.work import WorkMeter
-from huton.lua import Chunk, LuaSyntaxError, compile_chunk
-from huton.lua.parser import TOKENS_MAX
-from huton.lua.values import SourceTooLarge, show
 from huton.statemachine import StateReader, StateWriter
+
+if TYPE_CHECKING:
+    from huton.lua import Chunk
 
 __all__ = [
     "CURSORS",
@@ -152,6 +152,11 @@ def compile_script(text: bytes, meter: WorkMeter, *, is_stored: bool) -> Script:
         raise Unsupported(f"expected a script of at most {SCRIPT_BYTES_MAX} bytes, got {len(text)}")
     script = _CACHE.scripts.get(text)
     if script is None:
+        # A client does not need the interpreter.
+        from huton.lua import LuaSyntaxError, compile_chunk
+        from huton.lua.parser import TOKENS_MAX
+        from huton.lua.values import SourceTooLarge
+
         first_line = text.partition(b"\n")[0] if text.startswith(b"#!") else b""
         is_read_only = bool(first_line) and b"no-writes" in _parse_shebang(first_line)
         try:
@@ -168,6 +173,8 @@ def compile_script(text: bytes, meter: WorkMeter, *, is_stored: bool) -> Script:
 
 def _parse_shebang(line: bytes) -> list[bytes]:
     """Return the flags in a first line such as ``#!lua flags=no-writes``."""
+    from huton.lua.values import show
+
     engine, *options = line[:1000].split()
     if engine != b"#!lua":
         raise command_error(f"Unexpected engine in script shebang: {show(engine)}")
