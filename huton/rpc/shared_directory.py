@@ -8,12 +8,12 @@
     DIR/shared.next     locked by the standby: the process that will be the next owner
     DIR/shared.log      the owners' log
     DIR/shared.agent    marks the directory as owned by an agent, even while that agent restarts
-    DIR/shared.hung     the longer timeout for hangs, after a process without a standby has hung
+    DIR/shared.hung     the longer timeout for hangs, after a hang that no standby has taken over from
 
 The owner is started on demand. If no process listens on ``shared.socket``, a client locks ``shared.next`` and passes
 that lock to a new process, the standby. The lock ensures that there is at most one standby, however many clients
 connect. The standby waits for the lock on ``shared.owner``, and becomes the owner as soon as that lock is free.
-It kills an owner that hangs: see ``huton.server.shared_watchdog``.
+On Linux, a new owner forks its own standby. A standby kills an owner that hangs: see ``huton.server.shared_watchdog``.
 
 The kernel releases these locks when a process exits, so no takeover depends on process ids. A new owner replaces the
 sockets, and only the current owner may remove them, so a process cannot remove its successor's sockets.

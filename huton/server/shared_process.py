@@ -20,6 +20,7 @@ import sys
 from contextlib import suppress
 from typing import Final
 
+import attrs
 import trio
 
 import huton.storage.lmdb  # noqa: F401  # loaded before clients wait for this process
@@ -38,10 +39,10 @@ from huton.rpc.shared_config import decode_settings, describe_deployment
 from huton.rpc.shared_directory import HANDOVER_FILE, LOG_FILE, RELEASE_FILE, SOCKET_FILE, Role, SharedDirectory
 from huton.server.process_tuning import exit_at_once, tune_interpreter
 from huton.server.shared_handover import AttachedPrograms, Predecessor, Successor, wait_for_handover
-from huton.server.shared_watchdog import HANG_TIMEOUT_S, Heartbeat, Watchdog
+from huton.server.shared_watchdog import Heartbeat, Watchdog, load_timeout
 from huton.system.files import remove_file
 from huton.system.local_sockets import Listener, count_hung_up, for_trio
-from huton.system.processes import descriptor_of, kill_group
+from huton.system.processes import ForkedProcess, can_fork_safely, descriptor_of, fork, kill_group
 from huton.system.signals import exit_after
 from huton.wire.rpc import ClientKeepAlive, ClientRefusal, encode_client_frame
 
@@ -83,32 +84,37 @@ def main() -> None:
     """Read the settings from stdin, wait until this process owns the shared data directory, and then run its node."""
     # After an upgrade in place, programs of earlier releases start this code, and pass no arguments.
     role, installation = sys.argv[1:3] or (Role.STANDBY, "")
-    watchdog = None
+    config, lock = decode_settings(sys.stdin.buffer.read())
+    directory, lock, watchdog = SharedDirectory(config.data_dir, installation), descriptor_of(lock), None
     if sys.argv[3:]:  # An owner of an earlier release sends no heartbeats.
         pipe, pid, timeout_s = sys.argv[3:6]
-        watchdog = Watchdog(descriptor_of(int(pipe)), int(pid), float(timeout_s))
-        watchdog.start()
-    config, lock = decode_settings(sys.stdin.buffer.read())
+        watchdog = Watchdog(directory.path, descriptor_of(int(pipe)), int(pid), float(timeout_s), is_needed=True)
     handler = logging.StreamHandler()
-    handler.setFormatter(EscapingFormatter(f"%(asctime)s {os.getpid()} %(levelname)s %(name)s: %(message)s"))
+    handler.setFormatter(EscapingFormatter("%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s"))
     logging.basicConfig(handlers=[handler], level=logging.INFO)
     logging.getLogger("huton").setLevel(logging.WARNING)
     log.setLevel(logging.INFO)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     tune_interpreter()
-    process = _SharedNodeProcess(config, SharedDirectory(config.data_dir, installation), Role(role))
-    if process.take_directory(descriptor_of(lock)):
-        process.hang_timeout_s = HANG_TIMEOUT_S if watchdog is None else watchdog.next_timeout_s
-        trio.run(process.run)
+    while watchdog is None or watchdog.watch():
+        hang_timeout_s = load_timeout(directory.path) if watchdog is None else watchdog.next_timeout_s
+        process = _SharedNodeProcess(config, directory, Role(role), hang_timeout_s)
+        if not process.take_directory(lock):
+            break
+        if (watchdog := process.fork_standby()) is None:
+            trio.run(process.run)
+            break
+        # This is the standby now. The operator's take_over applies only to the first start.
+        config, role = attrs.evolve(config, take_over=False), Role.STANDBY
     exit_at_once()
 
 
 class _SharedNodeProcess:
     """Runs the node of a shared data directory, and serves the client processes that connect to it."""
 
-    def __init__(self, config: Config, directory: SharedDirectory, role: Role) -> None:
+    def __init__(self, config: Config, directory: SharedDirectory, role: Role, hang_timeout_s: float) -> None:
         # The silence after which the standby kills this process.
-        self.hang_timeout_s = HANG_TIMEOUT_S
+        self._hang_timeout_s = hang_timeout_s
         self._heartbeat = Heartbeat()
         self._config = config
         self._directory = directory
@@ -117,7 +123,7 @@ class _SharedNodeProcess:
         self._owner_lock: int
         # This process shares the standby's lock with its standby, so that no client can start another one.
         self._standby_lock: int | None = None
-        self._standby: subprocess.Popen[bytes] | None = None
+        self._standby: subprocess.Popen[bytes] | ForkedProcess | None = None
         self._sockets: list[Listener] = []
         self._predecessor: Predecessor | None = None
         self._successor: Successor | None = None
@@ -170,6 +176,25 @@ class _SharedNodeProcess:
             self._listen()
         return True
 
+    def fork_standby(self) -> Watchdog | None:
+        """Create the standby by forking if that is safe, so that both share their memory. Return None in the owner."""
+        if self._role not in (Role.FIRST, Role.STANDBY) or not can_fork_safely():
+            return None  # ``_ensure_standby`` launches one later.
+        owner, (read_end, write_end) = os.getpid(), os.pipe()
+        try:
+            self._standby = fork()
+        except OSError:
+            pass  # Probably out of processes or memory.
+        else:
+            if self._standby is None:
+                for listener in self._sockets:
+                    listener.close()
+                os.close(self._owner_lock)
+                os.close(write_end)
+                return Watchdog(self._directory.path, read_end, owner, self._hang_timeout_s, is_needed=False)
+        self._send_heartbeats(read_end, write_end)
+        return None
+
     def _listen(self) -> None:
         self._sockets = [self._directory.listen(name) for name in SOCKETS]
 
@@ -207,7 +232,8 @@ class _SharedNodeProcess:
         retry_until = trio.current_time() + (config.request_timeout if self._predecessor is None else 0)
         while True:
             try:
-                async with open_embedded(config, system_env(config, may_block=True), self._prepare) as node:
+                env = system_env(config, may_block=True)
+                async with open_embedded(config, env, self._prepare) as node:
                     log.info("%s opened %s", node, config.data_dir)
                     retry_until = trio.current_time()
                     self._replace_predecessor(nursery)
@@ -403,6 +429,7 @@ class _SharedNodeProcess:
 
     def _ensure_standby(self) -> None:
         """Keep a standby process running, which takes over the node if this process is killed or hangs."""
+        self._heartbeat.needs_successor = True
         if self._has_standby():
             return
         if self._standby_lock is not None and not self._directory.is_standby_lock(self._standby_lock):
@@ -412,16 +439,25 @@ class _SharedNodeProcess:
             if self._standby_lock is None:
                 self._standby_lock = self._directory.try_lock()
             if self._standby_lock is not None:
-                pipe = self._heartbeat.open_pipe()
+                self._standby, (read_end, write_end) = None, os.pipe()
                 try:
-                    heartbeats = pipe, self.hang_timeout_s
+                    heartbeats = read_end, self._hang_timeout_s
                     self._standby = self._directory.launch(self._config, self._standby_lock, Role.STANDBY, heartbeats)
                 finally:
-                    os.close(pipe)
-        except (OSError, RuntimeError):
-            pass  # Probably out of file descriptors or threads; the next check tries again.
+                    self._send_heartbeats(read_end, write_end)
+        except OSError:
+            pass  # Probably out of file descriptors; the next check tries again.
         except HutonError as error:
             log.warning("cannot start a standby process: %s", error)
+
+    def _send_heartbeats(self, read_end: int, write_end: int) -> None:
+        """Take over a new pipe, whose *read_end* the standby has inherited if it has started."""
+        os.close(read_end)
+        try:
+            self._heartbeat.send_to(write_end)
+        except RuntimeError:  # Without heartbeats, the standby would kill this process.
+            self._stop_standby()
+            os.close(write_end)
 
     def _stop_standby(self) -> None:
         if (standby := self._standby) is not None:

@@ -25,10 +25,10 @@ import trio
 
 from huton.storage.permissions import inherit_access
 from huton.system.process_usage import Activity, read_activity, read_lock_wait
-from huton.system.processes import kill_process, read_available
+from huton.system.processes import kill_process, read_available, wait_readable
 from huton.system.signals import exit_after
 
-__all__ = ["HANG_TIMEOUT_S", "Heartbeat", "Silence", "Watchdog"]
+__all__ = ["HANG_TIMEOUT_S", "Heartbeat", "Silence", "Watchdog", "load_timeout"]
 
 log = logging.getLogger("huton.owner")
 
@@ -41,11 +41,13 @@ RECOVERY_S: Final = 600.0
 INTERVAL_S: Final = 1.0
 """The time between two heartbeats, and between two checks of the standby."""
 
+NEEDED_HEARTBEAT: Final = b"!"
+
 EXIT_TIMEOUT_S: Final = 5
 """How long a process that has hung tries to report that."""
 
 TIMEOUT_FILE: Final = "shared.hung"
-"""A process that exits because it has hung leaves the next one's timeout in this file; see ``Watchdog``."""
+"""Holds the next process's timeout if no standby takes over after a hang; see ``Watchdog``."""
 
 STORAGE_MODULES: Final = ("huton.storage.",)
 
@@ -60,9 +62,15 @@ IDLE_CPU_SHARE: Final = 0.02
 
 
 class Heartbeat:
-    """The side of the process that runs the node, whose event loop is in the main thread."""
+    """The side of the process that runs the node, whose event loop is in the main thread.
+
+    Attributes:
+        needs_successor: set once the open node has a client. Until then, a forked standby does not take over, so that
+            a node that fails while it starts is not restarted forever.
+    """
 
     def __init__(self) -> None:
+        self.needs_successor = False
         self._ticks = 0
 
     async def run(self, directory: Path, has_standby: Callable[[], bool] = lambda: False) -> NoReturn:
@@ -73,7 +81,11 @@ class Heartbeat:
             has_standby: is called in another thread.
         """
         stopped = threading.Event()
-        _start_watching(os.getpid(), partial(self._watch_self, directory / TIMEOUT_FILE, has_standby, stopped))
+        watch = partial(self._watch_self, directory, has_standby, stopped)
+        try:
+            threading.Thread(target=watch, name="huton-watchdog", daemon=True).start()
+        except RuntimeError as error:
+            log.warning("cannot watch process %d for hangs: %s", os.getpid(), error)
         try:
             while True:
                 self._ticks += 1
@@ -81,32 +93,23 @@ class Heartbeat:
         finally:
             stopped.set()
 
-    def open_pipe(self) -> int:
-        """Return the read end of a new pipe, which receives heartbeats until that end is closed.
+    def send_to(self, pipe: int) -> None:
+        """Write heartbeats to *pipe* until its read end is closed, and then close it.
 
         Raises:
-            OSError, RuntimeError: the process is out of descriptors or threads.
+            RuntimeError: the process is out of threads. The caller must close *pipe*.
         """
-        read_end, write_end = os.pipe()
-        try:
-            threading.Thread(target=self._send, args=(write_end,), name="huton-heartbeat", daemon=True).start()
-        except RuntimeError:
-            os.close(read_end)
-            os.close(write_end)
-            raise
-        return read_end
+        threading.Thread(target=self._send, args=(pipe,), name="huton-heartbeat", daemon=True).start()
 
     def _send(self, pipe: int) -> None:
         with suppress(OSError):
             for is_alive in self._check_regularly():
                 if is_alive:
-                    os.write(pipe, b".")
+                    os.write(pipe, NEEDED_HEARTBEAT if self.needs_successor else b".")
         os.close(pipe)
 
-    def _watch_self(self, file: Path, has_standby: Callable[[], bool], stopped: threading.Event) -> None:
-        silence = Silence(HANG_TIMEOUT_S)
-        with suppress(OSError, ValueError):
-            silence.timeout_s = max(HANG_TIMEOUT_S, float(file.read_bytes()))
+    def _watch_self(self, directory: Path, has_standby: Callable[[], bool], stopped: threading.Event) -> None:
+        silence = Silence(load_timeout(directory))
         for is_alive in self._check_regularly():
             if stopped.is_set():
                 return
@@ -115,12 +118,10 @@ class Heartbeat:
                 silence.end()
                 if was_longer and silence.timeout_s == HANG_TIMEOUT_S:
                     with suppress(OSError):
-                        file.unlink()
+                        (directory / TIMEOUT_FILE).unlink()
             elif silence.extend(read_activity(os.getpid())):
                 exit_after(EXIT_TIMEOUT_S)
-                with suppress(OSError):
-                    file.write_text(f"{2 * silence.timeout_s}\n", encoding="utf-8")
-                    inherit_access(file, shared=True)
+                _save_timeout(directory, 2 * silence.timeout_s)
                 stack = "".join(traceback.format_stack(sys._current_frames()[threading.main_thread().ident or 0]))
                 log.error("exiting after a hang of %g s; the event loop is at:\n%s", silence.timeout_s, stack.rstrip())
                 os._exit(1)
@@ -173,11 +174,18 @@ def _read_stacks() -> dict[int, list[str]]:
     }
 
 
-def _start_watching(pid: int, watch: Callable[[], None]) -> None:
+def load_timeout(directory: Path) -> float:
+    """Return the silence that counts as a hang for a process that has not replaced another one as its standby."""
     try:
-        threading.Thread(target=watch, name="huton-watchdog", daemon=True).start()
-    except RuntimeError as error:
-        log.warning("cannot watch process %d for hangs: %s", pid, error)
+        return max(HANG_TIMEOUT_S, float((directory / TIMEOUT_FILE).read_bytes()))
+    except (OSError, ValueError):
+        return HANG_TIMEOUT_S
+
+
+def _save_timeout(directory: Path, timeout_s: float) -> None:
+    with suppress(OSError):
+        (directory / TIMEOUT_FILE).write_text(f"{timeout_s}\n", encoding="utf-8")
+        inherit_access(directory / TIMEOUT_FILE, shared=True)
 
 
 class Silence:
@@ -214,31 +222,37 @@ class Silence:
 class Watchdog:
     """The standby's side. It watches the process *pid*, which holds the only write end of *pipe*.
 
+    Args:
+        directory: the data directory.
+        is_needed: whether the standby takes over even if no heartbeat has said so; see ``Heartbeat.needs_successor``.
+
     Attributes:
         next_timeout_s: the timeout for the next owner. It doubles after a kill, because the next owner applies the same
             log, and must eventually get through a step that is only very slow.
     """
 
-    def __init__(self, pipe: int, pid: int, timeout_s: float) -> None:
+    def __init__(self, directory: Path, pipe: int, pid: int, timeout_s: float, *, is_needed: bool) -> None:
         self.next_timeout_s = HANG_TIMEOUT_S
-        self._pipe, self._pid = pipe, pid
+        self._directory, self._pipe, self._pid = directory, pipe, pid
+        self._is_needed = is_needed
         self._silence = Silence(timeout_s)
 
-    def start(self) -> None:
-        """Watch in a thread, until the owner has exited."""
-        _start_watching(self._pid, self._watch)
-
-    def _watch(self) -> None:
+    def watch(self) -> bool:
+        """Block until the owner has exited, or was killed for hanging. Return whether the standby should take over."""
         while True:
-            time.sleep(INTERVAL_S)
+            wait_readable(self._pipe, INTERVAL_S)
             heartbeats = read_available(self._pipe)
             if heartbeats is None:
                 break  # The owner has exited, so its id may name another process.
             if heartbeats:
+                self._is_needed |= NEEDED_HEARTBEAT in heartbeats
                 self._silence.end()
             elif self._silence.extend(read_activity(self._pid)):
                 self.next_timeout_s = 2 * self._silence.timeout_s
+                if not self._is_needed:
+                    _save_timeout(self._directory, self.next_timeout_s)
                 kill_process(self._pid)
                 log.error("killed process %d, which hung for %g s", self._pid, self._silence.timeout_s)
                 break
         os.close(self._pipe)
+        return self._is_needed

@@ -10,6 +10,7 @@ import select
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -24,11 +25,14 @@ else:
 
 __all__ = [
     "DAEMONIZE_CODE",
+    "ForkedProcess",
     "Process",
+    "can_fork_safely",
     "daemon_group",
     "descriptor_of",
     "exit_now",
     "find_python",
+    "fork",
     "handle_of",
     "is_pipe_closed",
     "kill_group",
@@ -39,6 +43,7 @@ __all__ = [
     "read_available",
     "set_inheritable",
     "wait_pipe_closed",
+    "wait_readable",
 ]
 
 DAEMONIZE_CODE: Final = "" if sys.platform == "win32" else "import os; os.fork() and os._exit(0)\n"
@@ -94,6 +99,56 @@ class Process(subprocess.Popen[bytes]):
                     set_inheritable(handle, False)
         else:
             super().__init__(command, env=env, pass_fds=handles, start_new_session=kind != "companion", **options)
+
+
+class ForkedProcess:
+    """The child *pid* from ``fork``, with the thread-safe methods that ``Process`` has too."""
+
+    def __init__(self, pid: int) -> None:
+        self._pid = pid
+        self._status: int | None = None
+        self._lock = threading.RLock()
+
+    def poll(self) -> int | None:
+        """Return None if the process is still running."""
+        return self._reap(is_blocking=False)
+
+    def wait(self) -> None:
+        self._reap(is_blocking=True)
+
+    def kill(self) -> None:
+        with self._lock:  # Once the process is reaped, its id may name another one.
+            if self.poll() is None:
+                kill_process(self._pid)
+
+    def _reap(self, *, is_blocking: bool) -> int | None:
+        with self._lock:
+            if self._status is None and sys.platform != "win32":
+                try:
+                    pid, status = os.waitpid(self._pid, 0 if is_blocking else os.WNOHANG)
+                except ChildProcessError:  # SIGCHLD is ignored, so the kernel has reaped it.
+                    pid, status = self._pid, 0
+                self._status = status if pid else None
+            return self._status
+
+
+def can_fork_safely() -> bool:
+    """Return whether a forked child of this process could run any code, and not only start another program.
+
+    The system libraries of macOS do not allow that, and another thread might hold a lock during the fork.
+    """
+    try:
+        return sys.platform == "linux" and len(list(Path("/proc/self/task").iterdir())) == 1
+    except OSError:
+        return False
+
+
+def fork() -> ForkedProcess | None:
+    """Fork, and return None in the child. Check ``can_fork_safely`` first."""
+    if sys.platform == "win32":
+        raise OSError("Windows cannot fork")
+    pid = os.fork()
+    return ForkedProcess(pid) if pid else None
 
 
 def find_python() -> str | None:
@@ -168,6 +223,20 @@ def read_available(fd: int) -> bytes | None:
         return b""
     except BrokenPipeError:
         return None
+
+
+def wait_readable(fd: int, timeout_s: float) -> None:
+    """Block until the pipe *fd* has data or no writer left, but at most for *timeout_s*."""
+    if sys.platform == "win32":
+        with suppress(OSError):
+            for _ in range(round(timeout_s / POLL_INTERVAL_S)):
+                if _winapi.PeekNamedPipe(handle_of(fd))[0]:
+                    return
+                time.sleep(POLL_INTERVAL_S)
+    else:
+        poll = select.poll()  # ``select.select`` rejects high descriptors.
+        poll.register(fd, select.POLLIN)
+        poll.poll(timeout_s * 1000)
 
 
 def wait_pipe_closed(fd: int) -> None:

@@ -17,6 +17,7 @@ import pytest
 
 import huton
 from huton.backend.remote import open as remote_open
+from huton.config import make_directory_config
 from huton.rpc import shared_directory
 from huton.rpc.shared_directory import LOG_FILE
 from huton.server.shared_watchdog import HANG_TIMEOUT_S, RECOVERY_S, Silence, _find_storage_waits
@@ -42,9 +43,11 @@ from huton.server import agent, shared_process, shared_watchdog
 from huton.storage import journal
 from huton.storage.lmdb import LmdbStorage
 
+first = os.getpid()
+
 def before(owner, name, fault, action):
     def call(*args, real=getattr(owner, name), **kwargs):
-        if (file := pathlib.Path({directory!r}, fault)).exists():
+        if os.getpid() == first and (file := pathlib.Path({directory!r}, fault)).exists():
             file.write_text("begun")
             action()
             file.unlink()
@@ -84,11 +87,23 @@ before(Process, "_prepare", "deadlock at start", threading.Event().wait)
 before(agent, "warn_if_insecure", "deadlock of an agent", threading.Event().wait)
 before(KeyValueMachine, "apply", "long command", work)
 _ThreadOffload.may_run_inline = True
+
+def watch(watchdog, real=shared_watchdog.Watchdog.watch):
+    def end(real_end=watchdog._silence.end):
+        real_end()
+        if watchdog._is_needed and not (file := pathlib.Path({directory!r}, "standby")).exists():
+            file.write_text(str(os.getpid()))
+    watchdog._silence.end = end
+    return real(watchdog)
+
+shared_watchdog.Watchdog.watch = watch
 shared_directory.NODE_PROCESS_CODE = (
     "import os, pathlib; from huton.server.shared_process import main;"
     "pathlib.Path({directory!r}, 'standby').write_text(str(os.getpid())); main()"
 )
-shared_process.HANG_TIMEOUT_S = shared_watchdog.HANG_TIMEOUT_S = {timeout}
+if pathlib.Path({directory!r}, "no fork").exists():
+    shared_process.can_fork_safely = lambda: False
+shared_watchdog.HANG_TIMEOUT_S = {timeout}
 if sys.argv[1] == "agent":
     from huton.config import Config
     config = Config(name="a", data_dir=sys.argv[2], bind="127.0.0.1:0", expect=1, shared=True)
@@ -103,8 +118,10 @@ def data(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def node(data: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[huton.sync.Node]:
-    """A shared node whose standby has finished its imports."""
+def node(data: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Iterator[huton.sync.Node]:
+    """A shared node whose standby is ready to take over."""
+    if getattr(request, "param", None) == "launched":
+        (data.parent / "no fork").touch()
     with monkeypatch.context() as patch:
         patch.setattr(shared_directory, "NODE_PROCESS_CODE", NODE.format(directory=str(data.parent), timeout=SILENCE_S))
         node = open_directory(data)
@@ -187,6 +204,7 @@ def test_a_node_that_is_only_delayed_stays(node: huton.sync.Node, data: Path, ca
 @pytest.mark.long
 @pytest.mark.real_time
 @pytest.mark.skipif(sys.platform != "linux", reason="finds the standby in /proc")
+@pytest.mark.parametrize("node", ["forked", "launched"], indirect=True)
 def test_the_replacement_gets_twice_the_time(node: huton.sync.Node, data: Path) -> None:
     for count in (1, 2):
         wait_until(lambda: len(node_processes(data)) == 2)
@@ -200,11 +218,19 @@ def test_the_replacement_gets_twice_the_time(node: huton.sync.Node, data: Path) 
 @pytest.mark.long
 @pytest.mark.real_time
 @pytest.mark.parametrize(
-    "fault", ["deadlock at start", pytest.param("storage deadlock at start", marks=needs_proc), "slow disk at start"]
+    ("fault", "forks"),
+    [
+        ("deadlock at start", False),
+        pytest.param("deadlock at start", True, marks=needs_proc),
+        pytest.param("storage deadlock at start", True, marks=needs_proc),
+        ("slow disk at start", True),
+    ],
 )
-def test_a_node_that_hangs_before_it_has_a_standby_is_replaced(
-    data: Path, monkeypatch: pytest.MonkeyPatch, fault: str
+def test_a_node_that_hangs_while_it_starts_is_replaced(
+    data: Path, monkeypatch: pytest.MonkeyPatch, fault: str, forks: bool
 ) -> None:
+    if not forks:
+        (data.parent / "no fork").touch()
     (file := data.parent / fault).touch()
     code = NODE.format(directory=str(data.parent), timeout=SILENCE_S)
     monkeypatch.setattr(shared_directory, "NODE_PROCESS_CODE", code)
@@ -215,7 +241,28 @@ def test_a_node_that_hangs_before_it_has_a_standby_is_replaced(
         with opening.result() as node:
             assert node.bucket("b").increment("n") == 1
 
-    assert (f"after a hang of {SILENCE_S} s" in (data / LOG_FILE).read_text()) == ("deadlock" in fault)
+    report = f"which hung for {SILENCE_S} s" if forks else f"after a hang of {SILENCE_S} s"
+    assert (report in (data / LOG_FILE).read_text()) == ("deadlock" in fault)
+    if "deadlock" in fault:
+        assert float((data / "shared.hung").read_text()) == 2 * SILENCE_S
+
+
+@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.real_time
+@needs_proc
+def test_a_forked_standby_does_not_restart_a_node_that_crashes_while_it_starts(
+    data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    code = (
+        "import os, sys; from huton.server import shared_process as it;"
+        "it._SharedNodeProcess._prepare = lambda *_: (print('crash', flush=True), os._exit(1)); it.main()"
+    )
+    monkeypatch.setattr(shared_directory, "NODE_PROCESS_CODE", code)
+    shared_directory.SharedDirectory(data).ensure_process(make_directory_config(data, {}))
+    wait_until(lambda: "crash" in (data / LOG_FILE).read_text() and not node_processes(data))
+
+    assert (data / LOG_FILE).read_text().count("crash") == 1
 
 
 @pytest.mark.real_time
