@@ -59,6 +59,7 @@ VERSION_SENSITIVE = """
     tests/bridge/test_interrupts.py tests/server/http/test_server.py tests/server/test_authentication.py
     tests/node/test_tls.py tests/storage/test_forks.py tests/storage/test_kill.py tests/storage/test_lmdb.py
     tests/wire/test_codec.py tests/base/test_keys.py
+    tests/bridge/test_deferred_start.py::test_annotations_and_attributes_need_no_earlier_import
     tests/cli/commands/test_redis_copy.py::test_a_closed_idle_connection_is_reopened
     tests/cli/commands/test_redis_copy.py::test_a_read_only_user_suffices
     tests/cli/commands/test_redis_copy.py::test_tls_checks_the_certificate_and_the_host

@@ -45,7 +45,7 @@ from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, item_bytes
 from huton.api.codecs import Codec, CodecName, Coder, Entry, make_coder
 from huton.api.collections.deques import StoredDeque
 from huton.api.collections.dicts import StoredDict
-from huton.api.collections.handle import NO_CODEC
+from huton.api.collections.no_codec import NO_CODEC
 from huton.api.collections.rankings import StoredRanking
 from huton.api.collections.sets import StoredSet
 from huton.api.collections.views_and_transactions import (
@@ -61,7 +61,6 @@ from huton.api.collections.views_and_transactions import (
 from huton.api.interrupt_cleanup import closes_on_interrupt, current_guard, guard_exit
 from huton.api.iteration import AsyncMap, AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
 from huton.api.locks import as_leadership_term
-from huton.api.mirror import MIRROR_BYTES_MAX, KeyT
 from huton.api.open import make_client_config
 from huton.api.publishing import Patterns, encode_message
 from huton.api.queues import job as inner_job
@@ -75,13 +74,23 @@ from huton.api.queues.worker import StopEvent
 from huton.api.rate_limits import RateLimitResult
 from huton.api.subscriptions import Message
 from huton.api.transact import call_async
-from huton.backend.changes import Batch, K
+from huton.backend.changes import Batch
 from huton.backend.fencing import FencingToken, JobToken
 from huton.backend.monitoring.metrics import Metrics
 from huton.backend.monitoring.status import MemberReport, MemberStatus, NodeStatus
 from huton.base.declined import DECLINED
 from huton.base.keys import hide_keys
-from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
+from huton.base.signatures import MIRROR_BYTES_MAX, K, KeyT
+from huton.bridge.asyncio import (
+    TaskBlock,
+    call,
+    checkpoint,
+    current_task,
+    exit_lock_block,
+    iterate,
+    leadership_terms,
+    wait_started,
+)
 from huton.bridge.asyncio_lifetime import AsyncClosable, AsyncNodeContext
 from huton.bridge.forks import NodeLoop, pin_to_process
 from huton.bridge.queue_tasks import TaskJobBlock, work_in_tasks
@@ -148,6 +157,9 @@ def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> AsyncNod
 
     Use ``async with`` on trio. In ``huton.sync`` and ``huton.aio``, you can also keep the node and call its ``close``
     method: ``db = huton.sync.open(path)``, or ``db = await huton.aio.open(path)``.
+
+    In those two modules, opening a closed directory without settings starts no process until a call needs one. Until
+    then, ``get`` reads the directory's files.
 
     Args:
         path: the data directory.
@@ -672,6 +684,7 @@ class Node(AsyncClosable):
             LockLost, LeaseLost: the lock, or the job's lease, is no longer held.
             OutcomeUnknown: the transaction may have committed; it is not retried.
         """
+        await wait_started(self._loop)
         retry_policy = self._inner.tries()
         try:
             while True:
@@ -2386,6 +2399,7 @@ class Queue(Generic[V]):
             OutcomeUnknown: the job may have been added.
         """
         try:
+            await wait_started(self._loop)
             return await call(
                 self._loop, self._inner._put, self._inner._put_command(value, delay=delay, priority=priority, key=key)
             )
@@ -2396,6 +2410,7 @@ class Queue(Generic[V]):
     async def put_many(self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0) -> list[int]:
         """Add a job for each of up to 250,000 *values* atomically, and return their ids. See ``put``."""
         try:
+            await wait_started(self._loop)
             return await call(
                 self._loop, self._inner._put_many, self._inner._put_many_command(values, delay=delay, priority=priority)
             )
@@ -2461,6 +2476,7 @@ class Queue(Generic[V]):
             InvalidRequest: an argument is invalid.
             PermissionDenied: the client's credential does not allow it to take jobs from this queue.
         """
+        await wait_started(self._loop)
         worker, loop = (
             self._inner._new_worker(
                 function, concurrency=concurrency, stop=stop, grace=grace, burst=burst, is_async=True

@@ -27,7 +27,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Generic, Literal, TypeVar, overload
 
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, keys_bytes
-from huton.backend.changes import Batch, K
+from huton.backend.changes import Batch
+from huton.base.signatures import K
 from huton.api.codecs import Coder, Entry
 from huton.api.collections.dicts import StoredDict
 from huton.api.collections.sets import StoredSet
@@ -126,7 +127,8 @@ def coded_module(classes: Mapping[str, ast.ClassDef]) -> str:
 def coded_class(name: str, classes: Mapping[str, ast.ClassDef]) -> str:
     """Return the source of the coded counterpart of the class *name*. *classes* has that class and its bases."""
     original = classes[name]
-    inherited = [method for base in original.bases for method in classes[ast.unparse(base)].body]
+    bases = [classes[name] for name in map(ast.unparse, original.bases) if name in classes]
+    inherited = [method for base in bases for method in base.body]
     own = [method for method in original.body if isinstance(method, Function)]
     overridden = {method.name for method in own}
     methods = [method for method in inherited if isinstance(method, Function) and method.name not in overridden] + own

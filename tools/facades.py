@@ -13,7 +13,7 @@ import re
 import subprocess
 import sys
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from copy import deepcopy
 from pathlib import Path
 from typing import Final
@@ -145,7 +145,7 @@ from huton.backend.fencing import JobToken
 from huton.api.arguments import ExpireWhen, Items, Ttl, item_bytes, key_bytes, keys_bytes
 from huton.backend.monitoring.metrics import Metrics
 from huton.api.rate_limits import RateLimitResult
-from huton.api.mirror import MIRROR_BYTES_MAX
+from huton.base.signatures import MIRROR_BYTES_MAX
 from huton.api.queues import job as inner_job
 from huton.api.queues import periodic as inner_periodic
 from huton.api.queues.arguments import Backoff
@@ -164,7 +164,7 @@ from huton.bridge.asyncio_lifetime import AsyncClosable
 """,
     "sync": """
 from huton.bridge.threads import ThreadBlock, current_thread, exit_lock_block, iterate, leadership_terms
-from huton.bridge.lifetime import Closable
+from huton.bridge.closable import Closable, ClosableBucket
 from huton.bridge.queue_threads import ThreadJobBlock
 """,
 }
@@ -172,10 +172,15 @@ from huton.bridge.queue_threads import ThreadJobBlock
 CONVERTED_ARGUMENTS: Final = {"keys": "keys_bytes(keys)", "items": "item_bytes(items)"}
 """Arguments that may be lazy, and so are read in the caller's thread: their code must not run in the node's loop."""
 
-MODULE_GLOBALS: Final = """
+TYPING_IMPORTS: Final = """
 if TYPE_CHECKING:
     from huton.api.memoize import Memoizer
+"""
 
+IMPORT_ON_DEMAND: Final = "from huton.base.lazy_imports import import_for_annotations, import_on_demand\n"
+DEFERRED_NOQA: Final = "# ruff: noqa: ANN202, F401, TC004  # for the imports that are postponed"
+
+MODULE_GLOBALS: Final = f"""{TYPING_IMPORTS}
 # Without ``open``, so that a star import does not hide the built-in function.
 __all__ = [
     "Bucket",
@@ -217,8 +222,18 @@ Ts = TypeVarTuple("Ts")
 D = TypeVar("D")
 """
 
-BASES: Final = {"aio": {"Node": "AsyncClosable"}, "sync": {"Node": "Closable"}}
+BASES: Final = {"aio": {"Node": "AsyncClosable"}, "sync": {"Node": "Closable", "Bucket": "ClosableBucket"}}
 """The base classes that add methods which the trio classes do not have."""
+
+EAGER_MODULES: Final = (
+    "huton.api.collections.handle",
+    "huton.api.interrupt_cleanup",
+    "huton.base.declined",
+    "huton.base.signatures",
+    "huton.bridge.closable",
+    "huton.errors",
+)
+"""The modules from which ``huton.sync`` imports at once. It imports the others when it first needs one of them."""
 
 BLOCKING_IN_SYNC: Final = ("Bucket.keys", "Bucket.values", "Bucket.items", "Bucket.mirror")
 """The methods that are not async, but get a *timeout* in ``huton.sync``, because they or their iterators block."""
@@ -255,6 +270,9 @@ class ToBlocking(ast.NodeTransformer):
 
     def __init__(self, timeout: str) -> None:
         self.timeout = timeout
+
+    def visit_Expr(self, node: ast.Expr) -> ast.AST | None:
+        return None if ast.unparse(node).startswith("await wait_started(") else self.generic_visit(node)
 
     def visit_Await(self, node: ast.Await) -> ast.AST:
         return self.visit(node.value)
@@ -382,6 +400,8 @@ class Facade:
                 timeout = "timeout" if "timeout" in types and not had_timeout else "None"
                 source = ToBlocking(timeout).visit(deepcopy(source))
             body = body_source(source).replace("**forwarded", ", ".join(arguments))
+        if self.flavour == "sync" and owner in BASES["sync"] and needs_node(method, body):
+            body = f"{body_source(self.sync_templates['Prologue'][0])}\n{body}"
         if arguments and method.name not in FULL_TRACEBACK_METHODS:
             body = with_short_traceback(body)
         method.body += parse(body)
@@ -418,6 +438,31 @@ class Facade:
         return ast.Expr(ast.Constant(self.adapt_docstring(ast.get_docstring(documented, clean=False) or "")))
 
 
+def needs_node(method: Function, body: str) -> bool:
+    """Return whether *body* always waits for the node, so that a closed directory cannot answer *method*."""
+    return method.name != "get" and re.search(r"\b(call|pin_to_process)\(self._loop", body) is not None
+
+
+def defer_imports(source: str) -> str:
+    """Return the formatted *source* of ``huton.sync``, with its imports other than ``EAGER_MODULES`` postponed."""
+    lines, deferred = source.splitlines(keepends=True), ""
+    for node in reversed(ast.parse(source).body):
+        if (
+            isinstance(node, ast.ImportFrom)
+            and str(node.module).startswith("huton")
+            and node.module not in EAGER_MODULES
+        ):
+            deferred = f"{ast.unparse(node)}\n{deferred}"
+            del lines[node.lineno - 1 : node.end_lineno]
+    before, marker, after = "".join(lines).partition(TYPING_IMPORTS)
+    assert marker
+    function = f"def _import_names():\n{textwrap.indent(f'{deferred}return locals()', '    ')}"
+    at_run_time = textwrap.indent(f"{function}\nimport_on_demand(globals(), _import_names)\n", "    ")
+    before = before.replace("# ruff: noqa: TRY300", f"{DEFERRED_NOQA}\n# ruff: noqa: TRY300")
+    after += "\n\nimport_for_annotations(globals())\n"
+    return f"{before}{IMPORT_ON_DEMAND}{marker}{textwrap.indent(deferred, '    ')}else:\n{at_run_time}{after}"
+
+
 def sync_return_type(annotation: str) -> str:
     """Return the counterpart in ``huton.sync`` of the return type *annotation*."""
     annotation = re.sub(r"^AsyncGenerator\[(.*)\]$", r"Generator[\1, None]", annotation)
@@ -449,10 +494,16 @@ def output_path(flavour: str) -> Path:
     return ROOT / f"huton/{flavour}.py"
 
 
+def tidy(paths: Iterable[Path]) -> None:
+    for command in ("check --fix-only", "format"):
+        subprocess.run([sys.executable, "-m", "ruff", *command.split(), "--quiet", *map(str, paths)], check=True)
+
+
 if __name__ == "__main__":
     sources = {output_path(each): Facade(each).source() for each in HEADERS} | {CODED_PATH: trio_coded_source()}
     sources[handles.OUTPUT_PATH] = handles.views_and_transactions()
     for path, text in sources.items():
         path.write_text(text)
-    for command in ("check --fix-only", "format"):
-        subprocess.run([sys.executable, "-m", "ruff", *command.split(), "--quiet", *map(str, sources)], check=True)
+    tidy(sources)  # This also removes the unused imports.
+    output_path("sync").write_text(defer_imports(output_path("sync").read_text()))
+    tidy([output_path("sync")])

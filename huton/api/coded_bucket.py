@@ -30,9 +30,10 @@ from huton.api.iteration import AsyncMap
 from huton.api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton.api.transaction_bucket import TransactionBucket
 from huton.api.watch import Watch
-from huton.backend.changes import Batch, K
+from huton.backend.changes import Batch
 from huton.backend.fencing import FencingToken
 from huton.base.public import public
+from huton.base.signatures import K
 from huton.errors import InvalidRequest
 from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf

@@ -51,10 +51,12 @@ async def open_embedded(
     env: Env | None,
     prepare: Callable[[NodeCore], object] = lambda _: None,
     restore_time_ms: int | None = None,
+    finish: Callable[[NodeCore, Storage], object] = lambda *_: None,
 ) -> AsyncIterator[Node]:
     """Run the node that *config* describes for the duration of the block. See ``open_node``.
 
     *prepare* is called before the node starts. With *restore_time_ms*, a restore takes that moment from an archive.
+    *finish* is called if the node has stopped without an error, before its storage is closed.
     """
     if env is None:
         env = system_env(config)
@@ -125,6 +127,7 @@ async def open_embedded(
                     core.start_soon(backups.run)
                 async with nullcontext() if ports is None else ports.serve(core, backend.server_context(node)):
                     yield node
+            finish(core, storage)
         except ExceptionGroup as group:
             # Several tasks may notice at once that the directory is gone.
             if (loss := identity.describe_loss()) and group.split((StorageError, trio.ClosedResourceError))[1] is None:

@@ -21,6 +21,7 @@ from huton.backend.changes import Batch, K
 from huton.backend.interface import NodeBackend
 from huton.backend.simulation_hook import simulated_process
 from huton.base.public import public
+from huton.base.signatures import MIRROR_BYTES_MAX, KeyT
 from huton.errors import HutonError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed, DirectoryGone
 from huton.kv.limits import check_revision, describe_value, to_builtin
@@ -29,12 +30,9 @@ __all__ = ["MIRROR_BYTES_MAX", "KeyT", "Mirror", "close_when_collected"]
 
 V = TypeVar("V")
 D = TypeVar("D")
-KeyT = TypeVar("KeyT", bound=str | bytes)
 
 log: Final = logging.getLogger("huton.node")
 
-MIRROR_BYTES_MAX: Final = 64 << 20
-"""The default size limit of a mirror. A mirror that outgrows its limit stops, and its reads raise the error."""
 
 KEY_OVERHEAD_BYTES: Final = 200
 """What each key adds to the size of a mirror besides its own bytes and those of its value: the Python objects."""

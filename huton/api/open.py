@@ -69,6 +69,9 @@ async def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> As
     Use ``async with`` on trio. In ``huton.sync`` and ``huton.aio``, you can also keep the node and call its ``close``
     method: ``db = huton.sync.open(path)``, or ``db = await huton.aio.open(path)``.
 
+    In those two modules, opening a closed directory without settings starts no process until a call needs one. Until
+    then, ``get`` reads the directory's files.
+
     Args:
         path: the data directory.
         settings: any other attributes of ``Config``. ``shared=False`` runs the node in this process instead.

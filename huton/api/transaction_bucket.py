@@ -7,7 +7,7 @@ from math import inf
 from huton.api.arguments import Items, Key, Seconds, Ttl, check_batch, item_bytes, key_bytes, parse_write_ttl
 from huton.api.bucket_view import BucketView
 from huton.api.collections.access import TransactionAccess
-from huton.api.collections.handle import NO_CODEC
+from huton.api.collections.no_codec import NO_CODEC
 from huton.api.collections.target import make_target
 from huton.api.collections.views_and_transactions import (
     TransactionDeque,

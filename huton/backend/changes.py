@@ -5,19 +5,17 @@ from __future__ import annotations
 import re
 from collections.abc import MutableMapping
 from math import inf
-from typing import Generic, Literal, cast
+from typing import Generic, Literal, TypeVar, cast
 
 import attrs
-from typing_extensions import TypeVar
 
 from huton.base.public import public
+from huton.base.signatures import K
 from huton.errors import InvalidRequest
 
 __all__ = ["Batch", "Change", "ChangeKind", "K", "check_cluster_id"]
 
 V = TypeVar("V")
-K = TypeVar("K", bound=str | bytes, default=bytes)
-"""The type in which a bucket returns its keys."""
 
 ChangeKind = Literal["set", "ttl", "deleted", "expired", "cleared", "changed"]
 

@@ -6,10 +6,9 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from huton.config import Config
-
 if TYPE_CHECKING:
     from huton.backend.local import InProcessBackend
+    from huton.config import Config
 
 __all__ = ["SimulationHook", "process_local", "simulated_process"]
 

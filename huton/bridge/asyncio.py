@@ -11,11 +11,21 @@ from weakref import WeakValueDictionary
 
 from huton.api.locks import Lock, LockBlock, leadership_terms
 from huton.bridge.call_queue import CallQueue
+from huton.bridge.forks import Attachment, NodeLoop
 from huton.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
 from huton.errors import WrongProcess, WrongThread
 from huton.eventloop.thread_guard import Closed
 
-__all__ = ["TaskBlock", "call", "checkpoint", "current_task", "exit_lock_block", "iterate", "leadership_terms"]
+__all__ = [
+    "TaskBlock",
+    "call",
+    "checkpoint",
+    "current_task",
+    "exit_lock_block",
+    "iterate",
+    "leadership_terms",
+    "wait_started",
+]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -23,10 +33,16 @@ T = TypeVar("T")
 _queues: Final[WeakValueDictionary[asyncio.AbstractEventLoop, CallQueue]] = WeakValueDictionary()
 """For each asyncio loop with pending calls, the queue through which the trio thread reports their completion."""
 
+_starts: Final[WeakValueDictionary[tuple[asyncio.AbstractEventLoop, Attachment], asyncio.Future[Any]]] = (
+    WeakValueDictionary()
+)
+
 
 async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run *function* in the trio thread *loop*, and return its result. Cancelling this call cancels *function*."""
     _check_asyncio()
+    if isinstance(loop, NodeLoop) and loop.attachment.is_deferred:
+        await wait_started(loop)
     event_loop = asyncio.get_running_loop()
     future: asyncio.Future[None] = event_loop.create_future()
     queue = _queues.get(event_loop)
@@ -45,6 +61,18 @@ async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, *
         loop.cancel(pending)
         raise
     return pending.result()
+
+
+async def wait_started(loop: Loop) -> None:
+    """If the node of *loop* has only read a closed directory so far, start it without blocking the event loop."""
+    if isinstance(loop, NodeLoop) and (attachment := loop.attachment).is_deferred:
+        _check_asyncio()
+        event_loop = asyncio.get_running_loop()
+        # The tasks wait for one future, so that their calls keep their order.
+        start = _starts.get((event_loop, attachment))
+        if start is None or start.done():
+            start = _starts[event_loop, attachment] = event_loop.run_in_executor(None, attachment.loop)
+        await asyncio.shield(start)
 
 
 async def checkpoint() -> None:

@@ -51,6 +51,9 @@ class Attachment(Protocol):
     def is_shared(self) -> bool: ...
 
     @property
+    def is_deferred(self) -> bool: ...
+
+    @property
     def held_leases(self) -> HeldLeases: ...
 
     def loop(self) -> TrioLoop: ...
@@ -66,8 +69,10 @@ class NodeAttachment:
     Attributes:
         runner: the node's most recent runner. A forked child keeps the parent's runner until the child's first call.
         is_shared: whether the node runs in another process, so that a forked child can connect to it.
+        is_deferred: whether ``loop`` must first start the node; see ``huton.bridge.deferred_start``.
     """
 
+    is_deferred: Final = False
     _lock = threading.Lock()
 
     def __init__(self, node: Node, config: Config | ClientConfig, runner: NodeRunner) -> None:

@@ -104,9 +104,11 @@ class NodeRunner:
             self._closed.set()
 
 
-def open_runner(opener: Opener, config: Config | ClientConfig) -> tuple[NodeRunner, RpcBackend]:
+def open_runner(
+    opener: Opener, config: Config | ClientConfig, on_failure: Callable[[], None] = lambda: None
+) -> tuple[NodeRunner, RpcBackend]:
     """Connect to the node in another process that *config* describes, and block until the connection is open."""
-    runner = NodeRunner(opener, config, TrioLoop.enter())
+    runner = NodeRunner(opener, config, TrioLoop.enter(), on_failure)
     opened = threading.Event()
     pending = LoopCall(runner.open, opened.set)
     try:

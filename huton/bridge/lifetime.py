@@ -10,12 +10,13 @@ loop ends.
 
 from __future__ import annotations
 
+import sys
 import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
+from typing import Final, Generic, TypeVar
 
 from huton.api.arguments import Seconds, check_timeout
 from huton.api.node import Node
@@ -23,18 +24,18 @@ from huton.api.open import open_or_connect
 from huton.api.unopened import Unopened
 from huton.backend.simulation_hook import simulated_process
 from huton.bridge import threads as from_threads
-from huton.bridge.forks import NodeAttachment, NodeLoop
+from huton.bridge.forks import Attachment, NodeAttachment, NodeLoop
 from huton.bridge.lifecycle import NodeRunner
 from huton.bridge.trio_thread import TrioLoop
 from huton.config import Config
 from huton.errors import ConfigError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.rpc.client_config import ClientConfig
+from huton.storage.mapped.closed import ClosedState
 
-__all__ = ["BaseContext", "Closable", "NodeContext", "lazy_client", "release_runner"]
+__all__ = ["BaseContext", "NodeContext", "attach_closed", "close_and_release", "release_runner"]
 
 N = TypeVar("N")
-C = TypeVar("C", bound="Closable")
 
 COLLECT_TIMEOUT_S: Final = 1.0
 """How long garbage collection waits for an unreferenced node to close. Closing then continues in the background."""
@@ -52,7 +53,7 @@ class BaseContext(Unopened, Generic[N]):
     def __init__(self, facade: Callable[[Node, NodeLoop], N], config: Callable[[], Config | ClientConfig]) -> None:
         self._facade: Final = facade
         self._config: Final = config
-        self._attachment: NodeAttachment | None = None
+        self._attachment: Attachment | None = None
         self._loop: NodeLoop | None = None
 
     def _check_unused(self) -> None:
@@ -60,11 +61,11 @@ class BaseContext(Unopened, Generic[N]):
             raise InvalidRequest("this context manager is already entered: create a new one for each block")
 
     def _attach(self, node: Node, config: Config | ClientConfig, runner: NodeRunner) -> N:
-        self._attachment = NodeAttachment(node, config, runner)
-        self._loop = NodeLoop(self._attachment)
-        # A simulation must not depend on garbage collection; it closes all of its nodes when it ends.
-        if simulated_process.get() is None:
-            weakref.finalize(self._loop, _close_unreferenced, self._attachment).atexit = False
+        return self._adopt(node, NodeAttachment(node, config, runner))
+
+    def _adopt(self, node: Node, attachment: Attachment) -> N:
+        self._attachment, self._loop = attachment, NodeLoop(attachment)
+        _close_when_unreferenced(self._loop)
         return self._facade(node, self._loop)
 
     def _detach(self) -> NodeRunner | None:
@@ -106,77 +107,20 @@ class NodeContext(BaseContext[N]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        _close_and_release(self._detach())
+        close_and_release(self._detach())
 
 
-class Closable:
-    """The base class of ``huton.sync.Node``, which adds ``close`` and ``with``.
+def attach_closed(state: ClosedState, keep: Callable[[tuple[Node, NodeLoop]], bool]) -> None:
+    """Pass a trio node for *state* and its loop to *keep*, which returns False if another thread was faster."""
+    from huton.bridge.deferred_start import DeferredAttachment
 
-    The result of ``connect`` has no connection at first. It opens one on first use, and for each ``with`` block after
-    it was closed, so that a program can create it before the cluster is up.
-    """
-
-    _inner: Node
-    _loop: NodeLoop
-    _connect: Callable[[], Closable] | None = None
-    _is_closed = False
-
-    def close(self) -> None:
-        """Close the node and release its locks. Later calls raise ``Closed``. Closing again does nothing.
-
-        If the node has failed, this method raises its error.
-        """
-        self._is_closed = True
-        if self._was_opened():
-            _close_and_release(self._loop.attachment.detach())
-
-    def __enter__(self) -> Self:
-        if self._connect is not None:
-            if self._is_closed:
-                vars(self).pop("_client", None)
-                self._is_closed = False
-            self._connected()
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        self.close()
-
-    def __getstate__(self) -> dict[str, object]:
-        return {"_inner": self._inner, "_loop": self._loop}
-
-    if not TYPE_CHECKING:  # A type checker would accept any attribute.
-
-        def __getattr__(self, name: str) -> object:
-            if self._connect is not None and name in ("_inner", "_loop"):
-                return getattr(self._connected(), name)
-            return object.__getattribute__(self, name)
-
-    def _was_opened(self) -> bool:
-        return self._connect is None or "_client" in vars(self)
-
-    def _connected(self) -> Closable:
-        if not self._was_opened():
-            if self._is_closed:
-                raise Closed("this node is closed")
-            assert self._connect is not None
-            opened = self._connect()
-            # Another thread may have connected, or closed this client, in the meantime.
-            if vars(self).setdefault("_client", opened) is not opened or vars(self).get("_is_closed"):
-                opened.close()
-        client: Closable = vars(self)["_client"]
-        return client
+    attachment = DeferredAttachment(state)
+    if keep((attachment.node, loop := NodeLoop(attachment))):
+        _close_when_unreferenced(loop)
 
 
-def lazy_client(facade: type[C], context: Callable[[], NodeContext[C]]) -> C:
-    """Return a client that enters a new *context* whenever it needs a connection."""
-    client = facade.__new__(facade)
-    client._connect = lambda: context().__enter__()
-    return client
-
-
-def _close_and_release(runner: NodeRunner | None) -> None:
+def close_and_release(runner: NodeRunner | None) -> None:
+    """Close the node of *runner*, if there is one, and raise the error that stopped it, if any."""
     if runner is not None:
         try:
             _close(runner)
@@ -198,14 +142,20 @@ def release_runner(runner: NodeRunner) -> None:
         raise runner.failure
 
 
-def _close_unreferenced(attachment: NodeAttachment) -> None:
+def _close_when_unreferenced(loop: NodeLoop) -> None:
+    # A simulation must not depend on garbage collection; it closes all of its nodes when it ends.
+    if simulated_process.get() is None:
+        weakref.finalize(loop, _close_unreferenced, loop.attachment).atexit = False
+
+
+def _close_unreferenced(attachment: Attachment) -> None:
     """Close a node that is no longer referenced.
 
     The garbage collector may call this function in any thread, even in one that must keep running for the node to
     close. Waiting there would deadlock, so this function starts a new thread that closes the node.
     """
     runner = attachment.detach()
-    if runner is None:
+    if runner is None or sys.is_finalizing():  # A thread that started now would never run.
         return
 
     def close() -> None:

@@ -48,6 +48,7 @@ class ReceivedBackend:
 
     is_remote: Final = True
     is_shared: Final = True
+    is_deferred: Final = False
 
     def __init__(self, handle: NodeHandle, unpickle: Callable[[NodeHandle], object]) -> None:
         self._handle = handle

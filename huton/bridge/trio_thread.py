@@ -9,7 +9,6 @@ The thread starts with the first node, and stops after the last one or when the 
 
 from __future__ import annotations
 
-import atexit
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from concurrent.futures import Future
@@ -24,6 +23,7 @@ from huton.backend.blocking import on_discard
 from huton.backend.simulation_hook import simulated_process
 from huton.base.fork_safety import check_fork
 from huton.bridge.call_queue import CallQueue
+from huton.bridge.exit_handlers import exit_handlers
 from huton.errors import HutonError, WrongProcess
 from huton.eventloop.thread_guard import Closed, ThreadGuard
 from huton.system.forks import register_at_fork
@@ -348,7 +348,7 @@ class TrioLoop:
         cls._current = None
 
 
-atexit.register(TrioLoop._at_exit)
+exit_handlers.append(TrioLoop._at_exit)
 register_at_fork(after_in_child=TrioLoop._after_fork)
 
 

@@ -23,13 +23,13 @@ from typing import Final
 import attrs
 import trio
 
-import huton.storage.lmdb  # noqa: F401  # loaded before clients wait for this process
 from huton.api.embedded import open_embedded
 from huton.api.node import Node, serve_shared_stream
 from huton.backend.remote.local_clients import peek_data_version
 from huton.base.text import EscapingFormatter
 from huton.config import Config
 from huton.errors import AddressUnavailable, ConfigError, DirectoryLocked, HutonError, RemoteError, StorageError
+from huton.node.closed_state import leave_closed_state, wait_until_settled
 from huton.node.core import NodeCore
 from huton.node.system import accept_with_retry, stream_from_socket, system_env
 from huton.raft.types import DATA_VERSION
@@ -233,7 +233,7 @@ class _SharedNodeProcess:
         while True:
             try:
                 env = system_env(config, may_block=True)
-                async with open_embedded(config, env, self._prepare) as node:
+                async with open_embedded(config, env, self._prepare, finish=leave_closed_state) as node:
                     log.info("%s opened %s", node, config.data_dir)
                     retry_until = trio.current_time()
                     self._replace_predecessor(nursery)
@@ -245,6 +245,8 @@ class _SharedNodeProcess:
                         # Later clients start a new process once the standby has gone.
                         self._accepting.cancel()
                         self._unlock_standby()
+                        if self._core is not None:
+                            await wait_until_settled(self._core)
                     elif self._core is not None:
                         self._core.is_handing_over = True
             except Exception as error:

@@ -51,6 +51,9 @@ JOURNAL_FILE: Final = "journal"
 SNAPSHOTS_DIRECTORY: Final = "snapshots"
 """The directory for snapshots that are being sent or received. It is emptied at startup."""
 
+CLOSED_FILE: Final = "shared.closed"
+"""See ``huton.storage.mapped.closed``."""
+
 PREVIOUS_DIRECTORY: Final = "former"
 TEMP_REPLACEMENT_DIRECTORY: Final = "successor.new"
 
@@ -91,6 +94,8 @@ class DataDirectory:
             self._inherit_access()
             if not self._is_complete():
                 self._create(populate)
+            with suppress(OSError):  # This only frees the space: readers notice by themselves that it is outdated.
+                (path / CLOSED_FILE).unlink()
         except BaseException:
             self.close()
             raise

@@ -14,12 +14,13 @@ import sys
 from bisect import bisect_left
 from collections.abc import Callable
 from functools import cache, partial
-from pathlib import Path
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from huton.errors import CorruptRecord
-from huton.system import files
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 __all__ = [
     "BIG_DATA",
@@ -308,6 +309,8 @@ def has_all_pages(file: Path, count: int) -> bool:
     LMDB's page count includes pages that a transaction allocated and freed again. If those are the last pages, they are
     never written, so a valid file can be shorter than the count implies.
     """
+    from huton.system import files  # A script that only reads does not need this slow import.
+
     with file.open("rb") as stream:
         try:
             pages = PageFile(file, partial(files.pread, stream.fileno()))

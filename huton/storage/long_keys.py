@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
-from hashlib import sha256
 from struct import Struct
 from typing import Final
 
@@ -172,6 +171,8 @@ def _child_slot(prefix: bytes, key: bytes) -> bytes:
 
 @lru_cache(maxsize=64)
 def _children_prefix(prefix: bytes) -> bytes:
+    from hashlib import sha256  # A script that only reads short keys does not need this slow import.
+
     return CHILDREN_START + sha256(prefix).digest()
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import mmap
 import sys
-from pathlib import Path
 from typing import Final
 
 if sys.platform != "win32":
@@ -25,7 +24,8 @@ def free_address_space(margin: float = 0.0) -> int:
     if limit == resource.RLIM_INFINITY:
         return sys.maxsize
     try:
-        used = int(Path("/proc/self/statm").read_bytes().split()[0]) * mmap.PAGESIZE
+        with open("/proc/self/statm", "rb") as file:  # noqa: PTH123  # pathlib is slow to import
+            used = int(file.read().split()[0]) * mmap.PAGESIZE
     except FileNotFoundError:
         used = limit // 2  # The system has no /proc. Only ``can_map`` is exact.
     except OSError:

@@ -28,6 +28,7 @@ from huton.api.interrupt_cleanup import _GuardedExit
 from huton.api.queues.consumer import log as queue_log
 from huton.api.queues.queue import Queue
 from huton.backend.simulation_hook import simulated_process
+from huton.base.lazy_imports import import_now
 from huton.base.public import DEFINED_IN
 from huton.bridge.guesses import Guess
 from huton.bridge.trio_thread import LoopCall
@@ -39,6 +40,8 @@ from huton.testing.runtime.cooperative_thread import CooperativeThread, activity
 from huton.testing.simulation import UserProcess
 
 __all__ = ["record_calls"]
+
+import_now(vars(sync))  # During a simulation, the modules would get simulated locks.
 
 STACK_LINES_MAX: Final = 3
 """The number of innermost lines of the user's code that are kept for each call."""

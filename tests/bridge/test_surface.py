@@ -120,7 +120,9 @@ def test_every_error_that_a_docstring_names_can_be_caught(module: ModuleType) ->
 
 def definitions(source: str) -> list[str]:
     """Return the statements of *source* without its imports, which ruff sorts and prunes after generation."""
-    return [ast.dump(node) for node in ast.parse(source).body if not isinstance(node, (ast.Import, ast.ImportFrom))]
+    imports = ast.Import, ast.ImportFrom, ast.If  # ``if TYPE_CHECKING`` is about imports too.
+    body = ast.parse(source.removesuffix("import_for_annotations(globals())\n")).body
+    return [ast.dump(node) for node in body if not isinstance(node, imports)]
 
 
 def public(exported: type) -> list[str]:

@@ -27,20 +27,22 @@ def test_opening_fails_without_file_descriptors_and_recovers(tmp_path: Path) -> 
 import resource, sys, huton.sync
 config = huton.Config(name="one", data_dir=sys.argv[1], bind="127.0.0.1:0", expect=1, request_timeout={DEADLINE_S})
 soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-for _ in range(2):
+for _ in range(3):
     resource.setrlimit(resource.RLIMIT_NOFILE, (3, hard))
     try:
         huton.sync.open_node(config).__enter__()
     except huton.HutonError as error:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
         print(error)
+    huton.sync.open_node(config)  # Completes the imports.
 with huton.sync.open_node(config) as node:
     print(node.bucket("b").increment("n"))
 """
     command = [sys.executable, "-c", program, str(tmp_path)]
     result = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
 
-    first, second, opened = result.stdout.splitlines()
+    importing, first, second, opened = result.stdout.splitlines()
+    assert importing == "cannot import the rest of huton: Too many open files"
     assert first == second == "the event loop of huton.aio and huton.sync can't start: [Errno 24] Too many open files"
     assert (opened, result.stderr) == ("1", "")
 

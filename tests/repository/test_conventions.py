@@ -29,6 +29,7 @@ MODULES: Final = sorted(PACKAGE.rglob("*.py"))
 IO_MODULES: Final = (
     # The simulator has its own storage.
     *("storage/lmdb.py", "storage/directory.py", "storage/borrowing.py", "storage/lmdb_map.py"),
+    "storage/mapped/closed.py",
     # Configuration and system access: the simulator uses only their types.
     *("backend/interface.py", "config.py", "base/tls.py", "eventloop/env.py", "base/text.py", "base/cli_output.py"),
     *("base/settings_table.py", "base/durations.py", "base/version.py"),
@@ -93,8 +94,10 @@ SIMULATED: Final = sorted(
             "base/address.py",
             "base/declined.py",
             "base/lazy_exports.py",
+            "base/lazy_imports.py",
             "base/log_limiter.py",
             "base/public.py",
+            "base/signatures.py",
             "errors.py",
             "backend/changes.py",
             "backend/waiting/watch_cursor.py",

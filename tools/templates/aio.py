@@ -36,7 +36,7 @@ from huton.api import transactions as inner_transactions
 from huton.api import watch as inner_watch
 from huton.api.arguments import Key, Seconds
 from huton.api.codecs import Codec, CodecName, Coder, make_coder
-from huton.api.collections.handle import NO_CODEC
+from huton.api.collections.no_codec import NO_CODEC
 from huton.api.collections.views_and_transactions import (
     DequeView,
     DictView,
@@ -50,18 +50,27 @@ from huton.api.collections.views_and_transactions import (
 from huton.api.interrupt_cleanup import current_guard
 from huton.api.iteration import AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
 from huton.api.locks import as_leadership_term
-from huton.api.mirror import KeyT
 from huton.api.open import make_client_config
 from huton.api.publishing import encode_message
 from huton.api.queues import queue as inner_queue
 from huton.api.queues import transaction_queue as inner_transaction_queue
 from huton.api.subscriptions import Message
 from huton.api.transact import call_async
-from huton.backend.changes import Batch, K
+from huton.backend.changes import Batch
 from huton.backend.fencing import FencingToken
 from huton.base.declined import DECLINED
 from huton.base.keys import hide_keys
-from huton.bridge.asyncio import TaskBlock, call, checkpoint, current_task, exit_lock_block, iterate, leadership_terms
+from huton.base.signatures import K, KeyT
+from huton.bridge.asyncio import (
+    TaskBlock,
+    call,
+    checkpoint,
+    current_task,
+    exit_lock_block,
+    iterate,
+    leadership_terms,
+    wait_started,
+)
 from huton.bridge.asyncio_lifetime import AsyncNodeContext
 from huton.bridge.forks import pin_to_process
 from huton.bridge.queue_tasks import TaskJobBlock, work_in_tasks
@@ -192,6 +201,7 @@ class Node(SameRepr):
         holding: FencingToken | None,
         finishing: Job[Any] | None,
     ) -> Any:
+        await wait_started(self._loop)
         retry_policy = self._inner.tries()
         try:
             while True:
@@ -447,9 +457,11 @@ class Subscription(Stream, Generic[V]):
 
 class Queue(SameRepr, Generic[V]):
     async def put(self, **forwarded: Any) -> int:
+        await wait_started(self._loop)
         return await call(self._loop, self._inner._put, self._inner._put_command(**forwarded))
 
     async def put_many(self, **forwarded: Any) -> list[int]:
+        await wait_started(self._loop)
         return await call(self._loop, self._inner._put_many, self._inner._put_many_command(**forwarded))
 
     async def take(self, *, timeout: Seconds | None) -> Job[V] | None:
@@ -460,6 +472,7 @@ class Queue(SameRepr, Generic[V]):
         return inner_queue.JobIterator(partial(self.take, timeout=arguments.check_timeout(timeout)))
 
     async def work(self, function: Callable[[Job[V]], object], **forwarded: Any) -> None:
+        await wait_started(self._loop)
         worker, loop = self._inner._new_worker(**forwarded, is_async=True), pin_to_process(self._loop)
         await work_in_tasks(loop, worker, lambda job: function(Job(job, loop)))
 

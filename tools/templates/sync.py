@@ -13,27 +13,33 @@ from typing import Any, Generic, Literal, Unpack, cast
 from huton.api import arguments
 from huton.api import mirror as inner_mirror
 from huton.api.arguments import Key, Seconds
+from huton.api.codecs import Codec, CodecName, make_coder
 from huton.api.collections.access import BlockingAccess
-from huton.api.collections.handle import NO_CODEC
-from huton.api.mirror import KeyT
+from huton.api.collections.no_codec import NO_CODEC
 from huton.api.open import make_client_config
 from huton.api.subscriptions import Message
 from huton.api.transact import call_blocking
 from huton.backend.fencing import FencingToken
 from huton.base.declined import DECLINED
 from huton.base.keys import hide_keys
+from huton.base.signatures import KeyT
+from huton.bridge.closable import find_closed_state, launch_early, lazy_client, open_closed
 from huton.bridge.forks import pin_to_process
-from huton.bridge.lifetime import NodeContext, lazy_client
+from huton.bridge.lifetime import NodeContext
 from huton.bridge.queue_threads import work_in_threads
 from huton.bridge.single_command import begin_in_caller, commit_in_caller
 from huton.bridge.threads import call
 from huton.bridge.trio_thread import enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, WrongType
-from huton.sync import D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Ts, V
+from huton.sync import CodedBucket, D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Ts, V
 
 
 def open(path: str | os.PathLike[str], *, timeout: Seconds | None = None, **settings: Unpack[Settings]) -> Node:
+    if timeout is None:
+        if state := find_closed_state(path, settings):
+            return open_closed(Node, state)
+        launch_early(path, settings)
     return NodeContext(Node, lambda: make_directory_config(path, settings), timeout).__enter__()
 
 
@@ -55,9 +61,32 @@ def connect(
     return lazy_client(Node, lambda: NodeContext(Node, config, timeout))
 
 
+class Prologue:
+    """The first statement of each method of a node or bucket that always needs the node's process."""
+
+    def prepare_start(self) -> None:
+        if (closed := self._closed) is not None:
+            closed.prepare_start()
+
+
 class Node:
     def __repr__(self) -> str:
         return repr(self._inner) if self._was_opened() else "<huton.sync.Node, not connected>"
+
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None,
+        type: type[Any] | None,
+        key_type: type[Any] | None,
+    ) -> Bucket | CodedBucket[Any, Any]:
+        bucket = None if (closed := self._closed) is None else closed.bucket(Bucket, name)
+        if bucket is None:
+            bucket = Bucket(self._inner.bucket(name), self._loop)
+        if codec is None and type is None and key_type is None:
+            return bucket
+        return CodedBucket(bucket, make_coder(codec, type, key_type))
 
     def transact(
         self,
@@ -84,7 +113,9 @@ class Bucket:
     def get(
         self, key: Key, default: D | None, *, min_revision: int | None, timeout: Seconds | None
     ) -> bytes | D | None:
-        value = self._inner._try_get(key, min_revision)
+        closed = self._closed
+        if closed is None or min_revision is not None or (value := closed.try_get(key)) is DECLINED:
+            value = self._inner._try_get(key, min_revision)
         if value is DECLINED:
             return call(self._loop, timeout, self._inner.get, key, default, min_revision=min_revision)
         if timeout is not None:

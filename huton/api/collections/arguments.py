@@ -12,7 +12,6 @@ from huton.errors import InvalidRequest
 from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEYS_MAX, check_integer, describe_value, to_builtin
 
 __all__ = [
-    "MISSING",
     "Command",
     "ScoreCondition",
     "batch",
@@ -33,9 +32,6 @@ Command = tuple[bytes, ...]
 ScoreCondition = Literal["absent", "present", "higher", "lower"]
 
 SCORE_OPTIONS: Final = {"absent": b"NX", "present": b"XX", "higher": b"GT", "lower": b"LT"}
-
-MISSING: Final[Any] = object()
-"""The default of an optional argument for which None is an ordinary value."""
 
 
 def batch(name: bytes, words: Iterable[bytes]) -> list[Command]:

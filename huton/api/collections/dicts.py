@@ -8,12 +8,12 @@ from typing import Generic, TypeVar, overload
 from huton.api.arguments import Items, Key
 from huton.api.codecs import Coder
 from huton.api.collections.access import AsyncAccess
-from huton.api.collections.arguments import MISSING, batch, element_words, pair_list
+from huton.api.collections.arguments import batch, element_words, pair_list
 from huton.api.collections.handle import Handle
 from huton.api.collections.pages import ScanPager
-from huton.backend.changes import K
 from huton.backend.fencing import FencingToken
 from huton.base.public import public
+from huton.base.signatures import MISSING, K
 from huton.kv.limits import check_amount
 
 __all__ = ["StoredDict"]

@@ -3,27 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from huton.api.codecs import Coder, make_coder
-from huton.api.collections.target import Target
-from huton.backend.changes import K
-from huton.kv.limits import VALUE_BYTES_CAP, check_value, to_builtin
+from huton.base.lazy_imports import import_on_demand
+from huton.base.signatures import K
 
-__all__ = ["NO_CODEC", "Handle"]
+if TYPE_CHECKING:
+    from huton.api.codecs import Coder
+    from huton.api.collections.target import Target
+    from huton.kv.limits import to_builtin  # noqa: TC004
+else:  # ``huton.sync`` derives classes from ``Handle`` before it needs the API.
+
+    def _import_names():
+        from huton.api.codecs import Coder  # noqa: F401
+        from huton.api.collections.target import Target  # noqa: F401
+        from huton.kv.limits import to_builtin  # noqa: F401
+
+        return locals()
+
+    import_on_demand(globals(), _import_names)
+
+__all__ = ["Handle"]
 
 V = TypeVar("V")
-
-
-class _NoCodec(Coder[bytes, bytes]):
-    """Reports a value of the wrong type as ``Bucket.set`` does, without blaming a codec."""
-
-    def encode(self, value: bytes) -> bytes:
-        return check_value(value, VALUE_BYTES_CAP)
-
-
-NO_CODEC: Final = _NoCodec(make_coder(None).codec)
-"""The coder for the handles of a bucket that has neither a codec nor a key type."""
 
 
 class Handle(Generic[V, K]):

@@ -12,7 +12,6 @@ from huton.api.arguments import Items, Key, check_flag
 from huton.api.codecs import Coder
 from huton.api.collections.access import TransactionAccess, ViewAccess
 from huton.api.collections.arguments import (
-    MISSING,
     ScoreCondition,
     batch,
     element_words,
@@ -24,8 +23,8 @@ from huton.api.collections.arguments import (
 )
 from huton.api.collections.handle import Handle
 from huton.api.collections.pages import ListPager, ScanPager, score_pager
-from huton.backend.changes import K
 from huton.base.public import public
+from huton.base.signatures import MISSING, K
 from huton.errors import CommandFailed, InvalidRequest
 from huton.kv.limits import INTEGER_MAX, check_amount, check_integer, check_limit
 from huton.kv.redis.replies import INVALID_ARGUMENT

@@ -2,6 +2,7 @@
 
 Each request goes to the node that has the directory open. If there is none, the client borrows the directory
 (``huton.storage.borrowing``) and starts a temporary node (``huton.cli.temporary_node``), which other commands share.
+A ``get`` needs no node if the directory was closed cleanly (``huton.storage.mapped.closed``).
 """
 
 from __future__ import annotations
@@ -20,11 +21,14 @@ from typing import Final
 import attrs
 import click
 
+from huton.base.declined import DECLINED
 from huton.base.text import escape_controls
 from huton.cli.client.http_client import NotSent, Response, Unreachable
 from huton.cli.client.local_node import LocalNodeClient, NotRunning, connect_inspection, connect_through_proc
 from huton.errors import StorageError
+from huton.kv.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
 from huton.storage.borrowing import borrow
+from huton.storage.mapped.closed import load_closed_state
 from huton.storage.markers import FORMAT_FILE
 from huton.system import IS_WINDOWS
 from huton.system.processes import Process
@@ -133,6 +137,13 @@ class DirectoryClient(LocalNodeClient):
     @property
     def found_closed(self) -> bool:
         return bool(self._temporary.mode)
+
+    def get(self, bucket: str, key: bytes) -> bytes | None:
+        name = bucket.encode() if bucket.isprintable() else b""
+        is_valid = 0 < len(name) <= BUCKET_NAME_BYTES_MAX and 0 < len(key) <= KEY_BYTES_MAX
+        state = load_closed_state(self.path) if is_valid else None
+        value = DECLINED if state is None else state.try_get(name, key)
+        return super().get(bucket, key) if value is DECLINED else value
 
     def running_only(self) -> LocalNodeClient:
         return LocalNodeClient(self.path, timeout=self.timeout)

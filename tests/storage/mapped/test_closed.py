@@ -1,0 +1,288 @@
+"""A closed directory answers a read correctly, or leaves it to a node."""
+
+from __future__ import annotations
+
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+import huton.sync
+from huton.base.declined import DECLINED
+from huton.bridge import closable
+from huton.kv import keyspace, limits
+from huton.rpc.shared_directory import AGENT_FILE
+from huton.storage import directory, markers
+from huton.storage.mapped import closed
+from huton.storage.mapped.closed import CLOSED_FILE, load_closed_state
+from tests.support.closed_directories import write_and_close
+from tests.support.releases import LAST_RELEASE, released_python
+from tests.support.waiting import DEADLINE_S, wait_until
+from tests.workers.server import kill, node_processes
+
+pytestmark = [pytest.mark.real_time, pytest.mark.skipif(sys.platform == "win32", reason="always starts a node")]
+
+DAY_NS = 86_400 * 10**9
+OLD_KEYS = {b"old %d" % number: os.urandom(100) for number in range(600)}
+
+
+async def fill(node: huton.Node) -> None:
+    bucket = node.bucket("b")
+    await bucket.set_many({"plain": b"1", "empty": b"", "k" * 3000: b"long"})
+    await bucket.set("day", b"2", ttl=86_400)
+    await bucket.set("expired", b"3", ttl=0.001)
+    await bucket.as_set("set").add(b"member")
+    await bucket.delete("old 1")
+    while await bucket.get("expired") is not None:
+        await bucket.set("tick", b"")
+
+
+def make_directory(path: Path) -> Path:
+    """Return a closed directory with ``OLD_KEYS`` in its checkpoint, and later changes."""
+
+    async def fill_checkpoint(node: huton.Node) -> None:
+        await node.bucket("b").set_many(OLD_KEYS)
+        while (path / "state.0/data.mdb").stat().st_size < 60_000:
+            await node.bucket("b").set("tick", b"")
+
+    write_and_close(path, fill_checkpoint, checkpoint_bytes=1 << 16)
+    write_and_close(path, fill)
+    return path
+
+
+@pytest.fixture(scope="module")
+def shared_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return make_directory(tmp_path_factory.mktemp("closed") / "data")
+
+
+@pytest.fixture
+def path(tmp_path: Path) -> Path:
+    write_and_close(tmp_path / "data", lambda node: node.bucket("b").set("plain", b"1"))
+    assert load_closed_state(tmp_path / "data") is not None
+    return tmp_path / "data"
+
+
+def test_the_copied_constants_match_their_sources() -> None:
+    assert CLOSED_FILE == directory.CLOSED_FILE
+    assert closed.STRING_HEAD == keyspace.NO_TTL_PREFIX
+    assert bytes((keyspace.EXPIRING_HEADER.size, keyspace.STRING_KIND)) == closed.EXPIRING_STRING_HEAD
+    assert keyspace.BUCKET_COUNT.size == closed.BUCKET_COUNT_BYTES
+    assert (closed.LOG_FILE, *closed.NEEDS_NODE) == (
+        markers.IDENTIFYING_FILE,
+        markers.REPLACEMENT_DIRECTORY,
+        AGENT_FILE,
+    )
+    assert closable.PLAIN_NAME_BYTES_MAX == limits.BUCKET_NAME_BYTES_MAX
+    assert closable.PLAIN_KEY_BYTES_MAX == limits.KEY_BYTES_MAX
+
+
+@pytest.mark.slow
+def test_it_reads_the_checkpoint_and_the_later_changes(shared_path: Path) -> None:
+    state = load_closed_state(shared_path)
+    expected = {**OLD_KEYS, b"old 1": None, b"plain": b"1", b"empty": b"", b"k" * 3000: b"long", b"day": b"2"}
+    expected |= {b"expired": None, b"missing": None, b"set": DECLINED}
+
+    assert {key: state.try_get(b"b", key) for key in expected} == expected
+    assert OLD_KEYS[b"old 2"] not in (shared_path / CLOSED_FILE).read_bytes()
+    assert state.try_get(b"no bucket", b"plain") is None
+    assert state.try_get(b"b", b"plain", 1 << 62) is DECLINED
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("shift_ns", "day"), [(DAY_NS // 2, b"2"), (DAY_NS, DECLINED), (-DAY_NS, b"2")])
+def test_only_a_node_expires_a_key_and_no_clock_revives_one(
+    shared_path: Path, monkeypatch: pytest.MonkeyPatch, shift_ns: int, day: object
+) -> None:
+    state, now = load_closed_state(shared_path), time.time_ns()
+    monkeypatch.setattr(time, "time_ns", lambda: now + shift_ns)
+
+    assert (state.try_get(b"b", b"day"), state.try_get(b"b", b"expired")) == (day, None)
+
+
+@pytest.mark.slow
+def test_a_damaged_byte_never_changes_an_answer(path: Path) -> None:
+    intact = (path / CLOSED_FILE).read_bytes()
+    flipped = [intact[:at] + bytes((intact[at] ^ 1,)) + intact[at + 1 :] for at in range(len(intact))]
+    zeroed = [intact[:at].ljust(len(intact), b"\0") for at in range(0, len(intact), 7)]
+    for damaged in (*flipped, *zeroed, *[intact[:at] for at in range(0, len(intact), 7)]):
+        (path / CLOSED_FILE).write_bytes(damaged)
+        state = load_closed_state(path)
+        assert state is None or state.try_get(b"b", b"plain") in (b"1", DECLINED)
+
+
+CHANGES = {
+    "a missing journal": lambda path: (path / "journal").unlink(),
+    "a truncated state": lambda path: os.truncate(path / "state.0/data.mdb", 100),
+    "a newer format": lambda path: (path / "format").write_text("huton-data 99\n"),
+    "a mark of damage": lambda path: (path / "state.0/damaged").touch(),
+    "an agent": lambda path: (path / AGENT_FILE).touch(),
+    "a recovery": lambda path: (path / "successor").mkdir(),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_changed_directory_is_left_to_a_node(path: Path, change: str) -> None:
+    CHANGES[change](path)
+
+    assert load_closed_state(path) is None
+
+
+def test_a_missing_permission_is_left_to_a_node(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Root has every permission, so the refusal is imitated."""
+    for name in ("data", "journal", "lock.mdb"):
+        monkeypatch.setattr(os, "access", lambda file, *_, name=name, **__: not file.endswith(name))
+        assert load_closed_state(path) is None
+
+
+@pytest.mark.slow
+def test_a_member_of_a_larger_cluster_leaves_no_closed_state(tmp_path: Path) -> None:
+    async def add_learner(node: huton.Node) -> None:
+        config = huton.Config(name="two", data_dir=tmp_path / "two", bind="127.0.0.1:0", join=[node.address])
+        async with huton.open_node(config) as other:
+            await other.wait_ready()
+
+    write_and_close(tmp_path / "one", add_learner, bind="127.0.0.1:0")
+
+    assert not (tmp_path / "one" / CLOSED_FILE).exists()
+
+
+WRITER = f"""
+import sys, huton.sync
+with huton.sync.open(sys.argv[1], shared=sys.argv[2] == "shared", request_timeout={DEADLINE_S}) as node:
+    node.bucket("b").set(sys.argv[3], sys.argv[4].encode())
+    print(flush=True)
+    sys.stdin.read()
+"""
+
+KEYS = (b"a", b"b", b"c")
+
+
+class Model:
+    """Changes directories at random, and checks after each step that no reader, however old, gets a wrong answer."""
+
+    def __init__(self, root: Path, seed: int) -> None:
+        self.root, self.random = root, random.Random(seed)
+        self.released = released_python(LAST_RELEASE, root / "released")
+        self.path, self.data = root / "data", {}
+        self.readers: list[closed.ClosedState] = []
+        self.files: list[bytes] = []
+        self.copies: list[tuple[Path, dict[bytes, bytes]]] = []
+        self.counts: Counter[bool] = Counter()
+
+    def check(self) -> None:
+        if state := load_closed_state(self.path):
+            self.readers.append(state)
+            self.files.append((self.path / CLOSED_FILE).read_bytes())
+        for reader in self.readers:
+            key = self.random.choice(KEYS)
+            value = reader.try_get(b"b", key)
+            assert value is DECLINED or value == self.data.get(key)
+            self.counts[value is DECLINED] += 1
+
+    def next_write(self) -> tuple[bytes, bytes]:
+        """Choose a write that changes every key's answer soon. All values have one size, so no file grows."""
+        key, value = self.random.choice(KEYS), b"%08x" % self.random.getrandbits(32)
+        self.data[key] = value
+        return key, value
+
+    def write(self) -> None:
+        async def change(node: huton.Node) -> None:
+            self.check()
+            await node.bucket("b").set(*self.next_write())
+            if self.random.random() < 0.3:
+                await node.bucket("b").delete(key := self.random.choice(KEYS))
+                self.data.pop(key, None)
+            self.check()
+            if self.random.random() < 0.5:  # Cause a checkpoint.
+                await node.bucket("other").set("k", bytes(100_000))
+
+        write_and_close(self.path, change, checkpoint_bytes=1 << 16)
+
+    def run_writer(self, python: tuple[str, ...], mode: str, *, is_killed: bool) -> None:
+        command = [*python, "-c", WRITER, self.path, mode, *self.next_write()]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
+            assert writer.stdout.readline() == b"\n"
+            self.check_all_keys()
+            if is_killed:
+                writer.send_signal(signal.SIGKILL)
+                writer.wait()
+                wait_until(lambda: not [kill(process) for process in node_processes(self.path)])
+        wait_until(lambda: not node_processes(self.path))
+
+    def check_all_keys(self) -> None:
+        for _ in range(4 * len(KEYS)):
+            self.check()
+
+    def release_writes(self) -> None:
+        self.run_writer(self.released, "embedded", is_killed=False)
+
+    def release_is_killed(self) -> None:
+        self.run_writer(self.released, "embedded", is_killed=True)
+
+    def release_shares(self) -> None:
+        self.run_writer(self.released, "shared", is_killed=self.random.random() < 0.5)
+
+    def program_writes(self) -> None:
+        self.run_writer((sys.executable,), "shared", is_killed=self.random.random() < 0.5)
+
+    def program_reads(self) -> None:
+        with huton.sync.open(self.path) as node:
+            assert {key: node.bucket("b").get(key) for key in KEYS} == {key: self.data.get(key) for key in KEYS}
+        wait_until(lambda: not node_processes(self.path))
+
+    def old_file_returns(self) -> None:
+        """As after a power loss, because the file's removal is not synced."""
+        (self.path / CLOSED_FILE).unlink(missing_ok=True)
+        (self.path / CLOSED_FILE).write_bytes(self.random.choice(self.files))
+
+    def copy(self) -> None:
+        copy = self.root / f"copy-{len(self.copies)}"
+        shutil.copytree(self.path, copy, ignore=shutil.ignore_patterns("shared.socket", "*.release", "*.handover"))
+        self.copies.append((copy, dict(self.data)))
+
+    def restore(self) -> None:
+        """Put a copy back, either over the same files or as a new directory."""
+        if not self.copies:
+            return self.copy()
+        copy, data = self.random.choice(self.copies)
+        if self.random.random() < 0.5:
+            shutil.rmtree(self.path)
+        shutil.copytree(copy, self.path, dirs_exist_ok=True)
+        self.data = dict(data)
+        return None
+
+
+CHEAP_STEPS = ("write", "write", "old_file_returns", "copy", "restore")
+PROCESS_STEPS = ("release_writes", "release_shares", "program_writes", "program_reads")
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="finds node processes in /proc")
+@pytest.mark.parametrize(
+    ("seed", "has_file_times", "process_steps"),
+    [
+        (0, False, ("release_is_killed",)),
+        pytest.param(1, True, PROCESS_STEPS * 2, marks=pytest.mark.long),
+        pytest.param(2, False, PROCESS_STEPS * 2, marks=pytest.mark.long),
+    ],
+)
+def test_no_reader_gets_a_stale_answer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, has_file_times: bool, process_steps: tuple[str, ...]
+) -> None:
+    if not has_file_times:  # The coarsest file system.
+        monkeypatch.setattr(closed, "_identify", lambda file: (os.stat(file).st_ino, 0, 0, 0))  # noqa: PTH116
+    model = Model(tmp_path, seed)
+    for process_step in process_steps:
+        for step in ("write", *model.random.choices(CHEAP_STEPS, k=12), "write", process_step):
+            getattr(model, step)()
+            model.check_all_keys()
+
+    assert min(model.counts[True], model.counts[False]) > 20
