@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
+from contextvars import ContextVar
 from functools import partial
 from math import inf
 from typing import Any, Final, Generic, TypeVar
@@ -20,7 +21,7 @@ from huton.tasks.options import Seconds, check_name, to_seconds
 from huton.tasks.runtimes import BLOCKING, WAIT_MIN_S, Runtime, complete, current_runtime
 from huton.tasks.values import dump
 
-__all__ = ["DEAD_CHECK_S", "Run", "why_lost"]
+__all__ = ["DEAD_CHECK_S", "Run", "dead_check_interval", "why_lost"]
 
 R_co = TypeVar("R_co", covariant=True)
 
@@ -29,6 +30,9 @@ DEAD_CHECK_S: Final = 5.0
 
 They act on the second sighting, because a worker that reconnects after an outage undoes the expiry of its leases.
 """
+
+dead_check_interval: Final = ContextVar("dead_check_interval", default=DEAD_CHECK_S)
+"""That interval for waiting callers. A test that skips time leaves the check to its workers."""
 
 
 class Run(Generic[R_co]):
@@ -184,7 +188,7 @@ class Run(Generic[R_co]):
             return final
         with closing(bucket.watch(key)) as watch:
             await runtime.open_watch(watch)
-            check_at = time.monotonic() + DEAD_CHECK_S
+            check_at = time.monotonic() + dead_check_interval.get()
             while not state.is_finished and (now := time.monotonic()) < deadline:
                 if now >= check_at:
                     reason = await why_lost(runtime, node, state, {})
@@ -193,7 +197,7 @@ class Run(Generic[R_co]):
                         await self._connection.transact(runtime, partial(_lose, *job, error))
                     if deadlock is not None:
                         await deadlock.check(node, state)
-                    suspected, check_at = state if reason else None, time.monotonic() + DEAD_CHECK_S
+                    suspected, check_at = state if reason else None, time.monotonic() + dead_check_interval.get()
                 with suppress(TimeoutError):
                     batch = await runtime.next_batch(watch, max(min(deadline, check_at) - now, WAIT_MIN_S))
                     batch.update(known)

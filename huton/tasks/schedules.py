@@ -50,6 +50,7 @@ class _Record(msgspec.Struct):
         queues: the full names of the queues in which workers have run the schedule.
         times: the arguments of ``Queue.periodic`` to which *done* refers.
         done: the first and the last of each span of consecutive slots that are done, in microseconds.
+        queue, rule, next_at: for operators: the current queue, the times as text, and the next slot as a timestamp.
     """
 
     run: str = ""
@@ -57,6 +58,9 @@ class _Record(msgspec.Struct):
     queues: list[str] = msgspec.field(default_factory=list)
     times: str = ""
     done: list[tuple[int, int]] = msgspec.field(default_factory=list)
+    queue: str = ""
+    rule: str = ""
+    next_at: float | None = None
 
     @classmethod
     def read(cls, store: RunStore, name: str) -> _Record:
@@ -67,6 +71,14 @@ class _Record(msgspec.Struct):
 
     def write(self, store: RunStore, name: str) -> None:
         store.bucket.set(schedule_key(name), msgspec.json.encode(self))
+
+    def describe(self, schedule: Schedule, now: float) -> None:
+        """Set the fields for operators."""
+        every, cron, timezone = map(schedule.times.get, ("every", "cron", "timezone"))
+        slot = parse_slots(every, cron, timezone).next_after(int(now * 1e9))
+        seconds = every.total_seconds() if isinstance(every, timedelta) else every
+        self.rule = f"{cron} {timezone or 'UTC'}" if cron else f"every {seconds:.12g} s"
+        self.queue, self.next_at = schedule.queue, slot and slot / 1e9
 
     def claim(self, slot: int, schedule: Schedule, now: float) -> bool:
         """Record that *slot* is done. Return False if the job of another queue has done it."""
@@ -85,6 +97,7 @@ class _Record(msgspec.Struct):
             else:
                 merged.append((first, last))
         self.times, self.done = times, merged[-SPANS_MAX:]
+        self.describe(schedule, max(now, (slot + 1) / 1e6))
         return True
 
 
@@ -140,7 +153,10 @@ class Schedules:
 
         def add(store: RunStore) -> list[str]:
             record = _Record.read(store, name)
-            if new := [each for each in dict.fromkeys([*marks, own]) if each not in record.queues]:
+            new = [each for each in dict.fromkeys([*marks, own]) if each not in record.queues]
+            before = record.queue, record.rule
+            record.describe(schedule, store.now)
+            if new or before != (record.queue, record.rule):
                 record.queues = [*record.queues, *new][-QUEUES_MAX:]
                 record.write(store, name)
             return record.queues

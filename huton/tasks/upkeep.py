@@ -28,6 +28,7 @@ from huton.runs.records import (
 from huton.runs.store import RunStore
 from huton.tasks.application import SCHEDULED, Application, Delivery, Outcome
 from huton.tasks.connection import TEMPORARY_ERRORS
+from huton.tasks.presence import presence
 from huton.tasks.run import DEAD_CHECK_S, why_lost
 from huton.tasks.runtimes import BLOCKING, complete
 from huton.tasks.schedules import Schedules, try_scheduled
@@ -51,7 +52,7 @@ IGNORED_ERRORS: Final = (huton.RequestError, ValueError, TypeError)
 
 
 @contextmanager
-def upkeep(application: Application, queues: Sequence[str]) -> Iterator[None]:
+def upkeep(application: Application, queues: Sequence[str], concurrency: int) -> Iterator[None]:
     """Look after *queues* in the background for the duration of the block. Entering it blocks the thread."""
     schedules = Schedules(application, queues)
     keeper, stop = _Keeper(application, queues, schedules), threading.Event()
@@ -62,6 +63,7 @@ def upkeep(application: Application, queues: Sequence[str]) -> Iterator[None]:
                 keeper.look(is_first=False)
 
     with ExitStack() as stack:
+        stack.enter_context(presence(application, queues, concurrency))
         stack.callback(schedules.close)
         with suppress(*TEMPORARY_ERRORS):  # The next round tries again.
             schedules.start()

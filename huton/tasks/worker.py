@@ -71,6 +71,7 @@ class Worker:
         self._queues: Final = queues
         self._full_names: Final = [f"{application.connection.bucket}/{name}" for name in queues]
         self._options: Final[dict[str, Any]] = {"concurrency": concurrency, "grace": grace, "burst": burst}
+        self._upkeep: Final = partial(upkeep, application, queues, concurrency)
         self._lock: Final = threading.Lock()
         self._running: Final[dict[Delivery, None]] = {}
 
@@ -90,7 +91,7 @@ class Worker:
                 self._end(delivery, is_interrupted)
             complete(settle(self._connection, BLOCKING, job, outcome))
 
-        with self._serving(lambda: stop.set()), upkeep(self._application, self._queues):  # *stop* is not checked yet
+        with self._serving(lambda: stop.set()), self._upkeep():  # *stop* is not checked yet
             try:
                 while True:
                     before = self.taken
@@ -153,7 +154,7 @@ class Worker:
 
     async def _serve_in_tasks(self, handle: Callable[[huton.aio.Job[bytes]], Awaitable[None]], stop: Any) -> None:
         node, stack = await self._connection.node_for(ASYNCIO), ExitStack()
-        enter = partial(stack.enter_context, upkeep(self._application, self._queues))
+        enter = partial(stack.enter_context, self._upkeep())
         entering = asyncio.create_task(ASYNCIO.offload(enter))
         try:
             await asyncio.shield(entering)
