@@ -1,4 +1,4 @@
-"""huton's pytest plugin, with two fixtures. The rest of huton is imported only when a fixture is used.
+"""huton's pytest plugin, with three fixtures. The rest of huton is imported only when a fixture is used.
 
 Example::
 
@@ -13,6 +13,8 @@ The marker PYTEST_DONT_REWRITE keeps pytest from warning if this module was impo
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
+from contextlib import AbstractContextManager, nullcontext
+from inspect import iscoroutinefunction
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -25,8 +27,9 @@ if TYPE_CHECKING:
 
     from huton.testing import SyncCluster
     from huton.testing.processes import Processes
+    from huton.testing.simulated_tasks import SimulatedTasks
 
-__all__ = ["huton_cluster", "huton_processes"]
+__all__ = ["huton_cluster", "huton_processes", "huton_tasks"]
 
 
 @pytest.fixture
@@ -47,6 +50,17 @@ def huton_processes(tmp_path: Path) -> Iterator[Processes]:
         yield processes
 
 
+@pytest.fixture
+def huton_tasks(request: pytest.FixtureRequest) -> Iterator[SimulatedTasks]:
+    """Runs the workers of ``huton.tasks`` on a clock that skips backoffs, sleeps, timeouts and schedules."""
+    from huton.testing.simulated_tasks import open_tasks
+
+    if hasattr(request.instance, "setUp") or iscoroutinefunction(request.function):
+        pytest.fail("huton_tasks needs a plain pytest function, which may call asyncio.run", pytrace=False)
+    with open_tasks() as tasks:
+        yield tasks
+
+
 def pytest_configure(config: pytest.Config) -> None:
     configs.append(config)
 
@@ -64,6 +78,25 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, None]:
         yield
     finally:
         running_items.pop()
+
+
+@pytest.hookimpl(hookwrapper=True, trylast=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, None]:
+    with _use_tasks(getattr(pyfuncitem, "funcargs", {}).get("huton_tasks")):
+        yield
+
+
+@pytest.hookimpl(hookwrapper=True, trylast=True)
+def pytest_fixture_setup(
+    fixturedef: pytest.FixtureDef[object], request: pytest.FixtureRequest
+) -> Generator[None, object, None]:
+    with _use_tasks(request.getfixturevalue("huton_tasks") if "huton_tasks" in fixturedef.argnames else None):
+        yield
+
+
+def _use_tasks(fixture: object) -> AbstractContextManager[None]:
+    """Activate *fixture*, unless it is missing or the project has overridden its name."""
+    return getattr(fixture, "_activate", nullcontext)()
 
 
 def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:

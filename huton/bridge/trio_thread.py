@@ -13,6 +13,7 @@ import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from math import inf
 from typing import Final, Generic, ParamSpec, Protocol, TypeVar
@@ -38,6 +39,7 @@ __all__ = [
     "TrioLoop",
     "enter_block",
     "run_in_task",
+    "signal_poll_interval",
     "timeout_error",
 ]
 
@@ -52,6 +54,9 @@ SIGNAL_POLL_S: Final = 1.0
 
 A signal does not interrupt the wait if it arrives just before the wait begins, or is delivered to another thread.
 """
+
+signal_poll_interval: Final = ContextVar("signal_poll_interval", default=SIGNAL_POLL_S)
+"""That interval for calls that may wait for long. A test that skips time must not wake up so often."""
 
 CANCEL_NOTES_TIMEOUT_S: Final = 0.1
 """After cancelling a call that timed out, the caller waits this long for the call to report what it was blocked on."""
@@ -362,8 +367,9 @@ def run_in_task(
     pending = LoopCall(function, waiter.release)
     try:
         loop.submit(pending)
-        while not waiter.acquire(timeout=min(remaining_s, SIGNAL_POLL_S)) and remaining_s > SIGNAL_POLL_S:
-            remaining_s -= SIGNAL_POLL_S
+        poll_s = signal_poll_interval.get()
+        while not waiter.acquire(timeout=min(remaining_s, poll_s)) and remaining_s > poll_s:
+            remaining_s -= poll_s
         # Read ``done`` only once, because cancelling the call also sets it.
         timed_out = not pending.done
         if timed_out:

@@ -308,9 +308,12 @@ class Simulation:
         if program.member is None or program.member.replica is not None:
             self._spawn(program)
 
-    def start_driver(self, driver: CooperativeThread) -> UserProcess:
-        """Return a simulated process that represents the test's own thread, which runs the scheduler."""
-        return self._spawn(UserProgram(driver.name, None, "plain", _noop), driver)
+    def start_driver(self, driver: CooperativeThread, member: SimMember | None = None) -> UserProcess:
+        """Return a simulated process that represents the test's own thread, which runs the scheduler.
+
+        With a *member*, the test can open that member's node.
+        """
+        return self._spawn(UserProgram(driver.name, member, "plain", _noop), driver)
 
     def _spawn(self, program: UserProgram, main: CooperativeThread | None = None) -> UserProcess:
         self._process_count += 1

@@ -1,0 +1,149 @@
+"""The fixture ``huton_tasks``: a test and its workers on one simulated node, whose clock skips idle time.
+
+The test stays in pytest's thread, and drives the simulation whenever it waits. Simulating every timer of an idle day
+would take minutes, so the node and its programs are paused until the next job, slot or timer of the test is due.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Final, Literal
+
+from huton.api.queues.slots import Slots, parse_slots
+from huton.backend.simulation_hook import simulated_process
+from huton.base.durations import Seconds, to_seconds
+from huton.bridge.trio_thread import signal_poll_interval
+from huton.errors import InvalidRequest
+from huton.kv.queues.reads import scan_queue_names
+from huton.kv.queues.state import LEASED, read_queue
+from huton.sim.options import SECOND
+from huton.tasks import Tasks
+from huton.tasks.run import dead_check_interval
+from huton.testing.cluster import SyncCluster
+from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, DriverThread, current, unsimulated
+from huton.testing.runtime.stdlib_patches import START_UNIX_TIME_S, patch_stdlib
+from huton.testing.simulation import Simulation, TestFailed
+
+__all__ = ["SimulatedTasks", "open_tasks"]
+
+LIMIT_S: Final = 20 * 365 * 86_400
+"""The clock skips no further than this."""
+
+QUIET_NS: Final = SECOND // 4
+"""The clock skips once nothing was written for this long, and stops this long before its target."""
+
+STUCK_NS: Final = 30 * SECOND
+"""A test fails if nothing is due for this long. Workers need a part of that time to find a lost run."""
+
+SKIPS_MAX: Final = 2_000
+"""How often the clock skips in one test. With a schedule, something is always due."""
+
+QUEUES_MAX: Final = 10_000
+
+
+class SimulatedTasks:
+    """Runs workers on virtual time. The test's own calls, such as ``enqueue`` and ``result``, use that time too."""
+
+    def __init__(self, simulation: _SkippingSimulation) -> None:
+        self._simulation: Final = simulation
+
+    def start(self, tasks: Tasks, *, loop: Literal["asyncio", "trio"] = "asyncio", **options: Any) -> None:
+        """Run a worker for *tasks* until the test ends. *options* are those of ``Tasks.work``.
+
+        Args:
+            loop: the library that the async tasks use.
+        """
+        if not isinstance(tasks, Tasks):
+            raise InvalidRequest(f"expected a huton.tasks.Tasks object, got {type(tasks).__name__}")
+        simulation, queues = self._simulation, tasks._choose(options.get("queues"))
+        schedules = [task.options.schedule for task in tasks.registered.values() if task.options.queue in queues]
+        simulation.slots += [parse_slots(*map(each.get, ("every", "cron", "timezone"))) for each in schedules if each]
+        work = partial(tasks.awork if loop == "trio" else tasks.work, **options)
+        SyncCluster(simulation, simulation.test, "trio").start_main(work, loop=loop)
+        self.sleep(QUIET_NS / SECOND)  # An invalid option raises its error here.
+
+    def sleep(self, duration: Seconds) -> None:
+        """Let *duration* pass, in seconds or as a ``timedelta``. The workers run whatever becomes due meanwhile."""
+        self._simulation.test.main.sleep(to_seconds(duration))
+
+    @contextmanager
+    def _activate(self) -> Iterator[None]:
+        """Give the calling thread the simulated node and clock. pytest's own code must not see them."""
+        test, before = self._simulation.test, current.thread
+        process = simulated_process.set(test)
+        intervals = [each.set(LIMIT_S) for each in (dead_check_interval, signal_poll_interval)]
+        current.thread = test.main
+        try:
+            yield
+        finally:
+            current.thread = before
+            simulated_process.reset(process)
+            for token in intervals:
+                token.var.reset(token)
+
+
+class _SkippingSimulation(Simulation):
+    def __init__(self) -> None:
+        self.slots: list[Slots] = []
+        self._look_at, self._revision, self._changed_at, self._skips = NEVER, 0, 0, 0
+        super().__init__(1, nodes=1, limit=LIMIT_S)
+        (self._member,) = self.world.members.values()
+        self.test: Final = self.start_driver(DriverThread("the test", lambda: self.world.now, self.drive), self._member)
+
+    def drive(self, driver: CooperativeThread) -> None:
+        self._look_at, self._changed_at = self.world.now + QUIET_NS, self.world.now
+        with unsimulated():
+            super().drive(driver)
+
+    def _step(self) -> None:
+        now = self.world.now
+        if now >= self._look_at:
+            self._look_at = now + QUIET_NS
+            if (due := self._next_due()) is None:
+                self._changed_at = now
+            elif due < LIMIT_S * SECOND:
+                self._skip(due - QUIET_NS)
+            elif now - self._changed_at > STUCK_NS:
+                raise TestFailed("the test would wait forever: does a run need an event, or a worker for its queue?")
+        super()._step()
+
+    def _skip(self, until: int) -> None:
+        if until > self.world.now + QUIET_NS:
+            self._skips += 1
+            if self._skips > SKIPS_MAX:
+                raise TestFailed(
+                    f"the clock has skipped {SKIPS_MAX:,} times: does a run need an event or a worker? If a "
+                    "schedule is too frequent for this test, leave its queue out of queues="
+                )
+            self._member.paused_until, self._look_at = until, until + 2 * QUIET_NS
+            self._wake_at(until)
+
+    def _next_due(self) -> int | None:
+        """Return when the next job, slot or timer of the test is due, or None while a worker is busy."""
+        replica, now = self._member.replica, self.world.now
+        assert replica is not None
+        revision, self._revision = self._revision, replica.revision
+        if revision != replica.revision or self.requests.pending_count:
+            return None
+        times = [thread.wake_at for thread in (self.test.main, *self.test.threads)]
+        for name, _ in scan_queue_names(replica.state, b"", QUEUES_MAX):
+            queue = read_queue(replica.state, name)
+            if queue is None or len(queue.index(LEASED)):
+                return None
+            if (due := queue.next_due()) is not None:
+                times.append(now + due - replica.cluster_time)
+        epoch = START_UNIX_TIME_S * SECOND
+        slots = [each.next_after(epoch + now - QUIET_NS) for each in self.slots]
+        return min([*times, *[slot - epoch for slot in slots if slot is not None]])
+
+
+@contextmanager
+def open_tasks() -> Iterator[SimulatedTasks]:
+    with patch_stdlib():
+        simulation = _SkippingSimulation()
+        try:
+            yield SimulatedTasks(simulation)
+        finally:
+            simulation.close()
