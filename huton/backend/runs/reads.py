@@ -9,24 +9,47 @@ from __future__ import annotations
 import heapq
 import json
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from itertools import islice
+from itertools import islice, product
 from operator import itemgetter
-from typing import Any, Final, TypeVar
+from typing import Annotated, Any, Final, TypeVar
 
 import attrs
 import msgspec
 import trio
 
-from huton.access.policy import Permissions
+from huton.access.policy import Permissions, Role
 from huton.errors import NoLeader, WrongType
 from huton.kv.keyspace import bucket_counts, get_record, record_value, scan_range
-from huton.kv.queues.reads import scan_queue_names
-from huton.runs.records import STATUSES, TRACEBACK_CHARACTERS, Call, State, Step, index_prefix, keys_of
+from huton.kv.queues.fields import QUEUE_NAME_BYTES_MAX
+from huton.kv.queues.reads import get_mark, scan_queue_names
+from huton.runs.records import (
+    RUN_ID,
+    STATUSES,
+    TRACEBACK_CHARACTERS,
+    Call,
+    State,
+    Step,
+    derive_id,
+    index_prefix,
+    keys_of,
+    schedule_key,
+)
 from huton.statemachine import StateReader
 
-__all__ = ["INDEX_KEY", "RunCounts", "count_runs", "describe_run", "list_runs"]
+__all__ = [
+    "INDEX_KEY",
+    "RunCounts",
+    "TaskCounts",
+    "count_by_task",
+    "count_runs",
+    "describe_run",
+    "group_runs",
+    "list_runs",
+    "list_schedules",
+]
 
 T = TypeVar("T")
 R = TypeVar("R", Call, State, Step)
@@ -53,6 +76,14 @@ TEXT_CHARACTERS: Final = TRACEBACK_CHARACTERS + LINE_CHARACTERS
 """The lengths to which names, messages and the values of steps are cut, and arguments, results and tracebacks."""
 
 TIMESTAMP_MAX: Final = 1e11
+
+TASKS_MAX: Final = 100
+TASK_RUNS_MAX: Final = 3_000
+OTHER_TASKS: Final = "(other)"
+"""The metrics name this many tasks, and read this many runs of each status, in all buckets together."""
+
+DEPTH_MAX: Final = 8
+"""How many generations of ancestors a grouped page adds."""
 
 # Any, throughout this module: JSON values.
 
@@ -91,6 +122,56 @@ async def count_runs(
     return found
 
 
+@attrs.define
+class TaskCounts:
+    """The number of a task's *runs* with each status, and the *durations* of the successful ones."""
+
+    runs: Counter[str] = attrs.Factory(Counter)
+    durations: list[float] = attrs.Factory(list)
+
+
+class _Timing(msgspec.Struct):
+    """The part of a ``State`` that the metrics need."""
+
+    name: str
+    started_at: float | None
+    finished_at: float | None
+
+
+async def count_by_task(
+    get_state: Callable[[], StateReader], permissions: Permissions, counts: Sequence[RunCounts]
+) -> dict[tuple[str, str], TaskCounts]:
+    """Divide *counts* by bucket and task. Only the newest runs are read, and the rest count for ``OTHER_TASKS``."""
+    counts = [each for each in counts if permissions.allows(Role.READ, each.bucket.encode())]
+    found: dict[tuple[str, str], TaskCounts] = {}
+    named = 0
+    with suppress(NoLeader):
+        for each, status in product(counts, STATUSES):
+            left, limit = each.runs[status], min(SLICE_RECORDS, TASK_RUNS_MAX // len(counts))
+            for run in _read_timings(get_state(), each.bucket, status, min(left, limit)):
+                if (key := (each.bucket, _cut(run.name))) not in found:
+                    if (named := named + 1) > TASKS_MAX:
+                        continue
+                    found[key] = TaskCounts()
+                found[key].runs[status], left = found[key].runs[status] + 1, left - 1
+                if status == "successful" and run.started_at is not None and run.finished_at is not None:
+                    found[key].durations.append(max(0.0, run.finished_at - run.started_at))
+            found.setdefault((each.bucket, OTHER_TASKS), TaskCounts()).runs[status] += left
+            await trio.lowlevel.checkpoint()
+    return found
+
+
+def _read_timings(reader: StateReader, bucket: str, status: str, limit: int) -> Iterator[_Timing]:
+    size = 0
+    for key, _ in islice(_index(reader, bucket, status), limit):
+        record = get_record(reader, bucket.encode(), keys_of(key[-32:].decode())[1].encode())
+        if record is not None:
+            with suppress(ValueError, RecursionError, WrongType, msgspec.DecodeError):
+                yield msgspec.json.decode(record_value(record), type=_Timing)
+            if (size := size + len(record)) >= SLICE_BYTES:
+                return
+
+
 def _find_buckets(reader: StateReader, permissions: Permissions) -> Iterator[str]:
     """Yield the buckets with runs, among the first buckets and those that the first queues are named after."""
     names = permissions.buckets or {
@@ -127,6 +208,7 @@ def list_runs(
     *,
     statuses: Sequence[str],
     task: str | None,
+    key: str | None,
     overdue: bool,
     cursor: bytes | None,
     limit: int,
@@ -134,11 +216,72 @@ def list_runs(
     """Return a page of runs, the newest first, and the cursor of the next page. With a filter, a page may be empty."""
 
     def matches(run: dict[str, Any]) -> bool:
-        return task in (None, run["task"]) and (run["overdue"] or not overdue)
+        has_key = key is None or run["id"] == derive_id(run["task"], key)
+        return has_key and task in (None, run["task"]) and (run["overdue"] or not overdue)
 
+    if task is not None and key is not None:
+        run = _read_summary(reader, bucket, derive_id(task, key), now)[0]
+        return [run] if run and run["status"] in statuses and matches(run) else [], None
     indexes = [_index(reader, bucket, each, cursor) for each in statuses if each == "running" or not overdue]
     keys, text = heapq.merge(*indexes, reverse=True), b"" if task is None else json.dumps(task).encode()
     return _summarize_slice(reader, bucket, keys, now, limit=limit, matches=matches, containing=text)
+
+
+def group_runs(reader: StateReader, bucket: str, runs: Sequence[dict[str, Any]], now: float) -> list[dict[str, Any]]:
+    """Put each of *runs* below its parent, with its ``depth``. This adds the ancestors that are on other pages."""
+    known = {run["id"]: run for run in runs}
+    generation, size = runs, 0
+    for _ in range(DEPTH_MAX):
+        missing, generation = [run["parent"] for run in generation], []
+        for run_id in missing:
+            if run_id and run_id not in known and size < SLICE_BYTES:
+                parent, record_size = _read_summary(reader, bucket, run_id, now)
+                size += record_size + SLICE_BYTES // SLICE_RECORDS
+                if parent is not None:
+                    generation.append(known.setdefault(run_id, parent))
+
+    def path(run: dict[str, Any]) -> list[tuple[float, str]]:
+        """Return the sort key of *run*, after those of its ancestors."""
+        keys = [(-run["enqueued_at"], run["id"])]
+        while len(keys) <= DEPTH_MAX and run["parent"] in known:
+            run = known[run["parent"]]
+            keys.insert(0, (-run["enqueued_at"], run["id"]))
+        return keys
+
+    return [known[keys[-1][1]] | {"depth": len(keys) - 1} for keys in sorted(map(path, known.values()))]
+
+
+class _Schedule(msgspec.Struct):
+    """The part of a schedule's record that operators see; see ``huton.tasks.schedules``."""
+
+    run: str = ""
+    queue: str = ""
+    rule: str = ""
+    next_at: Annotated[float, msgspec.Meta(ge=0, lt=TIMESTAMP_MAX)] | None = None
+
+
+def list_schedules(reader: StateReader, bucket: str, now: float) -> list[dict[str, Any]]:
+    """Return the first ``SLICE_RECORDS`` schedules that a worker has run, each with its latest run."""
+    schedules, size, prefix = [], 0, schedule_key("").encode()
+    for key, record in islice(scan_range(reader, bucket.encode(), prefix, None, None, reverse=False), SLICE_RECORDS):
+        try:
+            stored = msgspec.json.decode(record_value(record), type=_Schedule)
+        except (ValueError, RecursionError, WrongType, msgspec.DecodeError):
+            stored = _Schedule(rule="damaged")
+        run, run_size = _read_summary(reader, bucket, stored.run, now)
+        name, queue, rule = map(_cut, (key.removeprefix(prefix).decode(errors="replace"), stored.queue, stored.rule))
+        mark = get_mark(
+            reader, f"{bucket}/{queue}".encode()[:QUEUE_NAME_BYTES_MAX], name.encode()[:QUEUE_NAME_BYTES_MAX]
+        )
+        if (mark or 0) / 1e9 >= (stored.next_at or 0):
+            stored.next_at = None  # That slot is in the queue, or a worker of version 0.4 has handled it.
+        is_late = stored.next_at is not None and now > stored.next_at + OVERDUE_GRACE_S
+        schedules.append(
+            {"name": name, "queue": queue, "rule": rule, "next_at": stored.next_at, "late": is_late, "last_run": run}
+        )
+        if (size := size + len(record) + run_size) >= SLICE_BYTES:
+            break
+    return schedules
 
 
 def _index(
@@ -175,13 +318,23 @@ def _summarize_slice(
         size += len(record)
         if containing not in record:  # This is much cheaper than decoding.
             continue
-        try:
-            run = _summarize(run_id, _decode(State, record), now)
-        except ValueError as error:
-            run = _summarize(run_id, State(status="FAILED"), now) | {"status": "damaged", "error": _cut(str(error))}
+        run = _summarize_record(run_id, record, now)
         if run["status"] in (status, "damaged") and matches(run):  # A worker of version 0.3 leaves stale entries.
             runs.append(run)
     return runs, None
+
+
+def _read_summary(reader: StateReader, bucket: str, run_id: str, now: float) -> tuple[dict[str, Any] | None, int]:
+    """Return the run whose id is *run_id*, which may be any text, and the size of its record."""
+    record = get_record(reader, bucket.encode(), keys_of(run_id)[1].encode()) if RUN_ID.fullmatch(run_id) else None
+    return (None, 0) if record is None else (_summarize_record(run_id, record, now), len(record))
+
+
+def _summarize_record(run_id: str, record: bytes, now: float) -> dict[str, Any]:
+    try:
+        return _summarize(run_id, _decode(State, record), now)
+    except ValueError as error:
+        return _summarize(run_id, State(status="FAILED"), now) | {"status": "damaged", "error": _cut(str(error))}
 
 
 def _summarize(run_id: str, state: State, now: float) -> dict[str, Any]:
@@ -228,6 +381,13 @@ async def describe_run(
         if (start := _add_steps(steps, get_state(), bucket, run_id, start)) is None:
             break
         await trio.lowlevel.checkpoint()
+    steps.sort(key=itemgetter("at"))
+    children, size = [], 0
+    for step in [step for step in steps if step["kind"] == "start"][:SLICE_RECORDS]:
+        child, child_size = _read_summary(get_state(), bucket, (step["value"] or "").strip('"'), now)
+        children += [child] if child else []
+        if (size := size + child_size) >= SLICE_BYTES:
+            break
     return _summarize(run_id, attrs.evolve(state, name=call.path, enqueued_at=call.enqueued_at), now) | {
         "queue": _cut(state.queue or call.queue_name),
         "worker": _cut(state.worker_ids[-1]) if state.worker_ids else None,
@@ -238,7 +398,8 @@ async def describe_run(
         "args": _json_text(call.args),
         "kwargs": _json_text(call.kwargs),
         "result": _json_text(state.return_value) if state.status == "SUCCESSFUL" else None,
-        "steps": sorted(steps, key=itemgetter("at")),
+        "children": children,
+        "steps": steps,
         "steps_omitted": start is not None,
         "tracebacks": [_cut(text, TEXT_CHARACTERS) for _, text in state.errors],
     }
@@ -259,6 +420,7 @@ def _add_steps(
                     "kind": step.kind,
                     "name": _cut(step.name),
                     "at": step.at,
+                    "duration": step.duration,
                     "value": None if step.value is None else _json_text(step.value, LINE_CHARACTERS),
                     "error": _headline(step.error) if step.error else None,
                 }

@@ -488,7 +488,9 @@ class NodeClient:
         statuses: Iterable[str],
         task: str | None,
         *,
+        key: str | None = None,
         overdue: bool = False,
+        group: bool = False,
         page_runs: int = PAGE_KEYS,
     ) -> Iterator[dict[str, Any]]:
         """Yield the runs in *bucket*, the newest first. Without *statuses*, runs of any status match."""
@@ -497,6 +499,10 @@ class NodeClient:
             query["status"] = status
         if task is not None:
             query["task"] = encode_argument(task)
+        if key is not None:
+            query["key"] = encode_argument(key)
+        if group:
+            query["group"] = "true"
         while True:
             page = self._get_json(f"{_bucket_path(bucket)}/runs?{urlencode(query, quote_via=quote)}", "runs", "cursor")
             yield from page["runs"]
@@ -513,6 +519,22 @@ class NodeClient:
         query = f"ids={','.join(ids)}" + "&skip_handled=true" * skip_handled
         response = self._request("PUT", f"{_bucket_path(bucket)}/runs/{action}?{query}")
         return list(self._parse_json(response, "ids")["ids"])
+
+    def send_event(self, bucket: str, id: str, name: str, value: bytes) -> bool | None:
+        """Send a run an event with a JSON *value*. Return whether the run has saved it, or None if there is no run."""
+        query = urlencode({"name": encode_argument(name)}, quote_via=quote)
+        response = self._request("PUT", f"{_bucket_path(bucket)}/runs/{id}/events?{query}", value)
+        return (
+            None if response.status == http.HTTPStatus.NOT_FOUND else bool(self._parse_json(response, "sent")["sent"])
+        )
+
+    def workers(self, bucket: str) -> dict[str, Any]:
+        """Return the ``workers`` of the tasks in *bucket*, and the queues that are ``unserved``."""
+        return self._get_json(f"{_bucket_path(bucket)}/workers", "workers", "unserved")
+
+    def schedules(self, bucket: str) -> list[dict[str, Any]]:
+        """Return the schedules of the tasks in *bucket*."""
+        return list(self._get_json(f"{_bucket_path(bucket)}/schedules", "schedules")["schedules"])
 
     def members(self) -> list[dict[str, Any]]:
         """Return the cluster's members, from ``/v1/members``."""

@@ -1,11 +1,14 @@
-"""``huton tasks``: count, list and show the runs of tasks, and retry, cancel or delete them."""
+"""``huton tasks``: show the runs, workers and schedules of tasks, and change runs."""
 
 from __future__ import annotations
 
+import os
 import sys
 import time
-from collections.abc import Iterator, Sequence
-from itertools import islice
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import chain, islice
 from math import inf
 from typing import Any, Final
 
@@ -15,6 +18,7 @@ from huton.base.cli_output import exit_with_error
 from huton.base.text import escape_controls
 from huton.cli.client.http_client import NodeClient
 from huton.cli.commands.members import LIST_COMMAND, DefaultListGroup
+from huton.cli.dash_arguments import DashArgumentsCommand
 from huton.cli.options import EXIT_USAGE, parse_duration
 from huton.cli.output import (
     confirm,
@@ -51,19 +55,20 @@ task_option: Final = click.option("--task", metavar="NAME", help="Select only th
 
 @click.group(
     cls=DefaultListGroup,
-    short_help="Show the runs of tasks, and retry, cancel or delete them.",
+    short_help="Show and change the runs of tasks; list workers and schedules.",
     epilog="""\b
 Examples:
   huton tasks                                 count the runs by status
   huton tasks runs --status failed            list the newest failures
   huton tasks show ID                         steps, progress and tracebacks
   huton tasks retry --all                     retry all failed runs
+  huton tasks workers                         list the live workers
 
 \b
 Exit code 1: there is no such run, or its status does not allow the change.""",
 )
 def tasks() -> None:
-    """Inspect, retry, cancel and delete the runs of huton.tasks and of Django's task backend.
+    """Inspect and change the runs of huton.tasks and of Django's task backend.
 
     A run is one enqueued call of a task. These commands do not import your code.
     """
@@ -93,9 +98,11 @@ def list_(client: NodeClient, as_json: bool) -> None:
     epilog="""\b
 Examples:
   huton tasks runs --status failed --task send_mail
+  huton tasks runs --task order --key 1815
   huton tasks runs --overdue
 
 \b
+Without a filter, the table shows children below their parent.
 'time' is the age of the current try, or the time from a finished run's start to its end.""",
 )
 @click.option(
@@ -106,6 +113,7 @@ Examples:
     help="Select only the runs with this status. May be repeated.",
 )
 @task_option
+@click.option("--key", help="Select only the runs that were enqueued with this key. Faster with --task.")
 @click.option("--overdue", is_flag=True, help="Select only the runs that have been running for too long.")
 @click.option(
     "--limit",
@@ -121,6 +129,7 @@ def runs(
     *,
     statuses: tuple[str, ...],
     task: str | None,
+    key: str | None,
     overdue: bool,
     limit: int | None,
     bucket: str | None,
@@ -128,17 +137,17 @@ def runs(
 ) -> None:
     """List runs, the newest first."""
     limit = min(limit or (sys.maxsize if as_json else ROWS), sys.maxsize - 1)
-    found = client.runs(_choose_bucket(client, bucket), statuses, task, overdue=overdue, page_runs=limit + 1)
+    search = partial(client.runs, _choose_bucket(client, bucket), statuses, task, key=key, overdue=overdue)
+    found = search(page_runs=limit + 1)
     if as_json:
         for run in islice(found, limit):
             print_json(run)
         return
-    rows = [("id", "task", "status", "enqueued", "time", "detail")]
-    for run in islice(found, limit):
-        age = f"{format_duration(max(0, time.time() - run['enqueued_at']))} ago" if run["enqueued_at"] else "-"
-        detail = shorten(run["error"] or _format_wait(run) or _format_progress(run), DETAIL_COLUMNS)
-        rows.append((run["id"], run["task"], _format_status(run), age, _format_seconds(run["duration"]) or "-", detail))
-    _print_table(rows, right=(3, 4))
+    if not (statuses or overdue) and task is None and key is None:
+        with suppress(InvalidRequest):  # An agent of version 0.4 cannot group.
+            grouped = search(page_runs=limit + 1, group=True)
+            found = chain(list(islice(grouped, 1)), grouped)
+    _print_runs("id", islice(found, limit))
     if next(found, None):
         click.echo(f"the newest {_count_runs(limit)}; pass a higher --limit for more", err=True)
 
@@ -157,7 +166,7 @@ Long values are cut. 'huton scan ID --bucket BUCKET' prints the whole records.""
 @json_option
 @client_options
 def show(client: NodeClient, id: str, bucket: str | None, as_json: bool) -> None:
-    """Show the run ID with its arguments, progress, result, steps and tracebacks."""
+    """Show the run ID with its arguments, progress, result, steps, children and tracebacks."""
     bucket = _choose_bucket(client, bucket)
     if (run := client.run(bucket, id)) is None:
         exit_with_error(1, _no_such_run(bucket, id))
@@ -181,14 +190,23 @@ def show(client: NodeClient, id: str, bucket: str | None, as_json: bool) -> None
     }
     _print_table([(label, text) for label, text in fields.items() if text])
     steps = [
-        (_format_time(step["at"]), step["kind"], step["name"], step["error"] or step["value"] or "-")
+        (
+            _format_time(step["at"]),
+            _format_seconds(step.get("duration")) or "-",
+            step["kind"],
+            step["name"],
+            step["error"] or step["value"] or "-",
+        )
         for step in run["steps"]
     ]
     if steps:
         click.echo()
-        _print_table([("saved", "kind", "step", "result"), *steps])
+        _print_table([("saved", "time", "kind", "step", "result"), *steps], right=(1,))
     if run["steps_omitted"]:
         print_warning("the run has more steps than can be shown")
+    if run.get("children"):
+        click.echo()
+        _print_runs("child", run["children"])
     for number, text in enumerate(run["tracebacks"], 1):
         click.echo(f"\nerror {number} of {len(run['tracebacks'])}")
         # The lines are indented, so that they cannot pass for fields.
@@ -316,6 +334,81 @@ def delete(
     _explain_unchanged(client, "delete", bucket, [each for each in ids if each not in changed])
 
 
+@tasks.command(
+    cls=DashArgumentsCommand,
+    epilog="""\b
+Examples:
+  huton tasks send 0f8fad5bd9cb469fa16570867728950e approved true
+  huton tasks send 0f8fad5bd9cb469fa16570867728950e address '{"city": "Oslo"}'
+
+\b
+VALUE is JSON, so a string needs double quotes. The default is null. The run keeps the
+event until it waits for it. Only the first event of each name counts.""",
+)
+@click.argument("id")
+@click.argument("event")
+@click.argument("value", default="null")
+@bucket_option
+@json_option
+@client_options
+def send(client: NodeClient, *, id: str, event: str, value: str, bucket: str | None, as_json: bool) -> None:
+    """Send an event to a workflow."""
+    _check_selection([id], every=False, task=None)
+    bucket = _choose_bucket(client, bucket)
+    if (is_sent := client.send_event(bucket, id, event, os.fsencode(value))) is None:
+        exit_with_error(1, _no_such_run(bucket, id))
+    if not is_sent:
+        exit_with_error(
+            1, f"cannot send {event!r} to {id}: the run has finished, has this event, or its wait has ended"
+        )
+    print_result(as_json, f"sent {event!r}", sent=event)
+
+
+@tasks.command(
+    epilog="""\b
+A worker is listed while it is connected. Workers of huton 0.4 are not listed.
+'concurrency' applies to each queue."""
+)
+@bucket_option
+@json_option
+@client_options
+def workers(client: NodeClient, bucket: str | None, as_json: bool) -> None:
+    """List the live workers, and warn of queues without one."""
+    found, rows = client.workers(_choose_bucket(client, bucket)), [("worker", "started", "concurrency", "queues")]
+    for each in found["workers"]:
+        if as_json:
+            print_json(each)
+        rows.append(
+            (each["name"], _format_age(each["started_at"]), f"{each['concurrency']:,}", ", ".join(each["queues"]))
+        )
+    if not as_json:
+        _print_table(rows, right=(1, 2))
+    for each in found["unserved"]:
+        age = format_duration(each["oldest_age"])
+        print_warning(f"no worker serves the queue {each['queue']!r}: {each['ready']:,} ready, for up to {age}")
+
+
+@tasks.command(
+    epilog="""\b
+A schedule is 'late' if no worker has enqueued its next slot within 10 seconds. One that
+you have removed stays listed until 'huton delete schedule/NAME --bucket BUCKET'."""
+)
+@bucket_option
+@json_option
+@client_options
+def schedules(client: NodeClient, bucket: str | None, as_json: bool) -> None:
+    """List the schedules with their next slot and last run."""
+    rows: list[Sequence[str]] = [("schedule", "rule", "queue", "next", "last run", "status")]
+    for each in client.schedules(_choose_bucket(client, bucket)):
+        if as_json:
+            print_json(each)
+        due, run = _format_time(each["next_at"]) + ", late" * each["late"], each["last_run"]
+        last = (run["id"], _format_status(run)) if run else ("-", "-")
+        rows.append((each["name"], each["rule"] or "-", each["queue"] or "-", due or "-", *last))
+    if not as_json:
+        _print_table(rows)
+
+
 def _choose_bucket(client: NodeClient, bucket: str | None) -> str:
     if bucket is not None:
         return bucket
@@ -398,6 +491,15 @@ def _print_table(rows: Sequence[Sequence[str]], right: Sequence[int] = ()) -> No
     click.echo("\n".join(format_table([[escape_controls(cell) for cell in row] for row in rows], right=right)))
 
 
+def _print_runs(heading: str, found: Iterable[dict[str, Any]]) -> None:
+    rows = [(heading, "task", "status", "enqueued", "time", "detail")]
+    for run in found:
+        name, age = "  " * run.get("depth", 0) + run["task"], _format_age(run["enqueued_at"])
+        detail = shorten(run["error"] or _format_wait(run) or _format_progress(run), DETAIL_COLUMNS)
+        rows.append((run["id"], name, _format_status(run), age, _format_seconds(run["duration"]) or "-", detail))
+    _print_table(rows, right=(3, 4))
+
+
 def _count_runs(count: int) -> str:
     return f"{count:,} {'run' if count == 1 else 'runs'}"
 
@@ -421,6 +523,10 @@ def _format_wait(run: dict[str, Any]) -> str:
 
 def _format_seconds(seconds: float | None) -> str:
     return "" if seconds is None else f"{seconds:.2f} s" if seconds < 10 else format_duration(seconds)
+
+
+def _format_age(timestamp: float) -> str:
+    return f"{format_duration(max(0, time.time() - timestamp))} ago" if timestamp else "-"
 
 
 def _format_time(timestamp: float | None) -> str:

@@ -11,6 +11,7 @@ from huton.backend.monitoring.metrics import Metrics
 from huton.backend.monitoring.metrics_history import MetricsSample
 from huton.backend.monitoring.status import SILENCE_THRESHOLD_S, MemberReport, MemberStatus, StatusDetails
 from huton.backend.runs.reads import OVERDUE_S, RunCounts
+from huton.backend.runs.workers import UnservedQueue
 from huton.base.text import quote_bytes
 
 __all__ = ["Diagnosis", "diagnose", "diagnose_jobs", "seconds_since_contact"]
@@ -88,9 +89,16 @@ def diagnose(
 
 
 def diagnose_jobs(
-    metrics: Metrics, runs: Sequence[RunCounts], lease_ages: Mapping[bytes, float]
+    metrics: Metrics, runs: Sequence[RunCounts], lease_ages: Mapping[bytes, float], unserved: Sequence[UnservedQueue]
 ) -> Iterator[Diagnosis]:
-    """Yield the runs of tasks, and the jobs of other queues, that have been running for too long."""
+    """Yield the queues of tasks that have no worker, and the runs and jobs that have been running for too long."""
+    for queue in unserved:
+        yield Diagnosis(
+            False,
+            f"No worker serves the queue {queue.queue!r} of the bucket {queue.bucket!r}. "
+            f"{_pluralize(queue.ready, 'job is', 'jobs are')} ready, for up to {_format_duration(queue.oldest_age)}.",
+            "Start a worker for that queue, or check the option --queue of the running ones.",
+        )
     for each in runs:
         if each.overdue:
             yield Diagnosis(

@@ -15,10 +15,11 @@ import attrs
 from huton.backend.monitoring.metrics import Histogram, Metrics
 from huton.backend.monitoring.status import BackupStatus
 from huton.backend.restricted import restrict_metrics
-from huton.backend.runs.reads import RunCounts
+from huton.backend.runs.reads import RunCounts, TaskCounts, count_by_task
 from huton.backend.server_context import ServerContext
 from huton.kv.queues.reads import QueueCounts
 from huton.kv.queues.state import STATE_NAMES
+from huton.runs.records import STATUSES
 from huton.server.http.messages import Request, Response
 from huton.server.http.tasks import local_run_counts
 
@@ -65,11 +66,17 @@ async def get_metrics(context: ServerContext, request: Request) -> Response:
     request.query.reject_unknown()
     metrics, runs = await context.admin.metrics(), await local_run_counts(context, request)
     lease_ages = await context.lease_ages.measure(context.backend, metrics.queues)
-    text = "".join(_format_metrics(restrict_metrics(metrics, request.permissions), runs, lease_ages))
+    tasks = await count_by_task(context.backend.state, request.permissions, runs)
+    text = "".join(_format_metrics(restrict_metrics(metrics, request.permissions), runs, lease_ages, tasks))
     return Response(200, ((b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8"),), text.encode())
 
 
-def _format_metrics(metrics: Metrics, runs: Sequence[RunCounts], lease_ages: Mapping[bytes, float]) -> Iterator[str]:
+def _format_metrics(
+    metrics: Metrics,
+    runs: Sequence[RunCounts],
+    lease_ages: Mapping[bytes, float],
+    tasks: Mapping[tuple[str, str], TaskCounts],
+) -> Iterator[str]:
     for family in (
         *_cluster_metrics(metrics),
         *_membership_metrics(metrics),
@@ -77,7 +84,7 @@ def _format_metrics(metrics: Metrics, runs: Sequence[RunCounts], lease_ages: Map
         *_client_metrics(metrics),
         *_bucket_metrics(metrics),
         *_queue_metrics(metrics, lease_ages),
-        *_task_metrics(runs),
+        *_task_metrics(runs, tasks),
         *_backup_metrics(metrics.backups),
     ):
         yield from family.lines()
@@ -353,7 +360,7 @@ def _queue_metrics(metrics: Metrics, lease_ages: Mapping[bytes, float]) -> Itera
     )
 
 
-def _task_metrics(runs: Sequence[RunCounts]) -> Iterator[MetricFamily]:
+def _task_metrics(runs: Sequence[RunCounts], tasks: Mapping[tuple[str, str], TaskCounts]) -> Iterator[MetricFamily]:
     yield MetricFamily(
         "huton_task_runs",
         "gauge",
@@ -371,6 +378,28 @@ def _task_metrics(runs: Sequence[RunCounts]) -> Iterator[MetricFamily]:
         "gauge",
         "Time for which the oldest current try of a task has been running; 0 if there is none.",
         [({"bucket": each.bucket}, each.longest) for each in runs],
+    )
+    rows = [(*key, tasks[key]) for key in sorted(tasks)]
+    yield MetricFamily(
+        "huton_task_runs_by_task",
+        "gauge",
+        "huton_task_runs for up to 100 tasks, among the newest 1,000 runs of each status. The rest have the task "
+        "(other). Needs the role read.",
+        [
+            ({"bucket": bucket, "task": task, "status": status}, each.runs[status])
+            for bucket, task, each in rows
+            for status in STATUSES
+        ],
+    )
+    yield MetricFamily(
+        "huton_task_mean_run_seconds",
+        "gauge",
+        "Mean time from start to end of a task's successful runs in huton_task_runs_by_task, with retries and waits.",
+        [
+            ({"bucket": bucket, "task": task}, sum(each.durations) / len(each.durations))
+            for bucket, task, each in rows
+            if each.durations
+        ],
     )
 
 

@@ -13,6 +13,7 @@ from huton.access.policy import Permissions, Role
 from huton.backend.monitoring.metrics import Histogram, Metrics
 from huton.backend.monitoring.metrics_history import MetricsSample
 from huton.backend.restricted import restrict_metrics
+from huton.backend.runs.workers import find_unserved_queues
 from huton.backend.server_context import ServerContext
 from huton.base.text import escape_controls
 from huton.errors import NoLeader
@@ -56,7 +57,8 @@ async def get_overview(context: ServerContext, request: Request) -> Response:
     status = metrics.status
     diagnoses = diagnose(metrics, details, reports, samples)
     if not details.closed:
-        diagnoses += diagnose_jobs(metrics, runs, lease_ages)
+        unserved = await find_unserved_queues(context.backend, [each.bucket for each in runs])
+        diagnoses += diagnose_jobs(metrics, runs, lease_ages, unserved)
     content = {
         "name": status.name,
         "version": details.version,

@@ -55,7 +55,17 @@ from huton.server.http.queues import (
     retry_dead_jobs,
     retry_job,
 )
-from huton.server.http.tasks import cancel_runs, delete_runs, describe_run, get_run_counts, list_runs, retry_runs
+from huton.server.http.tasks import (
+    cancel_runs,
+    delete_runs,
+    describe_run,
+    get_run_counts,
+    list_runs,
+    list_schedules,
+    list_workers,
+    retry_runs,
+    send_event,
+)
 from huton.server.http.transactions import put_transaction
 from huton.server.http.watch import watch_keys
 
@@ -281,6 +291,9 @@ ROUTES: Final[Sequence[Route]] = (
     Route((b"v1", b"buckets", None, b"runs", b"cancel"), {b"PUT": cancel_runs}),
     Route((b"v1", b"buckets", None, b"runs", b"delete"), {b"PUT": delete_runs}),
     Route((b"v1", b"buckets", None, b"runs", None), {b"GET": describe_run}),
+    Route((b"v1", b"buckets", None, b"runs", None, b"events"), {b"PUT": send_event}),
+    Route((b"v1", b"buckets", None, b"workers"), {b"GET": list_workers}),
+    Route((b"v1", b"buckets", None, b"schedules"), {b"GET": list_schedules}),
     Route((b"v1", b"buckets", None, b"watch"), {b"GET": watch_keys}),
     Route((b"v1", b"backup"), {b"GET": get_backup}),
     Route((b"v1", b"status"), {b"GET": get_status}),

@@ -1,17 +1,18 @@
-"""HTTP endpoints for the operators of tasks: counts, runs, retries, cancellations and deletions."""
+"""HTTP endpoints for the operators of tasks: counts, runs, workers and schedules, and changes to runs."""
 
 from __future__ import annotations
 
+import json
 from typing import Final
 
-from huton.backend.runs import changes, reads
+from huton.backend.runs import changes, reads, workers
 from huton.backend.server_context import ServerContext
 from huton.backend.submit import linearizable_state
 from huton.base.text import quote_bytes
 from huton.errors import InvalidRequest
 from huton.kv.commands import check_bucket_name
 from huton.runs import trees
-from huton.runs.records import RUN_ID, STATUSES
+from huton.runs.records import RUN_ID, STATUSES, Step
 from huton.server.http.messages import HttpProblem, Request, Response, json_response
 
 __all__ = [
@@ -20,8 +21,11 @@ __all__ = [
     "describe_run",
     "get_run_counts",
     "list_runs",
+    "list_schedules",
+    "list_workers",
     "local_run_counts",
     "retry_runs",
+    "send_event",
 ]
 
 PAGE_RUNS_MAX: Final = 1_000
@@ -32,6 +36,10 @@ COUNT_LIMIT_MAX: Final = 1_000_000
 
 PAGE_RUNS: Final = 50
 """The default length of a page, and the most runs that one request changes."""
+
+EVENT_NAME_BYTES_MAX: Final = 200
+EVENT_DEPTH_MAX: Final = 100
+"""An event may be nested this deeply, so that every worker can decode its record."""
 
 
 async def local_run_counts(context: ServerContext, request: Request, limit: int = COUNT_LIMIT) -> list[reads.RunCounts]:
@@ -49,6 +57,7 @@ async def list_runs(context: ServerContext, request: Request) -> Response:
     bucket, query = _bucket(request), request.query
     status, task, cursor = query.pop_bytes("status"), query.pop_bytes("task"), query.pop_bytes("cursor")
     overdue, limit = query.pop_bool("overdue"), query.pop_int("limit", default=PAGE_RUNS, maximum=PAGE_RUNS_MAX)
+    key, is_grouped = query.pop_bytes("key"), query.pop_bool("group")
     statuses = STATUSES if status is None else list(dict.fromkeys(_text(status).split(",")))
     if unknown := [each for each in statuses if each not in STATUSES]:
         raise InvalidRequest(f"expected one of the statuses {', '.join(STATUSES)}, got {unknown[0]!r:.50}")
@@ -61,11 +70,28 @@ async def list_runs(context: ServerContext, request: Request) -> Response:
         _now(context),
         statuses=statuses,
         task=None if task is None else _text(task),
+        key=None if key is None else _text(key),
         overdue=overdue,
         cursor=cursor,
         limit=limit,
     )
+    if is_grouped:
+        runs = reads.group_runs(context.backend.state(), bucket, runs, _now(context))
     return json_response(200, {"runs": runs, "cursor": cursor and cursor.decode()})
+
+
+async def list_workers(context: ServerContext, request: Request) -> Response:
+    bucket = _bucket(request)
+    request.query.reject_unknown()
+    found = await workers.list_workers(context.backend, bucket)
+    unserved = await workers.find_unserved_queues(context.backend, [bucket])
+    return json_response(200, {"workers": found, "unserved": unserved})
+
+
+async def list_schedules(context: ServerContext, request: Request) -> Response:
+    bucket = _bucket(request)
+    await _prepare_read(context, request)
+    return json_response(200, {"schedules": reads.list_schedules(context.backend.state(), bucket, _now(context))})
 
 
 async def describe_run(context: ServerContext, request: Request) -> Response:
@@ -92,6 +118,35 @@ async def cancel_runs(context: ServerContext, request: Request) -> Response:
 
 async def delete_runs(context: ServerContext, request: Request) -> Response:
     return json_response(200, {"ids": await trees.delete(_runs(context, request), _ids(request))})
+
+
+async def send_event(context: ServerContext, request: Request) -> Response:
+    run_id, name = _run_id(request.path_parameters[1]), _text(request.query.pop_bytes("name") or b"")
+    request.query.reject_unknown()
+    if not (name.isprintable() and 0 < len(name.encode()) <= EVENT_NAME_BYTES_MAX):
+        raise InvalidRequest(
+            f"expected an event's name of 1 to {EVENT_NAME_BYTES_MAX} printable bytes, got {name!r:.50}"
+        )
+    step = Step(kind="event", name=name, at=_now(context), value=_event_value(request.body))
+    if (is_saved := await _runs(context, request).transact(lambda store: store.deliver(run_id, step))) is None:
+        raise HttpProblem(404, "not-found", "no such run: its retention may have ended")
+    return json_response(200, {"sent": is_saved})
+
+
+def _event_value(body: bytes) -> object:
+    try:
+        value = json.loads(body or b"null")
+    except (ValueError, RecursionError) as error:
+        raise InvalidRequest(f"expected the event's value as JSON, got {quote_bytes(body[:50])}: {error}") from None
+    level = [value]
+    for _ in range(EVENT_DEPTH_MAX):
+        containers = [
+            each.values() if isinstance(each, dict) else each for each in level if isinstance(each, dict | list)
+        ]
+        level = [item for each in containers for item in each]
+    if level:
+        raise InvalidRequest(f"expected the event's value to be nested at most {EVENT_DEPTH_MAX} levels deep")
+    return value
 
 
 def _runs(context: ServerContext, request: Request) -> changes.LocalRuns:

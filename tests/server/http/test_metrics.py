@@ -144,7 +144,9 @@ async def test_docs_list_all_metrics_and_alerts_use_only_those(tmp_path: Path) -
     async with open_servers(tmp_path, size=2, autopilot=True) as servers:
         await servers.node.bucket("b").set(b"k", b"v")
         await add_dead_jobs(servers.node, b"mail", [b""], "")
-        await servers.node.transact(lambda transaction: add_run(transaction, 1))
+        await servers.node.transact(
+            lambda transaction: add_run(transaction, 1, "SUCCESSFUL", started_at=1, finished_at=2)
+        )
         async with await servers.connect_http() as stream:
             await stream.send_all(b"GET /none HTTP/1.1\r\nHost: localhost\r\n\r\n")
             await read_until(stream, b"}\n")

@@ -1,4 +1,4 @@
-/* The counts of runs in the status section, and the tasks section: a list of runs, or one run. */
+/* The counts of runs in the status section, and the tasks section: workers, schedules and a list of runs, or one run. */
 const PAGE_RUNS = 50;
 let runCounts = [], runsRequest = null, shownRuns = null;
 
@@ -38,12 +38,46 @@ function drawProgress(progress) {
   return element;
 }
 
-function drawRuns(bucket, place, page) {
+function drawRunRow(bucket, run) {
   const cell = (content, className = "") => createElement("td", className, content);
-  updateRows("run-rows", page.runs.map(run => createElement("tr", "", cell(link(run.id.slice(0, 8), runsPlace({bucket, run: run.id})), "preview"),
-    cell(link(run.task, placeWith({task: run.task, cursor: ""}))), cell(drawRunStatus(run)),
+  const task = cell(link(run.task, placeWith({task: run.task, cursor: "", run: ""})));
+  if (run.depth) task.prepend(createElement("span", "faint indent", `${"    ".repeat(run.depth - 1)}└ `));
+  return createElement("tr", "", cell(link(run.id.slice(0, 8), runsPlace({bucket, run: run.id})), "preview"), task, cell(drawRunStatus(run)),
     cell(run.enqueued_at ? formatTime(run.enqueued_at) : "", "wide"), cell(formatSeconds(run.duration), "wide"),
-    cell(run.error ?? formatWait(run.waiting) ?? drawProgress(run.progress) ?? ""))));
+    cell(run.error ?? formatWait(run.waiting) ?? drawProgress(run.progress) ?? ""));
+}
+
+const drawCells = (...contents) => createElement("tr", "", ...contents.map(content => createElement("td", "", content)));
+
+function drawWorkers({workers = [], unserved = [], message}) {
+  const queues = unserved.map(each => `"${each.queue}"`).join(", ");
+  update("workers-title", `Workers: ${message ? "unknown" : formatNumber(workers.length)}`,
+    createElement("strong", "warn", queues && `, but none for ${queues}`));
+  update("workers-note", message ? `Cannot list the workers: ${message}.` : "");
+  updateRows("workers", workers.map(each => drawCells(each.name, each.queues.join(", "), formatNumber(each.concurrency), formatTime(each.started_at))));
+}
+
+function drawSchedules(bucket, {schedules = []}) {
+  const late = schedules.filter(each => each.late).length;
+  byId("schedules-section").hidden = !schedules.length;
+  update("schedules-title", `Schedules: ${formatNumber(schedules.length)}`, createElement("strong", "warn", late ? `, ${late} late` : ""));
+  updateRows("schedules", schedules.map(({name, rule, queue, next_at, late, last_run: run}) => drawCells(name, rule, queue,
+    createElement("span", late && "warn", next_at ? formatTime(next_at) + (late ? ", late" : "") : ""),
+    run ? createElement("span", "", link(run.id.slice(0, 8), runsPlace({bucket, run: run.id})), " ", drawRunStatus(run)) : "")));
+}
+
+/* Each list has its own loop, because that of the workers may have to wait for a silent member. */
+async function followList(url, draw, signal) {
+  do {
+    try {
+      draw(await (await fetch(url, {headers: authorization(), cache: "no-store", signal})).json());
+    } catch { /* followRuns reports a lost connection. */ }
+    await new Promise(resolve => setTimeout(resolve, REFRESH_MS));
+  } while (!signal.aborted && !paused);
+}
+
+function drawRuns(bucket, place, page) {
+  updateRows("run-rows", page.runs.map(run => drawRunRow(bucket, run)));
   const links = [];
   if (place.has("cursor")) links.push(link("Newest runs", placeWith({cursor: ""})));
   if (page.cursor) links.push(link("Older runs", placeWith({cursor: page.cursor})));
@@ -70,8 +104,9 @@ function drawRun(bucket, run) {
   byId("steps-section").hidden = !run.steps.length;
   update("steps-title", run.steps_omitted ? `${formatNumber(run.steps.length)} of the steps` : "Steps");
   const outcome = ({kind, value, error}) => error ? createElement("span", "bad", error) : kind === "start" ? runLink(value?.slice(1, -1)) : code(value);
-  updateRows("steps", run.steps.map(step => createElement("tr", "",
-    ...[formatTime(step.at), step.kind, step.name, outcome(step) ?? ""].map(content => createElement("td", "", content)))));
+  updateRows("steps", run.steps.map(step => drawCells(formatTime(step.at), step.kind, step.name, formatSeconds(step.duration), outcome(step) ?? "")));
+  byId("children-section").hidden = !run.children.length;
+  updateRows("children", run.children.map(child => drawRunRow(bucket, child)));
   update("tracebacks", ...run.tracebacks.map((text, index) => createElement("section", "",
     createElement("h2", "", `Error ${index + 1} of ${run.tracebacks.length}`),
     createElement("pre", "card", new Text(text.replace(/[^\n\t]+/g, escapeControls))))).reverse());
@@ -79,17 +114,27 @@ function drawRun(bucket, run) {
 
 function clearRuns() {
   byId("run").hidden = byId("runs").hidden = true;
-  for (const id of ["runs-error", "run-rows", "run-facts", "steps", "tracebacks"]) update(id);
+  for (const id of ["runs-error", "run-rows", "run-facts", "steps", "children", "tracebacks", "workers", "schedules"]) update(id);
 }
 
 async function followRuns() {
   const place = currentPlace(), {signal} = runsRequest = new AbortController();
   const bucket = place.get("bucket") ?? runCounts[0]?.bucket ?? "tasks", id = place.get("run"), query = new URLSearchParams({local: true});
-  for (const field of ["status", "task", "cursor"].filter(field => !id && place.has(field)))
+  for (const field of ["status", "task", "key", "cursor"].filter(field => !id && place.has(field)))
     query.set(...(field === "status" && place.get(field) === "overdue" ? ["overdue", true] : [field, place.get(field)]));
-  const url = `v1/buckets/${encodeURIComponent(bucket)}/runs${id ? `/${encodeURIComponent(id)}` : ""}?${query}`;
-  if (url !== shownRuns) clearRuns();
+  if (!id && !["status", "task", "key"].some(field => place.has(field))) query.set("group", true);
+  const base = `v1/buckets/${encodeURIComponent(bucket)}`, url = `${base}/runs${id ? `/${encodeURIComponent(id)}` : ""}?${query}`;
+  if (url !== shownRuns) {
+    clearRuns();
+    for (const field of ["task", "key"]) byId(`run-${field}`).value = place.get(field) ?? "";
+  }
   shownRuns = url;
+  byId("workers-section").hidden = Boolean(id);
+  if (id) drawSchedules(bucket, {});
+  else {
+    followList(`${base}/workers`, drawWorkers, signal);
+    followList(`${base}/schedules?local=true`, content => drawSchedules(bucket, content), signal);
+  }
   const subject = id ?? place.get("task"), title = `Task runs in the bucket "${bucket}"`;
   update("runs-place", ...(subject ? [link(title, runsPlace({bucket})), " / ", subject] : [title]));
   do {
@@ -110,3 +155,8 @@ async function followRuns() {
     await new Promise(resolve => setTimeout(resolve, REFRESH_MS));
   } while (!signal.aborted && !paused);
 }
+
+byId("run-search").addEventListener("submit", event => {
+  event.preventDefault();
+  location.hash = placeWith({task: byId("run-task").value, key: byId("run-key").value, cursor: ""});
+});
