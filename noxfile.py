@@ -453,7 +453,14 @@ define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
     "coverage": Check("python -m tools.sim_coverage", needs=groups("tests")),
 })
 define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {groups('tests')}", {
-    "proof": Check("python -m specs.proof", gate=Form("", 0.4), needs=Z3, lane="background"),
+    "proof": Check(
+        "python -m specs.proof",
+        gate=Form("", 0.45),
+        release=Form("--break-layers", 0.1),
+        default="",
+        needs=Z3,
+        lane="background",
+    ),
     "prover": Check("pytest tests/specs/proof_check.py", gate=Form("", 0.1), needs=Z3, lane="background"),
     "traces": Check(
         "python -m specs traces",

@@ -26,25 +26,35 @@ from specs.proof.evaluate import replay
 from specs.proof.example import RUN, UNSAFE_RUNS
 from specs.proof.export import MODULE_PATH, format_module
 from specs.proof.invariant import CLAUSES
+from specs.proof.layers import Layer
 from specs.proof.majorities import majority_obligations
 from specs.proof.protocol import ACTIONS, Action
+from specs.proof.reads import READS
+from specs.proof.sessions import SESSIONS
 from specs.proof.theorems import THEOREMS, leader_completeness
 
 
 @click.command()
 @click.option("--break", "words", metavar="WORDS", help="Only show counterexamples for the broken rules with WORDS.")
-@click.option("--export", is_flag=True, help="Only regenerate specs/Abstract.tla.")
-def main(*, words: str | None, export: bool) -> None:
-    """Prove the safety of the abstract Raft protocol with Z3; see specs/README.md."""
+@click.option("--export", is_flag=True, help="Only regenerate Abstract.tla.")
+@click.option("--break-layers", is_flag=True, help="Only break each rule of reads and sessions.")
+def main(*, words: str | None, export: bool, break_layers: bool) -> None:
+    """Prove the safety of the abstract Raft protocol, reads and sessions with Z3; see specs/README.md."""
+    generated = {MODULE_PATH: format_module}
     if export:
-        MODULE_PATH.write_text(format_module())
+        for path, format_text in generated.items():
+            path.write_text(format_text())
         return
     if words:
         results = check_broken_rules(words)
+    elif break_layers:
+        results = [*check_layer_rules(READS), *check_layer_rules(SESSIONS)]
     else:
         results = [*check_proof(), check_example(), *check_broken_rules(None), *check_unsafe_runs()]
-        is_current = MODULE_PATH.read_text() == format_module()
-        results.append(report(is_current, "Abstract.tla is up to date" if is_current else "run --export"))
+        results += [*check_layer(READS), *check_layer(SESSIONS)]
+        for path, format_text in generated.items():
+            is_current = path.read_text() == format_text()
+            results.append(report(is_current, f"{path.name} is up to date" if is_current else "run --export"))
     click.echo(f"{len(results)} checks, {results.count(False)} failed")
     sys.exit(0 if all(results) else 1)
 
@@ -82,6 +92,25 @@ def check_obligations(
             if answer.model is not None:
                 show_counterexample(action, answer.model)
     return failures or [report(True, f"{subject} {everything} ({len(answers)} queries)")]
+
+
+def check_layer(layer: Layer) -> list[bool]:
+    """Check the proof of *layer*, and that its invariant allows each action."""
+    results = check_obligations(f"{layer.name}: Z3 proves", f"all {len(layer.clauses)} clauses", layer.obligations())
+    impossible = [action.__name__ for action in layer.actions if solve(layer.possible(action)).result != "sat"]
+    verdict = f"excludes {', '.join(impossible)}" if impossible else f"allows all {len(layer.actions)} actions"
+    return [*results, report(not impossible, f"{layer.name}: the invariant {verdict}")]
+
+
+def check_layer_rules(layer: Layer) -> list[bool]:
+    """Check that Z3 refutes a query of the proof without each condition of *layer*."""
+    results = []
+    for action, condition in layer.rules():
+        obligations = layer.step_obligations(action, without=condition)
+        failed = next((each.name for each in obligations if solve(each.formulas).result == "sat"), None)
+        verdict = "Z3 found no counterexample" if failed is None else f"refutes {failed}"
+        results.append(report(failed is not None, f"{action.__name__} does not check that {condition}: {verdict}"))
+    return results
 
 
 def check_example() -> bool:

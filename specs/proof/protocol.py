@@ -53,7 +53,8 @@ Relation = Callable[..., BoolRef]
 Bool: Final = BoolSort()
 
 
-def _relation(*sorts: object) -> Relation:
+def relation(*sorts: object) -> Relation:
+    """Declare a relation between values of these *sorts*."""
     return attrs.field(metadata={"sorts": sorts})
 
 
@@ -77,19 +78,19 @@ class State:
         quorum: ``quorum(i, u, q)``: q is a quorum of the configuration in the entry (i, u).
     """
 
-    left: Relation = _relation(Server, Term)
-    stored: Relation = _relation(Server, Index, Term)
-    candidate: Relation = _relation(Server, Term)
-    asked: Relation = _relation(Server, Term, Index, Term)
-    voted: Relation = _relation(Server, Term, Server)
-    elected: Relation = _relation(Server, Term)
-    led: Relation = _relation(Term)
-    sent: Relation = _relation(Term, Index, Term)
-    acked: Relation = _relation(Server, Term, Index, Term)
-    committed: Relation = _relation(Term, Index)
-    applied: Relation = _relation(Server, Index, Term)
-    configures: Relation = _relation(Index, Term)
-    quorum: Relation = _relation(Index, Term, Quorum)
+    left: Relation = relation(Server, Term)
+    stored: Relation = relation(Server, Index, Term)
+    candidate: Relation = relation(Server, Term)
+    asked: Relation = relation(Server, Term, Index, Term)
+    voted: Relation = relation(Server, Term, Server)
+    elected: Relation = relation(Server, Term)
+    led: Relation = relation(Term)
+    sent: Relation = relation(Term, Index, Term)
+    acked: Relation = relation(Server, Term, Index, Term)
+    committed: Relation = relation(Term, Index)
+    applied: Relation = relation(Server, Index, Term)
+    configures: Relation = relation(Index, Term)
+    quorum: Relation = relation(Index, Term, Quorum)
 
 
 SORTS: Final = {field.name: field.metadata["sorts"] for field in attrs.fields(State)}
@@ -137,9 +138,9 @@ def any_arguments(action: Action) -> dict[str, ExprRef]:
     return {parameter.name: Const(f"the_{parameter.name}", parameter.annotation) for parameter in parameters}
 
 
-def _add(relation: Relation, *row: ExprRef) -> Relation:
-    """Return *relation* with one more row."""
-    return lambda *given: Or(relation(*given), And([a == b for a, b in zip(given, row, strict=True)]))
+def add_row(old: Relation, *row: ExprRef) -> Relation:
+    """Return the relation *old* with one more row."""
+    return lambda *given: Or(old(*given), And([a == b for a, b in zip(given, row, strict=True)]))
 
 
 def _follow(s: State, server: Server, term: Term) -> State:
@@ -167,7 +168,7 @@ def no_change(s: State, log: Relation, after: Index, through: Index | None = Non
     return ForAll([any_index, any_term], Implies(is_change, le(any_index, after)))
 
 
-def _quorum_rules(
+def quorum_rules(
     s: State, log: Relation, config: Index, config_term: Term, quorum: Quorum, through: Index | None = None
 ) -> dict[str, BoolRef]:
     """Return the conditions for counting *quorum* by the configuration in the entry (*config*, *config_term*).
@@ -202,8 +203,8 @@ def campaign(s: State, server: Server, old_term: Term, term: Term, last: Index, 
         attrs.evolve(
             _follow(s, server, term),
             candidate=lambda n, t: If(n == server, t == term, s.candidate(n, t)),
-            voted=_add(s.voted, server, term, server),
-            asked=_add(s.asked, server, term, last, last_term),
+            voted=add_row(s.voted, server, term, server),
+            asked=add_row(s.asked, server, term, last, last_term),
         ),
     )
 
@@ -221,7 +222,7 @@ def handle_request_vote(s: State, server: Server, term: Term, candidate: Server,
                 [i, u], Implies(s.stored(server, i, u), up_to_date(last, last_term, i, u))
             ),
         },
-        attrs.evolve(_follow(s, server, term), voted=_add(s.voted, server, term, candidate)),
+        attrs.evolve(_follow(s, server, term), voted=add_row(s.voted, server, term, candidate)),
     )
 
 
@@ -235,12 +236,12 @@ def handle_vote_reply(
                 s.asked(server, term, last, last_term), s.candidate(server, term)
             ),
             "a quorum voted for it": ForAll([n], Implies(member(n, quorum), s.voted(n, term, server))),
-            **_quorum_rules(s, _disk_log(s, server), config, config_term, quorum),
+            **quorum_rules(s, _disk_log(s, server), config, config_term, quorum),
         },
         attrs.evolve(
             _follow(s, server, term),
-            elected=_add(s.elected, server, term),
-            led=_add(s.led, term),
+            elected=add_row(s.elected, server, term),
+            led=add_row(s.led, term),
             sent=lambda t, i, u: If(t == term, s.stored(server, i, u), s.sent(t, i, u)),
         ),
     )
@@ -256,7 +257,7 @@ def handle_propose(s: State, server: Server, term: Term, index: Index) -> Step:
             "the server won the term": s.elected(server, term),
             "the entry follows all others": ForAll([i, u], Implies(s.sent(term, i, u), lt(i, index))),
         },
-        attrs.evolve(s, sent=_add(s.sent, term, index, term)),
+        attrs.evolve(s, sent=add_row(s.sent, term, index, term)),
     )
 
 
@@ -291,7 +292,7 @@ def handle_change_members(
         },
         attrs.evolve(
             append.after,
-            configures=_add(s.configures, index, term),
+            configures=add_row(s.configures, index, term),
             quorum=lambda i, u, q: Or(s.quorum(i, u, q), And(i == index, u == term, decides(q, new))),
         ),
     )
@@ -371,9 +372,9 @@ def maybe_commit(
                 [n], Implies(member(n, quorum), s.acked(n, term, index, entry_term))
             ),
             "the entry is from the leader's term": entry_term == term,
-            **_quorum_rules(s, leader_log(s, term), config, config_term, quorum, index),
+            **quorum_rules(s, leader_log(s, term), config, config_term, quorum, index),
         },
-        attrs.evolve(s, committed=_add(s.committed, term, index)),
+        attrs.evolve(s, committed=add_row(s.committed, term, index)),
     )
 
 
@@ -387,9 +388,9 @@ def commit_with_leader(
             "the entry is from the follower's term": Not(s.left(server, term)),
             "the leader reported the entry as durable": s.acked(leader, term, index, term),
             "the two are a quorum": ForAll([n], Implies(member(n, quorum), Or(n == server, n == leader))),
-            **_quorum_rules(s, _disk_log(s, server), config, config_term, quorum, index),
+            **quorum_rules(s, _disk_log(s, server), config, config_term, quorum, index),
         },
-        attrs.evolve(s, committed=_add(s.committed, term, index)),
+        attrs.evolve(s, committed=add_row(s.committed, term, index)),
     )
 
 

@@ -25,14 +25,14 @@ Proof = Callable[[Facts], None]
 
 THEOREMS: Final[dict[Claim, Proof]] = {}
 
-_LOGS: Final = (
+LOGS: Final = (
     invariant.one_entry_per_index,
     invariant.only_leaders_send_entries,
     invariant.sent_logs_match,
     invariant.commits_are_of_their_term,
 )
-_CONFIGURATIONS: Final = (invariant.configurations_are_entries, invariant.quorums_intersect)
-_ELECTION: Final = (server, last, last_term, config, config_term, quorum)
+CONFIGURATIONS: Final = (invariant.configurations_are_entries, invariant.quorums_intersect)
+ELECTION: Final = (server, last, last_term, config, config_term, quorum)
 
 
 def proves(theorem: Claim) -> Callable[[Proof], Proof]:
@@ -59,12 +59,12 @@ def electable_logs_are_complete(s: State) -> BoolRef:
         ForAll([n, v, j], Implies(voter_had, up_to_date(last, last_term, j, v))),
     )
     premise = And(earlier, electable, lt(t, u), counted(s, t, i, k, w, q))
-    return ForAll([u, *_ELECTION, t, i, k, w, q], Implies(premise, And(le(i, last), s.sent(last_term, i, t))))
+    return ForAll([u, *ELECTION, t, i, k, w, q], Implies(premise, And(le(i, last), s.sent(last_term, i, t))))
 
 
 @proves(electable_logs_are_complete)
 def _(facts: Facts) -> None:
-    facts.use(*_LOGS, *_CONFIGURATIONS, invariant.requests_name_earlier_entries)
+    facts.use(*LOGS, *CONFIGURATIONS, invariant.requests_name_earlier_entries)
     facts.obtain(invariant.changes_follow_commits, k=config, w=config_term)
     old = facts.obtain(invariant.changes_follow_commits)
     facts.induction(k, t=w, i=old["commit"], k=old["config"], w=old["config_term"], q=old["quorum"])
@@ -98,8 +98,8 @@ def _(facts: Facts) -> None:
 
 def winners_have_commits(s: State) -> BoolRef:
     """A candidate with enough votes has the entries that earlier terms committed, even if the term has a leader."""
-    premise = And(won(s, u, *_ELECTION), lt(t, u), s.committed(t, i))
-    return ForAll([u, *_ELECTION, t, i], Implies(premise, And(le(i, last), s.sent(last_term, i, t))))
+    premise = And(won(s, u, *ELECTION), lt(t, u), s.committed(t, i))
+    return ForAll([u, *ELECTION, t, i], Implies(premise, And(le(i, last), s.sent(last_term, i, t))))
 
 
 @proves(winners_have_commits)
@@ -110,14 +110,14 @@ def _(facts: Facts) -> None:
 
 def only_the_leader_has_won(s: State) -> BoolRef:
     """If a term has a leader, no other candidate has enough votes, whichever configuration it uses."""
-    return ForAll([u, *_ELECTION], Implies(And(s.led(u), won(s, u, *_ELECTION)), s.elected(server, u)))
+    return ForAll([u, *ELECTION], Implies(And(s.led(u), won(s, u, *ELECTION)), s.elected(server, u)))
 
 
 @proves(only_the_leader_has_won)
 def _(facts: Facts) -> None:
-    facts.use(*_LOGS, *_CONFIGURATIONS, invariant.requests_name_earlier_entries, invariant.one_vote_per_term)
+    facts.use(*LOGS, *CONFIGURATIONS, invariant.requests_name_earlier_entries, invariant.one_vote_per_term)
     leader = facts.obtain(invariant.leaders_have_quorums)
-    candidate = {str(variable): variable for variable in _ELECTION}
+    candidate = {str(variable): variable for variable in ELECTION}
     for one, other in ((leader, candidate), (candidate, leader)):
         old = facts.obtain(invariant.changes_follow_commits, k=one["config"], w=one["config_term"])
         facts.apply(winners_have_commits, **other, t=one["config_term"], i=old["commit"])
@@ -144,7 +144,7 @@ def state_machine_safety(s: State) -> BoolRef:
 
 @proves(state_machine_safety)
 def _(facts: Facts) -> None:
-    facts.use(*_LOGS, leader_completeness)
+    facts.use(*LOGS, leader_completeness)
     facts.apply(invariant.applied_entries_are_committed)
     facts.apply(invariant.applied_entries_are_committed, n=m, u=w)
 

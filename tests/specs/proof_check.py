@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 from click.testing import CliRunner
 
 from specs.models import find_models
 from specs.proof import __main__ as command
-from specs.proof import checker, example, invariant, protocol, theorems
+from specs.proof import checker, example, invariant, protocol, reads, sessions, theorems
 from specs.proof.broken import BrokenRule, broken_rules, lose_term, refute
 from specs.proof.evaluate import replay
 from specs.proof.facts import Facts
@@ -103,3 +104,16 @@ def test_tlc_checks_every_step() -> None:
 
     assert correct
     assert [model.name for model in correct if "\nPROPERTY StepsAreProved\n" not in model.path.read_text()] == []
+
+
+def test_a_layer_with_a_faulty_action_fails() -> None:
+    """A session that is opened again would execute a retry a second time."""
+
+    def reopen(s: sessions.Sessions) -> protocol.Step:
+        return protocol.Step({}, attrs.evolve(s, ended=sessions.SESSIONS.initial.ended))
+
+    assert not all(command.check_layer(attrs.evolve(sessions.SESSIONS, actions=[reopen])))
+
+
+def test_the_facts_of_each_lemma_about_reads_are_consistent() -> None:
+    assert {checker.solve(each.formulas[:-1]).result for each in reads.READS.lemmas()} == {"sat"}
