@@ -462,6 +462,13 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
         lane="background",
     ),
     "prover": Check("pytest tests/specs/proof_check.py", gate=Form("", 0.1), needs=Z3, lane="background"),
+    "single-steps": Check(
+        "python -m specs.single_steps",
+        release=Form("--first 30 --seeds 100", 0.1),
+        nightly=Form(first_and_seeds(2000), 5),
+        lane="background",
+    ),
+    "single-step-mutants": Check("python -m specs.single_steps.mutants", nightly=Form("", 10)),
     "traces": Check(
         "python -m specs traces",
         gate=Form(f"{RARE_SCHEDULES} --seeds 0..29 --seconds 5 --records 1500 --cover", 1),

@@ -25,6 +25,7 @@ from specs.proof.checker import (
 from specs.proof.evaluate import replay
 from specs.proof.example import RUN, UNSAFE_RUNS
 from specs.proof.export import MODULE_PATH, format_module
+from specs.proof.export_python import PYTHON_PATH, format_python
 from specs.proof.invariant import CLAUSES
 from specs.proof.layers import Layer
 from specs.proof.majorities import majority_obligations
@@ -36,11 +37,11 @@ from specs.proof.theorems import THEOREMS, leader_completeness
 
 @click.command()
 @click.option("--break", "words", metavar="WORDS", help="Only show counterexamples for the broken rules with WORDS.")
-@click.option("--export", is_flag=True, help="Only regenerate Abstract.tla.")
+@click.option("--export", is_flag=True, help="Only regenerate Abstract.tla and single_steps/clauses.py.")
 @click.option("--break-layers", is_flag=True, help="Only break each rule of reads and sessions.")
 def main(*, words: str | None, export: bool, break_layers: bool) -> None:
     """Prove the safety of the abstract Raft protocol, reads and sessions with Z3; see specs/README.md."""
-    generated = {MODULE_PATH: format_module}
+    generated = {MODULE_PATH: format_module, PYTHON_PATH: format_python}
     if export:
         for path, format_text in generated.items():
             path.write_text(format_text())

@@ -112,25 +112,27 @@ def _format_quantifier(formula: z3.QuantifierRef) -> str:
     variables, inner = list(bound_variables(formula).values()), body(formula)
     if formula.is_exists():
         symbol, connective = "\\E", "/\\"
-        *premises, inner = _conjuncts(inner)
+        *premises, inner = conjuncts(inner)
     else:
         symbol, connective = "\\A", "=>"
-        premises, inner = (_conjuncts(inner.arg(0)), inner.arg(1)) if z3.is_implies(inner) else ([], inner)
+        premises, inner = (conjuncts(inner.arg(0)), inner.arg(1)) if z3.is_implies(inner) else ([], inner)
     words = []
     for bound, variable in enumerate(variables, start=1):
         words.append(f"{symbol} {variable} \\in {_DOMAINS[variable.sort().name()]} :")
-        ready = [premise for premise in premises if not _mentions(premise, variables[bound:])]
-        premises = [premise for premise in premises if _mentions(premise, variables[bound:])]
+        ready = [premise for premise in premises if not mentions(premise, variables[bound:])]
+        premises = [premise for premise in premises if mentions(premise, variables[bound:])]
         if ready:
             words.append(" /\\ ".join(map(_format_operand, ready)) + f" {connective}")
     return " ".join([*words, _format_operand(inner)])
 
 
-def _conjuncts(formula: z3.BoolRef) -> list[z3.BoolRef]:
-    return [part for child in formula.children() for part in _conjuncts(child)] if z3.is_and(formula) else [formula]
+def conjuncts(formula: z3.BoolRef) -> list[z3.BoolRef]:
+    """Return the parts of *formula* that must all hold."""
+    return [part for child in formula.children() for part in conjuncts(child)] if z3.is_and(formula) else [formula]
 
 
-def _mentions(formula: z3.ExprRef, variables: Sequence[z3.ExprRef]) -> bool:
+def mentions(formula: z3.ExprRef, variables: Sequence[z3.ExprRef]) -> bool:
+    """Return whether one of *variables* occurs in *formula*."""
     return any(formula.eq(variable) for variable in variables) or any(
-        _mentions(child, variables) for child in formula.children()
+        mentions(child, variables) for child in formula.children()
     )
