@@ -493,7 +493,7 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
     ),
     "models": Check(
         "python -m specs models",
-        release=Form("", 9.5),
+        release=Form("", 9.8),
         nightly=Form(share("specs/full/*.cfg", 7), 45),
         default="--full",
         needs=TLC,
