@@ -2,9 +2,12 @@
 
 from huton.runs.records import Progress, RunInfo, Step
 from huton.tasks.app import Tasks
-from huton.tasks.context import AsyncContext, Child, Context
+from huton.tasks.attempt import CurrentRun
+from huton.tasks.context import AsyncContext, AsyncSteps, Child, Context, Steps
 from huton.tasks.errors import (
     EventTimeout,
+    Fail,
+    Retry,
     StepFailed,
     TaskCancelled,
     TaskError,
@@ -19,14 +22,19 @@ from huton.tasks.task import Task
 
 __all__ = [
     "AsyncContext",
+    "AsyncSteps",
     "Child",
     "Context",
+    "CurrentRun",
     "EventTimeout",
+    "Fail",
     "Progress",
+    "Retry",
     "Run",
     "RunInfo",
     "Step",
     "StepFailed",
+    "Steps",
     "Task",
     "TaskCancelled",
     "TaskError",

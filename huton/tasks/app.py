@@ -15,10 +15,10 @@ import trio
 import huton
 import huton.sync
 from huton.runs.records import STATUSES, RunInfo, State, Status, index_prefix
-from huton.tasks.attempt import current_attempt
+from huton.tasks.attempt import CurrentRun, current_attempt
 from huton.tasks.connection import Connection, Location
 from huton.tasks.context import AsyncContext, Context
-from huton.tasks.errors import UnknownRun
+from huton.tasks.errors import TaskError, UnknownRun
 from huton.tasks.options import QUEUE_BYTES_MAX, Options, Seconds, TaskOptions, check_integer, check_name
 from huton.tasks.registered import RegisteredTasks
 from huton.tasks.run import Run
@@ -178,6 +178,12 @@ class Tasks:
             with suppress(UnknownRun):
                 runs.append(await self.run(key.partition("/")[2])._info(runtime))
         return [run for run in runs if status in (None, run.status)]
+
+    def current(self) -> CurrentRun:
+        """Return the run that the calling task, step or hook is part of. Raises ``TaskError`` outside a worker."""
+        if (attempt := current_attempt.get()) is None or attempt.run is None:
+            raise TaskError("current() was called outside a task, or in a thread that lacks the task's context")
+        return attempt.run
 
     def progress(self, done: float, total: float | None = None, message: str = "") -> None:
         """Store how far the calling task has got, in one write. Outside a worker, do nothing.

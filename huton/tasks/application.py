@@ -51,10 +51,12 @@ class Outcome:
 
     Attributes:
         action: "reject" leaves the job dead. "fail" also deletes it, because the run has the error.
+        delay: when to retry; by default after the queue's backoff.
     """
 
     action: Action
     reason: str = ""
+    delay: float | None = None
 
 
 @attrs.frozen
@@ -102,8 +104,8 @@ class Application(ABC):
     def schedules(self) -> Mapping[str, Schedule]: ...
 
     @abstractmethod
-    def enqueue(self, store: RunStore, schedule: str, key: str) -> tuple[str, Call]:
-        """Add the run of *schedule* for the slot *key*, unless it exists, and return its id and call."""
+    def enqueue(self, store: RunStore, schedule: str, key: str, slot: float | None, /) -> tuple[str, Call]:
+        """Add the run *key* of *schedule* for the time *slot*, unless it exists, and return its id and call."""
 
     # ------------------------------------------------------------------ a try
 
@@ -129,6 +131,10 @@ class Application(ABC):
 
     def may_retry(self, error: BaseException) -> bool:  # a default
         return True
+
+    def backoff(self, run_id: str, state: State, number: int) -> float | None:  # a default
+        """Return the delay after the failed try *number*, or None to leave it to the queue."""
+        return None
 
     def refund(self, state: State) -> State:
         """Return *state* after a try that does not count."""

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from huton.errors import HutonError
+from huton.tasks.options import Seconds, to_seconds
 
 __all__ = [
     "EventTimeout",
+    "Fail",
+    "Retry",
     "StepFailed",
     "TaskCancelled",
     "TaskError",
@@ -18,6 +21,27 @@ __all__ = [
 
 class TaskError(HutonError):
     """The base class of the errors about runs."""
+
+
+class Fail(TaskError):
+    """Raise this in a task or a step to fail the run without further tries."""
+
+
+class Retry(TaskError):
+    """Raise this in a task or a step to end the try, and to get another one whatever ``retry_if`` says.
+
+    Args:
+        after: the delay before the next try; the backoff by default.
+        use_try: False neither counts this try nor stores an error, so the run can do this without end.
+    """
+
+    def __init__(self, after: Seconds | None = None, *, use_try: bool = True) -> None:
+        self.after = None if after is None else to_seconds("after", after)
+        self.use_try = use_try
+        super().__init__(self.after)
+
+    def __str__(self) -> str:
+        return "the task has asked for another try" + ("" if self.after is None else f" in {self.after:g} s")
 
 
 class _Failure(TaskError):
@@ -56,7 +80,7 @@ class EventTimeout(TaskError, TimeoutError):
 
 
 class TaskTimeout(TaskError):
-    """The stored error of a try that exceeded the task's time limit."""
+    """The stored error of a try or a step that exceeded its time limit."""
 
 
 class WorkerLost(TaskError):

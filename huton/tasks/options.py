@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import inspect
+from collections.abc import Callable
 from datetime import timedelta, tzinfo
 from typing import Any, Final, Literal, TypeAlias, TypedDict
 
@@ -12,20 +14,27 @@ import huton
 __all__ = [
     "DURATION_MAX_S",
     "QUEUE_BYTES_MAX",
+    "TRIES_MAX",
     "Options",
+    "RetryIf",
     "Seconds",
     "TaskOptions",
     "check_integer",
     "check_name",
     "check_priority",
+    "check_retry_if",
+    "to_backoff",
     "to_seconds",
 ]
 
 Seconds: TypeAlias = float | timedelta
+RetryIf: TypeAlias = type[BaseException] | tuple[type[BaseException], ...] | Callable[[BaseException], bool]
 
 NAME_BYTES_MAX: Final = 200
 QUEUE_BYTES_MAX: Final = 99
 """The limit on the names of the bucket and of a queue, which together form the name of a huton queue."""
+
+TRIES_MAX: Final = 1_000_000
 
 DAY_S: Final = 86_400
 DURATION_MAX_S: Final = 36_500 * DAY_S
@@ -40,6 +49,7 @@ class TaskOptions(TypedDict, total=False):
         priority: from -1,000 to 1,000; 0 by default. Workers take the highest first.
         tries: after how many failed tries a run has failed; 3 by default.
         backoff: the delay between tries, or the first delay and the limit up to which it doubles; (1, 600) by default.
+        retry_if: the exceptions after which a run is tried again, as classes or a predicate; all by default.
         timeout: the time limit of one try; none by default.
         lease: how long a run stays with a worker that has died; 30 seconds by default.
         retention: how long a finished run is kept; 7 days by default, and None for no limit.
@@ -56,6 +66,7 @@ class TaskOptions(TypedDict, total=False):
     priority: int
     tries: int
     backoff: Seconds | tuple[Seconds, Seconds]
+    retry_if: RetryIf | None
     timeout: Seconds | None
     lease: Seconds
     retention: Seconds | None
@@ -76,6 +87,7 @@ class Options:
     priority: int
     tries: int
     backoff: list[float]
+    retry_if: RetryIf | None
     timeout: float | None
     lease: float
     retention: float | None
@@ -92,10 +104,6 @@ class Options:
             if name not in TaskOptions.__optional_keys__:
                 known = ", ".join(sorted(TaskOptions.__optional_keys__))
                 raise huton.InvalidRequest(f"{name!r} is not an option of a task: expected {known}")
-        backoff = given.get("backoff", (1, 600))
-        delays = [to_seconds("backoff", each) for each in (backoff if isinstance(backoff, tuple) else (backoff,) * 2)]
-        if len(delays) != 2 or delays[0] > delays[1]:
-            raise huton.InvalidRequest(f"backoff is {backoff!r}: expected seconds or a pair (first, longest)")
         if (codec := given.get("codec", "json")) not in ("json", "pickle"):
             raise huton.InvalidRequest(f"codec is {codec!r}: expected 'json' or 'pickle'")
         schedule = {name: value for name, value in given.items() if name in ("every", "cron", "timezone")}
@@ -112,8 +120,9 @@ class Options:
             name=check_name("name", given.get("name", default_name)),
             queue=check_name("queue", given.get("queue", "default"), QUEUE_BYTES_MAX),
             priority=check_priority(given.get("priority", 0)),
-            tries=check_integer("tries", given.get("tries", 3), 1, 1_000_000),
-            backoff=delays,
+            tries=check_integer("tries", given.get("tries", 3), 1, TRIES_MAX),
+            backoff=to_backoff(given.get("backoff", (1, 600))),
+            retry_if=check_retry_if(given.get("retry_if")),
             timeout=None if timeout is None else to_seconds("timeout", timeout, 0.001),
             lease=to_seconds("lease", given.get("lease", 30), 1),
             retention=None if retention is None else to_seconds("retention", retention, 1),
@@ -131,6 +140,25 @@ def to_seconds(name: str, value: object, lowest: float = 0) -> float:
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not lowest <= seconds <= DURATION_MAX_S:
         raise huton.InvalidRequest(f"{name} is {value!r:.50}: expected a duration from {lowest} seconds to 100 years")
     return seconds
+
+
+def to_backoff(value: object) -> list[float]:
+    """Return the first and the longest delay."""
+    delays = [to_seconds("backoff", each) for each in (value if isinstance(value, tuple) else (value,) * 2)]
+    if len(delays) != 2 or delays[0] > delays[1]:
+        raise huton.InvalidRequest(f"backoff is {value!r}: expected seconds or a pair (first, longest)")
+    return delays
+
+
+def check_retry_if(value: RetryIf | None) -> RetryIf | None:
+    if isinstance(value, type | tuple):
+        kinds: tuple[object, ...] = value if isinstance(value, tuple) else (value,)
+        is_valid = bool(kinds) and all(isinstance(each, type) and issubclass(each, BaseException) for each in kinds)
+    else:
+        is_valid = value is None or (callable(value) and not inspect.iscoroutinefunction(value))
+    if not is_valid:
+        raise huton.InvalidRequest(f"retry_if is {value!r:.50}: expected exception classes or a plain predicate")
+    return value
 
 
 def check_integer(name: str, value: object, lowest: int, highest: int) -> int:

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
 
 from huton.runs.records import Call, State, evolve
 from huton.runs.store import RunStore
 from huton.tasks.application import Application, Schedule, growing_delay
-from huton.tasks.attempt import Attempt, log
+from huton.tasks.attempt import Attempt, CurrentRun, log
 from huton.tasks.connection import Connection, worker_name
 from huton.tasks.context import AsyncContext, Context
 from huton.tasks.history import Histories, History
+from huton.tasks.retries import backoff_delay
 from huton.tasks.runtimes import ASYNCIO, AsyncRuntime, Runtime
 from huton.tasks.supervisor import Function
 from huton.tasks.task import Task
@@ -46,9 +48,9 @@ class RegisteredTasks(Application):
         options = [task.options for task in self._tasks.values() if task.options.schedule]
         return {each.name: Schedule(each.queue, each.priority, each.schedule, each.overlap) for each in options}
 
-    def enqueue(self, store: RunStore, schedule: str, key: str) -> tuple[str, Call]:
+    def enqueue(self, store: RunStore, schedule: str, key: str, slot: float | None, /) -> tuple[str, Call]:
         task = self._tasks[schedule]
-        run_id, call = task.run(key=key).id, task._to_call((), {})
+        run_id, call = task.run(key=key).id, evolve(task._to_call((), {}), slot=slot)
         task._create(run_id, call, None, store, may_exist=True)
         return run_id, call
 
@@ -69,6 +71,16 @@ class RegisteredTasks(Application):
 
     async def bind(self, runtime: Runtime, attempt: Attempt, call: Call, state: State, _has_loop: bool, /) -> Function:
         task = self._tasks[call.path]
+        attempt.retry_if = task.options.retry_if
+        attempt.run = CurrentRun(
+            id=attempt.id,
+            task=task.name,
+            attempt=state.attempt or state.delivery,
+            is_last=not attempt.tries_left,
+            slot=None if call.slot is None else datetime.fromtimestamp(call.slot, UTC),
+            idempotency_key=f"{attempt.id}-{int(call.enqueued_at * 1e6):x}",
+            token=attempt.token,
+        )
 
         def function(*context: object) -> Any:
             args, kwargs = task._parameters.load(call.args, call.kwargs)
@@ -80,6 +92,9 @@ class RegisteredTasks(Application):
         history = await self._histories.read(runtime, attempt) if len(state.worker_ids) > 1 else History()
         context = (AsyncContext if task.is_async else Context)(attempt, state, history, task.options.codec)
         return Function(partial(context._run, function), task.is_async, task.options.own_loop)
+
+    def backoff(self, run_id: str, state: State, number: int) -> float:
+        return backoff_delay(state.backoff, number, run_id)
 
     def dump_result(self, call: Call, value: object) -> Any:
         return self._tasks[call.path]._dump_result(value)

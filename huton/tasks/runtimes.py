@@ -217,7 +217,9 @@ class _Trio(AsyncRuntime):
 
     async def offload(self, function: Callable[[], T]) -> T:
         # Long waits must not use up the program's default limiter.
-        return await trio.to_thread.run_sync(function, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
+        limiter = trio.CapacityLimiter(1)
+        # The list hides a result that is a coroutine, which trio would refuse.
+        return (await trio.to_thread.run_sync(lambda: [function()], abandon_on_cancel=True, limiter=limiter))[0]
 
     async def sleep(self, seconds: float) -> None:
         await trio.sleep(seconds)

@@ -182,11 +182,14 @@ async def try_scheduled(application: Application, delivery: Delivery, runtime: R
     key = derive_id(delivery.key, delivery.token.id)
     slot = await _slot_of(application, delivery, runtime, name, schedule)
 
+    def enqueue(store: RunStore) -> tuple[str, Call]:
+        return application.enqueue(store, name, key, None if slot is None else slot / 1e6)
+
     def change(store: RunStore) -> tuple[tuple[str, Call] | str, bool]:
         """Return the run that this adds or why it adds none, and whether the previous one has yet to start."""
         record = _Record.read(store, name)
         if record.key == key:  # An earlier request has committed without a reply.
-            return application.enqueue(store, name, key), False
+            return enqueue(store), False
         if slot is not None and not record.claim(slot, schedule, store.now):
             return "the job of another queue has handled it", False
         previous = store.state(record.run) if record.run else None
@@ -194,7 +197,7 @@ async def try_scheduled(application: Application, delivery: Delivery, runtime: R
         if is_unfinished and not schedule.overlap:
             record.write(store, name)
             return "its previous run has not finished", False
-        added = application.enqueue(store, name, key)
+        added = enqueue(store)
         record.run, record.key = added[0], key
         record.write(store, name)
         return added, is_unfinished and previous is not None and previous.started_at is None

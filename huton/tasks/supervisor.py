@@ -27,7 +27,7 @@ from huton.tasks.errors import TaskTimeout
 from huton.tasks.loops import Loop, Running, shared_loop, start_alone
 from huton.tasks.runtimes import BLOCKING, WAIT_MIN_S, AsyncRuntime, Runtime, call_into, start_thread
 
-__all__ = ["POLL_S", "STRAYS_MIN", "Function", "Supervisor"]
+__all__ = ["POLL_S", "STRAYS_MIN", "Function", "Supervisor", "has_lost_lease"]
 
 POLL_S: Final = 0.2
 """How often a waiting thread checks for events that cannot wake it, such as a lost lease or another thread's signal."""
@@ -125,7 +125,7 @@ class Supervisor:
     def dismiss(self, attempt: Attempt) -> None:
         """Record that *attempt* has ended, although its function may not have."""
         if (watched := self._watched.get(attempt.id)) is not None and watched.attempt is attempt:
-            if attempt.is_lost or attempt.is_timed_out:
+            if attempt.is_lost or attempt.is_timed_out or attempt.has_stray_step:
                 watched.is_dismissed = True
             else:
                 self._forget(watched)
@@ -153,7 +153,7 @@ class Supervisor:
                     attempt.is_timed_out = True
                     break
                 await runtime.wait(done, max(WAIT_MIN_S, min(left, POLL_S if runtime is BLOCKING else inf)))
-                if not running.future.done() and _is_lost(attempt):
+                if not running.future.done() and has_lost_lease(attempt):
                     attempt.is_lost = True
                     break
                 holder = watched.loop and watched.loop.holder
@@ -216,7 +216,7 @@ class Supervisor:
         holder = watched.loop and watched.loop.holder
         if holder and holder[0] is attempt and now - holder[1] > (state.timeout or inf) + BLOCKED_MAX_S:
             self._give_up(f"{attempt} still blocks the event loop {BLOCKED_MAX_S:g} s after its time limit")
-        if (watched.is_dismissed or _is_lost(attempt)) and now - watched.renewed_at > state.lease / 4:
+        if (watched.is_dismissed or has_lost_lease(attempt)) and now - watched.renewed_at > state.lease / 4:
             watched.renewed_at = now
             with suppress(huton.HutonError):
                 watched.node.bucket(attempt.connection.bucket).expire(busy_key(attempt.id), state.lease)
@@ -231,7 +231,7 @@ def _clear_busy(attempt: Attempt, transaction: huton.sync.Transaction) -> None:
     attempt.connection.store(transaction).clear_busy(attempt.id, attempt.token.fence)
 
 
-def _is_lost(attempt: Attempt) -> bool:
+def has_lost_lease(attempt: Attempt) -> bool:
     try:
         attempt.check()
     except huton.HutonError:
@@ -243,7 +243,7 @@ def _is_interrupted(attempt: Attempt, error: BaseException | None) -> bool:
     """Return whether the worker's end has caused *error*. A function that awaits a cancelled future has failed."""
     errors = [] if error is None else leaves(error)
     if any(isinstance(each, asyncio.CancelledError) for each in errors):
-        return _is_lost(attempt)
+        return has_lost_lease(attempt)
     return any(isinstance(each, trio.Cancelled) for each in errors)
 
 

@@ -4,17 +4,31 @@ from __future__ import annotations
 
 import inspect
 import threading
+from functools import partial
 
 import huton
 from huton.tasks import Tasks
 
+WORKERS = ("threads", "asyncio", "trio")
+
+_requested = []
+
 
 def simulated(test):
-    """Call *test* with a new ``Tasks`` object and its pytest arguments, on virtual time."""
+    """Call *test* with a new ``Tasks`` object and its pytest arguments, on virtual time.
+
+    If it has an argument ``worker``, it can call ``start_async`` and ``start_worker_on``.
+    """
 
     def wrapper(**arguments):
         with huton.testing.open_cluster(nodes=1) as cluster:
-            cluster.start_main(lambda: test(Tasks("unused"), **arguments)).wait(within=500)
+            main = cluster.start_main(lambda: test(Tasks("unused"), **arguments))
+            while "worker" in arguments and not main.done and cluster.now < 500:
+                cluster.sleep(0.1)
+                while _requested:
+                    function, loop = _requested.pop()
+                    cluster.start_main(function, loop=loop)
+            main.wait(within=500)
 
     signature = inspect.signature(test)
     wrapper.__signature__ = signature.replace(parameters=list(signature.parameters.values())[1:])
@@ -23,3 +37,16 @@ def simulated(test):
 
 def start_worker(tasks, **options):
     threading.Thread(target=tasks.work, kwargs=options, daemon=True).start()
+
+
+def start_async(function, loop):
+    """Start *function* on "asyncio" or "trio", which only the cluster can do."""
+    _requested.append((function, loop))
+
+
+def start_worker_on(tasks, worker, **options):
+    """Start a worker of one of the kinds in ``WORKERS``."""
+    if worker == "threads":
+        start_worker(tasks, **options)
+    else:
+        start_async(partial(tasks.awork, **options), worker)

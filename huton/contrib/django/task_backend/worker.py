@@ -91,7 +91,7 @@ class BackendTasks(Application):
             for name, call in self._periodic_calls.items()
         }
 
-    def enqueue(self, store: RunStore, schedule: str, key: str) -> tuple[str, Call]:
+    def enqueue(self, store: RunStore, schedule: str, key: str, _slot: float | None, /) -> tuple[str, Call]:
         call = attrs.evolve(self._periodic_calls[schedule], enqueued_at=store.now)
         if store.state(key) is None:
             self._backend._store(store.transaction, key, call)

@@ -1,0 +1,174 @@
+"""When to try a task or a step again, and ``StepTries``, which gives a step its own tries and time limit."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Future
+from typing import Any, Final
+
+import attrs
+import trio
+
+from huton.tasks.attempt import Attempt, leaves
+from huton.tasks.errors import Fail, Retry, StepFailed, TaskTimeout, WorkerLost
+from huton.tasks.options import (
+    DURATION_MAX_S,
+    TRIES_MAX,
+    RetryIf,
+    check_integer,
+    check_retry_if,
+    to_backoff,
+    to_seconds,
+)
+from huton.tasks.runtimes import ASYNCIO, BLOCKING, WAIT_MIN_S, current_runtime, start_thread
+from huton.tasks.supervisor import POLL_S, has_lost_lease
+from huton.tasks.task import derive_id
+
+__all__ = ["StepTries", "backoff_delay", "fraction", "may_retry", "requested_retry", "unwrapped"]
+
+JITTER: Final = 0.25
+"""A delay is longer than its backoff by up to this share."""
+
+# Any, throughout this module: the results of steps.
+
+
+def fraction(*parts: object) -> float:
+    """Return a number from 0 to 1 that looks random. It leaves the application's random generator alone."""
+    return int(derive_id(*parts)[:8], 16) / 2**32
+
+
+def backoff_delay(backoff: Sequence[float], number: int, run_id: str) -> float:
+    """Return the delay after the try *number*. Runs that have failed together get different ones."""
+    delay = min(backoff[0] * 2.0 ** min(number - 1, 100), backoff[1])
+    return min(delay * (1 + JITTER * fraction(run_id, number)), DURATION_MAX_S)
+
+
+def unwrapped(error: BaseException) -> list[BaseException]:
+    """Return the ``leaves`` of *error*, with the exception of each failed step in place of its ``StepFailed``."""
+    found = [each.__cause__ or each if isinstance(each, StepFailed) else each for each in leaves(error)]
+    return [leaf for each in found for leaf in leaves(each)]
+
+
+def requested_retry(error: BaseException) -> Retry | None:
+    return next((each for each in unwrapped(error) if isinstance(each, Retry)), None)
+
+
+def may_retry(error: BaseException, retry_if: RetryIf | None, attempt: Attempt) -> bool:
+    """Return whether a try that has ended with *error* may have a successor."""
+    errors = [each for each in unwrapped(error) if not isinstance(each, Retry | TaskTimeout | WorkerLost)]
+    if any(isinstance(each, Fail) for each in errors):
+        return False
+    if retry_if is None:
+        return True
+    if isinstance(retry_if, type | tuple):
+        return all(isinstance(each, retry_if) for each in errors)
+    try:
+        return all(map(retry_if, errors))
+    except Exception:
+        attempt.logger.exception("retry_if has failed for %s, which therefore keeps its tries", attempt)
+        return True
+
+
+@attrs.frozen
+class StepTries:
+    """The arguments of ``Context.using``. Without *tries*, a failed step is left to the tries of its workflow."""
+
+    attempt: Attempt
+    tries: int | None
+    backoff: list[float]
+    timeout: float | None
+    retry_if: RetryIf | None
+
+    @classmethod
+    def parse(
+        cls, attempt: Attempt, tries: object, backoff: object, timeout: object, retry_if: RetryIf | None
+    ) -> StepTries:
+        """Raises ``InvalidRequest``."""
+        return cls(
+            attempt,
+            None if tries is None else check_integer("tries", tries, 1, TRIES_MAX),
+            to_backoff(backoff),
+            None if timeout is None else to_seconds("timeout", timeout, 0.001),
+            check_retry_if(retry_if),
+        )
+
+    def call(self, function: Callable[[], Any]) -> Any:
+        """Return the result of *function*, or a coroutine for it if *function* returns an awaitable."""
+        if inspect.iscoroutinefunction(function):
+            return self._await(function, None, 1)
+        number, running = 1, Future[Any]()
+        while True:
+            try:
+                if self.timeout is None:
+                    value = function()
+                else:
+                    # A thread cannot be stopped, so the next try waits for the same call.
+                    running = running if number > 1 and _may_succeed(running) else self._start(function)
+                    value = self._result(running)
+                return self._await(function, value, number) if inspect.isawaitable(value) else value
+            except Exception as error:
+                deadline = time.monotonic() + self._delay(error, number)
+                while (left := deadline - time.monotonic()) > 0 and not self._is_over():
+                    time.sleep(max(WAIT_MIN_S, min(left, POLL_S)))
+                if self._is_over():
+                    raise
+            number += 1
+
+    def _start(self, function: Callable[[], Any]) -> Future[Any]:
+        return start_thread(self.attempt.activity()(function))
+
+    def _result(self, running: Future[Any]) -> Any:
+        if not BLOCKING.event_of(running).wait(self.timeout):
+            self.attempt.has_stray_step = True
+            raise self._timed_out()
+        return running.result()
+
+    async def _await(self, function: Callable[[], Any], first: Awaitable[Any] | None, number: int) -> Any:
+        while True:
+            try:
+                return await self._limit(function() if first is None else first)
+            except Exception as error:
+                await current_runtime().sleep(self._delay(error, number))
+            first, number = None, number + 1
+
+    async def _limit(self, awaitable: Awaitable[Any]) -> Any:
+        if self.timeout is None:
+            return await awaitable
+        if current_runtime() is ASYNCIO:
+            try:
+                async with asyncio.timeout(self.timeout) as scope:
+                    return await awaitable
+            except TimeoutError:
+                if not scope.expired():
+                    raise
+        else:
+            with trio.move_on_after(self.timeout):
+                return await awaitable
+        raise self._timed_out()
+
+    def _timed_out(self) -> TaskTimeout:
+        return TaskTimeout(f"the step exceeded its time limit of {self.timeout:g} s")
+
+    def _is_over(self) -> bool:
+        return self.attempt.is_over or has_lost_lease(self.attempt)
+
+    def _delay(self, error: Exception, number: int) -> float:
+        """Return the delay after the try *number*, or raise its *error* if it was the last."""
+        retry = requested_retry(error)
+        if retry is not None and not retry.use_try:
+            raise error
+        if number == self.tries or not may_retry(error, self.retry_if, self.attempt):
+            raise self.attempt.final(error)
+        if self.tries is None:
+            raise error
+        self.attempt.logger.warning("a step of %s failed in try %d of %d: %r", self.attempt, number, self.tries, error)
+        if retry is not None and retry.after is not None:
+            return retry.after
+        return backoff_delay(self.backoff, number, self.attempt.id)
+
+
+def _may_succeed(running: Future[Any]) -> bool:
+    return not running.done() or running.exception() is None
