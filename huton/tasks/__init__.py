@@ -16,6 +16,7 @@ from huton.tasks.errors import (
     UnknownRun,
     WorkerLost,
 )
+from huton.tasks.hooks import FailedRun
 from huton.tasks.options import TaskOptions
 from huton.tasks.run import Run
 from huton.tasks.task import Task
@@ -28,6 +29,7 @@ __all__ = [
     "CurrentRun",
     "EventTimeout",
     "Fail",
+    "FailedRun",
     "Progress",
     "Retry",
     "Run",

@@ -19,6 +19,7 @@ from huton.tasks.attempt import CurrentRun, current_attempt
 from huton.tasks.connection import Connection, Location
 from huton.tasks.context import AsyncContext, Context
 from huton.tasks.errors import TaskError, UnknownRun
+from huton.tasks.hooks import check_hook, failure_task
 from huton.tasks.options import QUEUE_BYTES_MAX, Options, Seconds, TaskOptions, check_integer, check_name
 from huton.tasks.registered import RegisteredTasks
 from huton.tasks.run import Run
@@ -30,6 +31,7 @@ __all__ = ["Tasks"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
+F = TypeVar("F", bound=Callable[..., Any])
 
 MESSAGE_CHARACTERS_MAX: Final = 1_000
 RUNS_MAX: Final = 10_000
@@ -145,6 +147,51 @@ class Tasks:
                 raise huton.InvalidRequest(f"the task name {task.name!r} belongs to {path}: pass another name=")
         self._registered[task.name] = task
         return task
+
+    # ------------------------------------------------------------------ hooks
+
+    def on_start(self, hook: F) -> F:
+        """Call ``hook()`` in each process that runs tasks, before its first one. An error stops the worker.
+
+        An async hook runs in the event loop that the async tasks share.
+        """
+        check_hook("on_start", hook)
+        self._connection.hooks.on_start.append(hook)
+        return hook
+
+    def on_stop(self, hook: F) -> F:
+        """Like ``on_start``, when that process stops taking tasks. The last hook comes first. Errors are logged."""
+        check_hook("on_stop", hook)
+        self._connection.hooks.on_stop.append(hook)
+        return hook
+
+    def around(self, hook: F) -> F:
+        """Run the generator ``hook(run)`` around each try, in its thread or event loop. *run* is a ``CurrentRun``.
+
+        Its ``yield`` raises the error of the try. The hook can replace that error, but cannot suppress it. A workflow's
+        wait ends the ``yield`` without an error. An async generator surrounds only async tasks.
+        """
+        check_hook("around", hook, "run")
+        self._connection.hooks.around.append(hook)
+        return hook
+
+    def on_enqueue(self, hook: F) -> F:
+        """Call ``hook(task, headers)`` before a run is stored, with its task's name and a dict of strings to change."""
+        check_hook("on_enqueue", hook, "task", "headers")
+        self._connection.hooks.on_enqueue.append(hook)
+        return hook
+
+    def on_failure(self, hook: F) -> F:
+        """Call ``hook(run)`` with a ``FailedRun`` after a run has failed for good, also if its worker was lost.
+
+        The hook is a task with 10 tries. The transaction that fails the run enqueues it, in that run's queue.
+        """
+        check_hook("on_failure", hook, "run")
+        name, hooks = f"on_failure:{getattr(hook, '__name__', type(hook).__name__)}", self._connection.hooks.on_failure
+        if name in hooks:
+            raise huton.InvalidRequest(f"there is a hook {name!r} already: give the function another name")
+        hooks[name] = Task(self._connection, failure_task(hook), Options.parse({"name": name}, None), False)
+        return hook
 
     # ------------------------------------------------------------------ runs
 

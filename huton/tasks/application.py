@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Literal
 
 import attrs
@@ -18,7 +19,7 @@ from huton.tasks.attempt import Attempt
 from huton.tasks.connection import Connection
 from huton.tasks.errors import WorkerLost
 from huton.tasks.runtimes import ASYNCIO, AsyncRuntime, Runtime
-from huton.tasks.supervisor import Function
+from huton.tasks.supervisor import Function, Supervisor
 
 __all__ = ["SCHEDULED", "Action", "Application", "Delivery", "Outcome", "Schedule", "growing_delay"]
 
@@ -145,6 +146,10 @@ class Application(ABC):
         return WorkerLost(message)
 
     # ------------------------------------------------------------------ notifications
+
+    def lifespan(self, supervisor: Supervisor) -> AbstractContextManager[None]:  # a default
+        """Return a context manager that surrounds all tries of *supervisor*. Its methods may block."""
+        return nullcontext()
 
     def on_start(self) -> None:  # noqa: B027  # optional
         """React to the start of a worker."""

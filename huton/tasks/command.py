@@ -103,6 +103,7 @@ class WorkerCommand:
                     worker.run(stop)
                 elif self.pool == "processes":
                     with closing(ProcessPool(application, load, self.max_jobs)) as pool:
+                        worker.runs_tasks = False
                         pool.start(stop)
                         worker.run(stop, pool.call)
                 elif self.loop == "trio":

@@ -99,6 +99,12 @@ class Loop:
         self._portal(spawn)
         return running, blocked_s
 
+    def call(self, function: Callable[[], Awaitable[Any]]) -> None:
+        """Run *function*, which is part of no attempt, and block the calling thread until it has ended."""
+        running = Running()
+        self._portal(partial(self._spawn, partial(running.run, function)))
+        running.future.result()
+
     def _total_blocked_s(self) -> float:
         current = 0 if (holder := self.holder) is None else time.monotonic() - holder[1]
         return self._blocked_s + (current if current > BLOCKED_S else 0)

@@ -15,13 +15,14 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from math import inf
 from multiprocessing.connection import Pipe
 from typing import Any, Final
 
 import huton
 import huton.sync
+from huton.runs.records import describe_error
 from huton.system.forks import register_at_fork
 from huton.system.lifeline import ChildProcess, describe_exit, end_with_parent, inherit_connection
 from huton.system.signals import STOP_SIGNALS, block_signals, unblock_signals
@@ -199,7 +200,12 @@ def _serve(handle: int) -> None:
         pipe.send(str(error))
         return
     outcome, supervisor = None, Supervisor(application.library, report_limit=pipe.send)
-    with suppress(EOFError, ConnectionError):
+    with ExitStack() as stack, suppress(EOFError, ConnectionError):
+        try:
+            stack.enter_context(application.lifespan(supervisor))
+        except Exception as error:
+            pipe.send(f"a hook has failed:\n{describe_error(error)[1].rstrip()}")
+            return
         while True:
             flush_output()
             pipe.send(outcome)

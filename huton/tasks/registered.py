@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
+from contextlib import AbstractContextManager
 from datetime import UTC, datetime
 from functools import partial
+from types import MappingProxyType
 from typing import Any, Final
 
 from huton.runs.records import Call, State, evolve
@@ -14,9 +16,10 @@ from huton.tasks.attempt import Attempt, CurrentRun, log
 from huton.tasks.connection import Connection, worker_name
 from huton.tasks.context import AsyncContext, Context
 from huton.tasks.history import Histories, History
+from huton.tasks.hooks import lifespan, wrap
 from huton.tasks.retries import backoff_delay
 from huton.tasks.runtimes import ASYNCIO, AsyncRuntime, Runtime
-from huton.tasks.supervisor import Function
+from huton.tasks.supervisor import Function, Supervisor
 from huton.tasks.task import Task
 
 __all__ = ["RegisteredTasks"]
@@ -32,6 +35,7 @@ class RegisteredTasks(Application):
     ) -> None:
         super().__init__(connection, log, library)
         self._tasks: Final = tasks
+        self._hooks: Final = connection.hooks
         self._histories: Final = Histories()
 
     def worker_id(self) -> str:
@@ -41,6 +45,8 @@ class RegisteredTasks(Application):
         return {task.options.queue for task in self._tasks.values()}
 
     def queue_of(self, call: Call) -> str | None:
+        if call.path in self._hooks.on_failure:  # A hook runs in the queue of the failed run.
+            return call.queue_name if call.queue_name in self.queues() else min(self.queues(), default="default")
         task = self._tasks.get(call.path)
         return task.options.queue if task is not None and task._has_origin(call.origin) else None
 
@@ -50,7 +56,7 @@ class RegisteredTasks(Application):
 
     def enqueue(self, store: RunStore, schedule: str, key: str, slot: float | None, /) -> tuple[str, Call]:
         task = self._tasks[schedule]
-        run_id, call = task.run(key=key).id, evolve(task._to_call((), {}), slot=slot)
+        run_id, call = task.run(key=key).id, evolve(task._with_headers(task._to_call((), {})), slot=slot)
         task._create(run_id, call, None, store, may_exist=True)
         return run_id, call
 
@@ -67,10 +73,11 @@ class RegisteredTasks(Application):
         return delay
 
     def configure(self, call: Call, state: State) -> State:
-        return evolve(state, timeout=self._tasks[call.path].options.timeout)
+        task = self._task_of(call)
+        return evolve(state, timeout=task.options.timeout, on_failure=task._failure_hooks())
 
     async def bind(self, runtime: Runtime, attempt: Attempt, call: Call, state: State, _has_loop: bool, /) -> Function:
-        task = self._tasks[call.path]
+        task = self._task_of(call)
         attempt.retry_if = task.options.retry_if
         attempt.run = CurrentRun(
             id=attempt.id,
@@ -79,6 +86,7 @@ class RegisteredTasks(Application):
             is_last=not attempt.tries_left,
             slot=None if call.slot is None else datetime.fromtimestamp(call.slot, UTC),
             idempotency_key=f"{attempt.id}-{int(call.enqueued_at * 1e6):x}",
+            headers=MappingProxyType(call.headers or {}),
             token=attempt.token,
         )
 
@@ -86,15 +94,22 @@ class RegisteredTasks(Application):
             args, kwargs = task._parameters.load(call.args, call.kwargs)
             return task.function(*context, *args, **kwargs)
 
-        if not task.is_workflow:
-            return Function(function, task.is_async, task.options.own_loop)
-        # At first there can only be events, which the first wait finds.
-        history = await self._histories.read(runtime, attempt) if len(state.worker_ids) > 1 else History()
-        context = (AsyncContext if task.is_async else Context)(attempt, state, history, task.options.codec)
-        return Function(partial(context._run, function), task.is_async, task.options.own_loop)
+        body: Callable[[], Any] = function
+        if task.is_workflow:
+            # At first there can only be events, which the first wait finds.
+            history = await self._histories.read(runtime, attempt) if len(state.worker_ids) > 1 else History()
+            context = (AsyncContext if task.is_async else Context)(attempt, state, history, task.options.codec)
+            body = partial(context._run, function)
+        return Function(wrap(self._hooks.around, attempt, body, task.is_async), task.is_async, task.options.own_loop)
 
     def backoff(self, run_id: str, state: State, number: int) -> float:
         return backoff_delay(state.backoff, number, run_id)
 
     def dump_result(self, call: Call, value: object) -> Any:
-        return self._tasks[call.path]._dump_result(value)
+        return self._task_of(call)._dump_result(value)
+
+    def lifespan(self, supervisor: Supervisor) -> AbstractContextManager[None]:
+        return lifespan(self._hooks, supervisor)
+
+    def _task_of(self, call: Call) -> Task[..., Any]:
+        return self._hooks.on_failure.get(call.path) or self._tasks[call.path]

@@ -86,7 +86,7 @@ class Supervisor:
         report_limit: Callable[[float], None] | None = None,
     ) -> None:
         self.loop: Loop | None = None
-        self._library: Final = library
+        self.library: Final = library
         self._strays_max: Final = strays_max
         self._give_up: Final = give_up
         self._report_limit: Final = report_limit
@@ -176,7 +176,7 @@ class Supervisor:
 
     def _start(self, watched: _Watched, function: Function) -> tuple[Running, Callable[[], float]]:
         """Start *function*. See ``Loop.start`` for the result."""
-        attempt, library = watched.attempt, self._library if self.loop is None else self.loop.runtime
+        attempt, library = watched.attempt, self.library if self.loop is None else self.loop.runtime
         plain = partial(_call_plain, attempt, function.call)
 
         async def call() -> Any:

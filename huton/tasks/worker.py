@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any, Final
@@ -53,6 +53,7 @@ class Worker:
         taken: how many jobs this worker has taken.
         released: set if it has stopped, and has released unfinished jobs. Their functions may still be running.
         failure: why the worker has given up, if it has. It then stops, and raises ``TaskError``.
+        runs_tasks: False if other processes do.
         on_failure: called once it has given up, in a thread that may block.
     """
 
@@ -62,6 +63,7 @@ class Worker:
         self.taken = 0
         self.released: Final = threading.Event()
         self.failure = ""
+        self.runs_tasks = True
         self.on_failure: Callable[[], object] = lambda: None
         strays_max = max(STRAYS_MIN, concurrency) if type(concurrency) is int else 0  # ``Queue.work`` checks it.
         self.supervisor: Final = Supervisor(application.library, strays_max=strays_max, give_up=self._give_up)
@@ -91,7 +93,7 @@ class Worker:
                 self._end(delivery, is_interrupted)
             complete(settle(self._connection, BLOCKING, job, outcome))
 
-        with self._serving(lambda: stop.set()), self._upkeep():  # *stop* is not checked yet
+        with self._serving(lambda: stop.set()), self._surroundings():  # *stop* is not checked yet
             try:
                 while True:
                     before = self.taken
@@ -154,7 +156,7 @@ class Worker:
 
     async def _serve_in_tasks(self, handle: Callable[[huton.aio.Job[bytes]], Awaitable[None]], stop: Any) -> None:
         node, stack = await self._connection.node_for(ASYNCIO), ExitStack()
-        enter = partial(stack.enter_context, self._upkeep())
+        enter = partial(stack.enter_context, self._surroundings())
         entering = asyncio.create_task(ASYNCIO.offload(enter))
         try:
             await asyncio.shield(entering)
@@ -168,9 +170,11 @@ class Worker:
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         finally:
-            with stack:
+            try:
                 await asyncio.wait([entering])  # Otherwise the schedules could start after the stack has closed.
                 await ASYNCIO.offload(self._release_unfinished)
+            finally:
+                await ASYNCIO.offload(stack.close)
 
     async def run_on_trio(self, stop: Any) -> None:
         """Like ``run_on_asyncio``. Threads hold the jobs, because the node belongs to ``huton.sync``."""
@@ -210,6 +214,13 @@ class Worker:
         yield
         if self.failure:
             raise TaskError(f"the worker has stopped, and needs a new process: {self.failure}")
+
+    @contextmanager
+    def _surroundings(self) -> Iterator[None]:
+        """Call the application's hooks, and look after the queues. Entering and leaving block the thread."""
+        lifespan = self._application.lifespan(self.supervisor) if self.runs_tasks else nullcontext()
+        with lifespan, self._upkeep():
+            yield
 
     def _give_up(self, reason: str) -> None:
         if not self.failure:

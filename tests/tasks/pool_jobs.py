@@ -26,6 +26,21 @@ else:
     def task(function):
         return tasks.task(function, tries=TRIES, backoff=0, lease=LEASE_S, timeout=TIME_LIMITS.get(function.__name__))
 
+    hooked = []
+
+    @tasks.on_start
+    async def start():
+        hooked.append("start")
+
+    @tasks.around
+    def around(run):
+        hooked.append(run.id)
+        yield
+
+    @tasks.task
+    def check_hooks(_directory):
+        return [hooked.count("start"), hooked[-1] == tasks.current().id]
+
 
 tenant, loops = ContextVar("tenant", default=None), []
 

@@ -7,6 +7,7 @@ from contextlib import closing
 
 import pytest
 
+from tests.support.waiting import DEADLINE_S
 from tests.tasks.pool_suite import Command, PoolSuite
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -37,3 +38,6 @@ def enqueue(pool, tmp_path):
 
 class TestPools(PoolSuite):
     """See the base class."""
+
+    def test_hooks_run_in_the_process_of_the_task(self, enqueue):
+        assert enqueue("check_hooks").result(DEADLINE_S) == [1, True]

@@ -1,0 +1,40 @@
+"""One trace covers a caller, its workflow and the workflow's child."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.tasks.simulated import simulated
+
+sdk = pytest.importorskip("opentelemetry.sdk.trace")
+
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor  # noqa: E402  # it may be missing
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter  # noqa: E402  # the same
+
+from huton.contrib.opentelemetry import instrument  # noqa: E402  # the same
+
+
+@simulated
+def test_the_context_passes_from_the_caller_through_tasks_and_children(tasks):
+    provider, exporter = sdk.TracerProvider(shutdown_on_exit=False), InMemorySpanExporter()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    instrument(tasks, provider)
+    child = tasks.task(lambda: 1 / (tasks.current().attempt - 1), name="child", backoff=0)
+
+    @tasks.workflow
+    async def flow(context):
+        await context.result(await context.start("child", child))
+
+    with provider.get_tracer("test").start_as_current_span("request"):
+        flow.enqueue()
+    tasks.work(burst=True)
+
+    spans = {span.context.span_id: span for span in exporter.get_finished_spans()}
+    assert [(it.name, spans[it.parent.span_id].name, it.status.is_ok) for it in spans.values() if it.parent] == [
+        ("send flow", "request", True),
+        ("send child", "process flow", True),
+        ("process flow", "send flow", True),
+        ("process child", "send child", False),
+        ("process child", "send child", True),
+        ("process flow", "send flow", True),
+    ]
