@@ -70,6 +70,19 @@ class Parameters:
         is_inner = self._outer is None or _accepts(self._inner, args, kwargs)
         return self._convert(load, self._inner if is_inner or self._outer is None else self._outer, args, kwargs)
 
+    def has(self, name: str) -> bool:
+        return any(name in each.parameters for each in (self._inner, self._outer) if each is not None)
+
+    def argument(self, name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> object:
+        """Return the value of the parameter *name* in a call that ``dump`` has accepted."""
+        for signature in (self._inner, self._outer):
+            if signature is not None and name in signature.parameters and _accepts(signature, args, kwargs):
+                (bound := signature.bind(*args, **kwargs)).apply_defaults()
+                return bound.arguments[name]
+        if name not in kwargs:
+            raise huton.InvalidRequest(f"limit_by cannot find the argument {name!r} of {self._name}: pass it by name")
+        return kwargs[name]
+
     def _may_differ(self, outer: inspect.Signature, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
         """Return whether arguments that the inner function refuses may still be right for its wrapper."""
         if not _accepts(self._inner, args, kwargs):

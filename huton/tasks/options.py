@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from datetime import timedelta, tzinfo
-from typing import Any, Final, Literal, TypeAlias, TypedDict
+from typing import Any, Final, Literal, TypeAlias, TypedDict, cast
 
 import attrs
 
@@ -54,6 +54,8 @@ class TaskOptions(TypedDict, total=False):
         lease: how long a run stays with a worker that has died; 30 seconds by default.
         retention: how long a finished run is kept; 7 days by default, and None for no limit.
         codec: "json" by default, which follows the annotations. "pickle" lets anyone who can write run code in workers.
+        limit: how many runs may be under way at once, in all workers, up to 10,000. The others wait in order.
+        limit_by: applies the limit to each key: the name of a parameter, or a function of the arguments.
         every: enqueue the task at this interval; see ``Queue.periodic``.
         cron: enqueue the task at the times of this cron expression.
         timezone: the time zone of *cron*; UTC by default.
@@ -71,6 +73,8 @@ class TaskOptions(TypedDict, total=False):
     lease: Seconds
     retention: Seconds | None
     codec: Literal["json", "pickle"]
+    limit: int | None
+    limit_by: str | Callable[..., object] | None
     every: Seconds
     cron: str
     timezone: str | tzinfo
@@ -92,6 +96,8 @@ class Options:
     lease: float
     retention: float | None
     codec: str
+    limit: int | None
+    limit_by: str | Callable[..., object] | None
     schedule: dict[str, Any]
     overlap: bool
     own_loop: bool
@@ -114,6 +120,11 @@ class Options:
         for name in ("overlap", "own_loop"):
             if not isinstance(flag := given.get(name, False), bool):
                 raise huton.InvalidRequest(f"{name} is {flag!r:.50}: expected True or False")
+        limit, limit_by = given.get("limit"), given.get("limit_by")
+        if limit_by is not None and limit is None:
+            raise huton.InvalidRequest("limit_by needs a limit")
+        if not isinstance(cast("object", limit_by), str | None) and not callable(limit_by):
+            raise huton.InvalidRequest(f"limit_by is {limit_by!r:.50}: expected a parameter's name or a function")
         to_seconds("every", given.get("every", 1), 0.1)
         timeout, retention = given.get("timeout"), given.get("retention", 7 * DAY_S)
         return cls(
@@ -127,6 +138,8 @@ class Options:
             lease=to_seconds("lease", given.get("lease", 30), 1),
             retention=None if retention is None else to_seconds("retention", retention, 1),
             codec=codec,
+            limit=None if limit is None else check_integer("limit", limit, 1, 10_000),
+            limit_by=limit_by,
             schedule=schedule,
             overlap=given.get("overlap", True),
             own_loop=given.get("own_loop", False),

@@ -15,10 +15,12 @@ import attrs
 import huton
 import huton.sync
 from huton.runs import trees
+from huton.runs.limits import slot_key
 from huton.runs.records import (
     UNFINISHED,
     Call,
     State,
+    busy_key,
     describe_error,
     index_prefix,
     keys_of,
@@ -40,6 +42,9 @@ PAGE_RUNS: Final = 50
 
 MOVED_PAGE_RUNS: Final = 500
 """How many ready runs a round compares with their task's queue, if tasks may use any queue and one has no worker."""
+
+PAGE_SLOTS: Final = 500
+"""How many slots of limits a round examines."""
 
 FOREIGN_JOBS_MAX: Final = 100
 """How many jobs of unknown tasks a round passes, in a queue that no task uses any more."""
@@ -97,7 +102,7 @@ class _Keeper:
     def look(self, *, is_first: bool) -> None:
         """Make one round. The first acts at once, because a burst may end before the second."""
         self._is_first, self._seen_before, self._seen = is_first, self._seen, {}
-        checks = [self._fail_dead_jobs, self._conclude_changes, self._drain_former_queues]
+        checks = [self._fail_dead_jobs, self._conclude_changes, self._reclaim_slots, self._drain_former_queues]
         for check in checks if is_first else (self._schedules.start, *checks, self._examine_runs):
             with suppress(*IGNORED_ERRORS):
                 check()
@@ -131,11 +136,21 @@ class _Keeper:
                 with suppress(ValueError, huton.InvalidRequest):
                     complete(trees.propagate(self._connection.access(BLOCKING), entry.key[-32:].decode()))
 
+    def _reclaim_slots(self) -> None:
+        """Pass on the slots that version 0.4 has left, or a worker that has died with a stray function."""
+        if not (ids := self._next_page("slots", slot_key(""), PAGE_SLOTS)):
+            return
+        entries = self._bucket.get_many([key for each in ids for key in (keys_of(each)[1], busy_key(each))])
+        for run_id, state, busy in zip(ids, entries[::2], entries[1::2], strict=True):
+            with suppress(ValueError, TypeError, huton.InvalidRequest):
+                if busy is None and (state is None or State.decode(state.value).is_finished):
+                    complete(self._connection.transact(BLOCKING, partial(RunStore.reclaim_slot, run_id=run_id)))
+
     def _examine_runs(self) -> None:
         """Find the runs whose job was deleted, and those that a client of version 0.4 has failed to wake."""
         ids, self._suspects = self._suspects, []
         for status in UNFINISHED:
-            ids += self._next_page(status, status, PAGE_RUNS)
+            ids += self._next_page(status, index_prefix(status), PAGE_RUNS)
         ids = list(dict.fromkeys(ids))
         empty: dict[str, bool] = {}
         for run_id, entry in zip(ids, self._bucket.get_many([keys_of(each)[1] for each in ids]), strict=True):
@@ -149,15 +164,15 @@ class _Keeper:
                     if self._is_confirmed(run_id, entry.mod_revision):
                         self._lose(run_id, state.turn, state.job, reason)
 
-    def _next_page(self, cursor: str, status: str, limit: int) -> list[str]:
-        """Return the ids of the runs with *status* that follow *cursor*. After the last ones, start again."""
-        page = self._bucket.scan(index_prefix(status), start=self._cursors.get(cursor), limit=limit)
+    def _next_page(self, cursor: str, prefix: str, limit: int) -> list[str]:
+        """Return the ids in the keys with *prefix* that follow *cursor*. After the last ones, start again."""
+        page = self._bucket.scan(prefix, start=self._cursors.get(cursor), limit=limit)
         self._cursors[cursor] = page[-1].key + b"\0" if len(page) == limit else None
         return [entry.key[-32:].decode() for entry in page]
 
     def _find_outdated_queues(self) -> None:
         """Note the queues that have a ready run whose task uses another one today."""
-        ids = self._next_page("moved", "ready", MOVED_PAGE_RUNS)
+        ids = self._next_page("moved", index_prefix("ready"), MOVED_PAGE_RUNS)
         entries = self._bucket.get_many([key for each in ids for key in keys_of(each)])
         for call, state in zip(entries[::2], entries[1::2], strict=True):
             with suppress(ValueError):

@@ -1,0 +1,208 @@
+"""Limits for each key, across workers, on virtual time."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from contextlib import suppress
+from unittest import mock
+
+import pytest
+
+import huton
+from huton.runs.store import RunStore
+from huton.tasks import TaskFailed, Tasks
+from tests.tasks.simulated import simulated, start_worker, start_worker_on
+
+
+def leftovers(tasks):
+    return [entry.key for prefix in ("limit/", "slot/", "ticket/") for entry in tasks.node.bucket("tasks").scan(prefix)]
+
+
+@pytest.mark.parametrize(("limit", "worker"), [(1, "asyncio"), (2, "trio")])
+@simulated
+def test_runs_with_one_key_share_its_slots_and_start_in_order(tasks, limit, worker):
+    running, most, order = Counter(), Counter(), []
+
+    @tasks.task(limit=limit, limit_by="account")
+    def sync(number: int, account: str = "a/b"):
+        running[account] += 1
+        most[account] = max(most[account], running[account])
+        order.append((account, number))
+        time.sleep(0.5)
+        running[account] -= 1
+
+    runs = [sync.enqueue(0), sync.enqueue(1, "a/b"), *[sync.enqueue(n, account="a/b") for n in range(2, 6)]]
+    runs.append(sync.enqueue(0, "a"))
+    assert (runs[4].info().status, runs[4].info().waiting_for) == ("waiting", "a slot of sync for 'a/b'")
+    assert tasks.node.queue("tasks/default").counts().ready == limit + 1
+    start_worker(tasks)
+    start_worker_on(tasks, worker, concurrency=3)
+    for run in runs:
+        run.result()
+
+    assert most == {"a/b": limit, "a": 1}
+    assert order.index(("a", 0)) <= limit
+    assert limit > 1 or [number for account, number in order if account == "a/b"] == list(range(6))
+    assert not leftovers(tasks)
+
+
+@simulated
+def test_a_run_keeps_its_slot_through_retries_and_waits(tasks):
+    events = []
+
+    @tasks.workflow(limit=1, limit_by=lambda number: number % 2, tries=2)
+    def flow(context, number: int):
+        context.sleep("nap", 1 / (number + 1))
+        events.append(number)
+        assert number
+
+    start_worker(tasks, concurrency=2)
+    flow.enqueue(0)
+    flow.enqueue(2).result()
+
+    assert events == [0, 0, 2]
+
+
+@simulated
+def test_delayed_and_retried_runs_join_the_end_of_the_line(tasks):
+    order = []
+    work = tasks.task(lambda name: order.append(name) or time.sleep(1), name="work", limit=1, tries=1)
+
+    delayed = work.using(delay=0.5).enqueue("delayed")
+    first, second, _, _ = [work.enqueue(name) for name in "abcd"]
+    second.cancel()
+    first.cancel()
+    start_worker(tasks, concurrency=2)
+    time.sleep(0.7)
+    second.retry()
+    delayed.result()
+    second.result()
+
+    assert order == ["c", "d", "delayed", "b"]
+    assert not leftovers(tasks)
+
+
+@pytest.mark.parametrize("ending", ["timeout", "step timeout", "cancel", "delete"])
+@simulated
+def test_a_thread_that_outlives_its_run_keeps_the_slot(tasks, ending):
+    times = []
+
+    @tasks.workflow(limit=1, tries=1, lease=2, timeout=1 if ending == "timeout" else None)
+    def slow(context, seconds: float):
+        times.append(time.monotonic())
+        context.using(timeout=1 if ending == "step timeout" else None).step("sleep", time.sleep, seconds)
+
+    first, second = slow.enqueue(12), slow.enqueue(0)
+    start_worker(tasks)
+    start_worker(tasks)
+    time.sleep(0.5)
+    if ending in ("cancel", "delete"):
+        first.cancel()
+    if ending == "delete":
+        assert first.delete()
+    second.result()
+
+    assert 12 <= times[1] - times[0] < 13
+
+
+def test_a_slot_is_free_again_after_the_worker_of_such_a_thread_has_died():
+    tasks = Tasks("unused")
+    slow = tasks.task(lambda seconds: time.sleep(seconds), name="slow", limit=1, tries=1, lease=2, timeout=1)
+
+    with huton.testing.open_cluster(nodes=1) as cluster:
+        run = cluster.start_main(lambda: [slow.enqueue(1_000), slow.enqueue(0)]).wait()["n1"][1]
+        cluster.start_main(tasks.work)
+        cluster.sleep(3)
+        cluster.kill("n1", back_after=0.1)
+
+        assert cluster.start_main(run.result).wait(within=20) == {"n1": None}
+
+
+@simulated
+def test_workers_free_the_slots_and_places_that_an_older_version_has_left(tasks):
+    work = tasks.task(lambda: None, limit=1)
+    runs = [work.enqueue() for _ in range(8)]
+    with mock.patch.object(RunStore, "release_slot"):
+        for run in runs[:-1]:
+            run.cancel()
+    runs[1].delete()
+    start_worker(tasks)
+
+    with mock.patch("huton.runs.store.GRANTS_MAX", 3):
+        runs[-1].result(timeout=30)
+    assert not leftovers(tasks)
+
+
+@simulated
+def test_a_purge_fails_only_the_run_that_has_a_job(tasks):
+    work = tasks.task(lambda: None, limit=1)
+    runs = [work.enqueue() for _ in range(2)]
+
+    tasks.node.queue("tasks/default").purge()
+
+    assert [run.info().status for run in runs] == ["failed", "ready"]
+
+
+@simulated
+def test_the_latest_run_decides_the_number_of_slots(tasks):
+    def work():
+        pass
+
+    before, after = [Tasks(tasks.node).task(work, limit=limit) for limit in (1, 3)]
+
+    runs = [before.enqueue() for _ in range(4)] + [after.enqueue()]
+
+    assert [run.info().status for run in runs] == ["ready"] * 3 + ["waiting"] * 2
+
+
+@pytest.mark.parametrize("how", ["child", "grandchild", "result"])
+@simulated
+def test_a_run_cannot_wait_for_one_that_needs_its_slot(tasks, how):
+    @tasks.workflow
+    def middle(context):
+        context.result(context.start("inner", flow, False))
+
+    @tasks.workflow(limit=1)
+    def flow(context, is_outer: bool):
+        if is_outer and how == "result":
+            flow.enqueue(False).result()
+        elif is_outer:
+            context.result(context.start("inner", flow, False) if how == "child" else context.start("middle", middle))
+
+    start_worker(tasks, concurrency=3)
+
+    with pytest.raises(TaskFailed, match="same limit"):
+        flow.enqueue(True).result(timeout=20)
+
+
+@simulated
+def test_a_transaction_enqueues_in_order_or_not_at_all(tasks):
+    order = []
+    work = tasks.task(lambda number: order.append(number), name="work", limit=1)
+
+    def enqueue(transaction, numbers):
+        for number in numbers:
+            work.using(transaction=transaction).enqueue(1 // (number < 5) * number)
+
+    with suppress(ZeroDivisionError):
+        tasks.node.transact(enqueue, [4, 5])
+    tasks.node.transact(enqueue, [3, 1, 2])
+    tasks.work(burst=True, concurrency=3)
+
+    assert order == [3, 1, 2]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"limit": 0}, {"limit": True}, {"limit_by": "a"}, {"limit": 1, "limit_by": "b"}, {"limit": 1, "limit_by": 3}],
+)
+def test_invalid_limits_are_refused(options):
+    with pytest.raises(huton.InvalidRequest, match="limit"):
+        Tasks("unused").task(lambda a: a, **options)
+
+
+@pytest.mark.parametrize("key", [1.5, [1], {"a"}])
+def test_a_key_must_have_one_form_in_every_process(key):
+    with pytest.raises(huton.InvalidRequest, match="limit_by"):
+        Tasks("unused").task(lambda a: a, limit=1, limit_by="a").enqueue(key)
