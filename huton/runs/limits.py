@@ -23,11 +23,13 @@ class Limit(NamedTuple):
     Attributes:
         id: the same for all runs that share the slots.
         label: describes the wait for a slot.
+        is_for_rate: whether the run needs its slot only until it starts, so that a backlog does not poll a rate.
     """
 
     id: str
     slots: int
     label: str
+    is_for_rate: bool
 
 
 def slot_key(run_id: str) -> str:

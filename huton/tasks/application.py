@@ -118,6 +118,10 @@ class Application(ABC):
     def postponement(self, run_id: str, call: Call, now: float) -> float | None:
         """Return for how long the run must wait without using a try, if at all. This is part of a transaction."""
 
+    def rate(self, call: Call) -> tuple[int, float] | None:  # a default
+        """Return how many tries of the task may start within how many seconds."""
+        return None
+
     @abstractmethod
     def configure(self, call: Call, state: State) -> State:
         """Return *state* with the options that this worker decides."""

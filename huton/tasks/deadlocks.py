@@ -31,7 +31,8 @@ class DeadlockCheck:
     async def check(self, node: Any, state: State) -> None:  # Any: see ``Runtime.adapt``
         """Raise ``InvalidRequest`` if this call and the previous one find a deadlock. *state* is the awaited one."""
         limit = self._attempt.limit
-        if state.is_in_line and limit is not None and limit.slots == 1 and (state.limit or [""])[0] == limit.id:
+        has_only_slot = limit is not None and limit.slots == 1 and not limit.is_for_rate
+        if has_only_slot and state.is_in_line and state.limit == list(limit or ()):
             message = f"{self._attempt} waits for {state.name}[{self._id}], which has the same limit and needs its slot"
             raise self._attempt.final(huton.InvalidRequest(message))
         if not self._is_announced:

@@ -55,7 +55,8 @@ class TaskOptions(TypedDict, total=False):
         retention: how long a finished run is kept; 7 days by default, and None for no limit.
         codec: "json" by default, which follows the annotations. "pickle" lets anyone who can write run code in workers.
         limit: how many runs may be under way at once, in all workers, up to 10,000. The others wait in order.
-        limit_by: applies the limit to each key: the name of a parameter, or a function of the arguments.
+        rate: how many tries may start, in all workers, within which duration, such as (10, 1).
+        limit_by: applies *limit* and *rate* to each key: the name of a parameter, or a function of the arguments.
         every: enqueue the task at this interval; see ``Queue.periodic``.
         cron: enqueue the task at the times of this cron expression.
         timezone: the time zone of *cron*; UTC by default.
@@ -74,6 +75,7 @@ class TaskOptions(TypedDict, total=False):
     retention: Seconds | None
     codec: Literal["json", "pickle"]
     limit: int | None
+    rate: tuple[int, Seconds] | None
     limit_by: str | Callable[..., object] | None
     every: Seconds
     cron: str
@@ -98,6 +100,7 @@ class Options:
     codec: str
     limit: int | None
     limit_by: str | Callable[..., object] | None
+    rate: tuple[int, float] | None
     schedule: dict[str, Any]
     overlap: bool
     own_loop: bool
@@ -121,8 +124,8 @@ class Options:
             if not isinstance(flag := given.get(name, False), bool):
                 raise huton.InvalidRequest(f"{name} is {flag!r:.50}: expected True or False")
         limit, limit_by = given.get("limit"), given.get("limit_by")
-        if limit_by is not None and limit is None:
-            raise huton.InvalidRequest("limit_by needs a limit")
+        if limit_by is not None and limit is None and given.get("rate") is None:
+            raise huton.InvalidRequest("limit_by needs a limit or a rate")
         if not isinstance(cast("object", limit_by), str | None) and not callable(limit_by):
             raise huton.InvalidRequest(f"limit_by is {limit_by!r:.50}: expected a parameter's name or a function")
         to_seconds("every", given.get("every", 1), 0.1)
@@ -140,6 +143,7 @@ class Options:
             codec=codec,
             limit=None if limit is None else check_integer("limit", limit, 1, 10_000),
             limit_by=limit_by,
+            rate=_to_rate(given.get("rate")),
             schedule=schedule,
             overlap=given.get("overlap", True),
             own_loop=given.get("own_loop", False),
@@ -153,6 +157,16 @@ def to_seconds(name: str, value: object, lowest: float = 0) -> float:
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not lowest <= seconds <= DURATION_MAX_S:
         raise huton.InvalidRequest(f"{name} is {value!r:.50}: expected a duration from {lowest} seconds to 100 years")
     return seconds
+
+
+def _to_rate(value: object) -> tuple[int, float] | None:
+    if value is None:
+        return None
+    if not isinstance(value, tuple) or len(value) != 2:
+        raise huton.InvalidRequest(f"rate is {value!r:.50}: expected a pair (starts, duration)")
+    if (seconds := to_seconds("the rate's duration", value[1], 0.001)) > 365 * DAY_S:
+        raise huton.InvalidRequest(f"rate is {value!r:.50}: expected a duration of at most a year")
+    return check_integer("the rate's starts", value[0], 1, 1_000_000), seconds
 
 
 def to_backoff(value: object) -> list[float]:

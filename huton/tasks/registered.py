@@ -72,6 +72,9 @@ class RegisteredTasks(Application):
         log.warning("this worker does not know the task %r, and postpones it for %.0f s%s", call.path, delay, hint)
         return delay
 
+    def rate(self, call: Call) -> tuple[int, float] | None:
+        return self._task_of(call).options.rate
+
     def configure(self, call: Call, state: State) -> State:
         task = self._task_of(call)
         return evolve(state, timeout=task.options.timeout, on_failure=task._failure_hooks())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from contextlib import suppress
+from itertools import pairwise
 from unittest import mock
 
 import pytest
@@ -191,6 +192,45 @@ def test_a_transaction_enqueues_in_order_or_not_at_all(tasks):
     tasks.work(burst=True, concurrency=3)
 
     assert order == [3, 1, 2]
+
+
+@pytest.mark.parametrize(("worker", "limit"), [("asyncio", None), ("trio", 3)])
+@simulated
+def test_a_rate_spaces_the_tries_of_all_workers(tasks, worker, limit):
+    times = []
+
+    @tasks.task(rate=(4, 2), limit=limit, tries=2, backoff=0)
+    def call(number: int):
+        times.append(time.monotonic())
+        assert number or tasks.current().is_last
+        time.sleep(0 if limit else 2)
+
+    runs = [call.enqueue(number) for number in range(7)]
+    assert tasks.node.queue("tasks/default").counts().ready == (limit or 1)
+    start_worker(tasks, concurrency=3)
+    start_worker_on(tasks, worker, concurrency=3)
+    for run in runs:
+        run.result()
+
+    assert min(later - earlier for earlier, later in pairwise(times)) > 0.48
+    assert (len(times), times[-1] - times[0] < 5.5, leftovers(tasks)) == (8, True, [])
+
+
+@simulated
+def test_each_key_has_its_own_rate(tasks):
+    call = tasks.task(lambda host: None, rate=(1, 60), limit_by="host", tries=1)
+    runs = [call.enqueue(host) for host in "aaab"]
+
+    tasks.work(burst=True)
+
+    assert [run.info().status for run in runs] == ["successful", "ready", "waiting", "successful"]
+    assert runs[2].info().waiting_for == "the rate of <lambda> for 'a'"
+
+
+@pytest.mark.parametrize("rate", [10, "10/s", (0, 1), (1.5, 1), (1, 0), (1, 1e9)])
+def test_an_invalid_rate_is_refused(rate):
+    with pytest.raises(huton.InvalidRequest, match="rate"):
+        Tasks("unused").task(print, rate=rate)
 
 
 @pytest.mark.parametrize(

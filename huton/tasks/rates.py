@@ -1,0 +1,47 @@
+"""``RateCheck``: the request that a try of a task with a ``rate`` needs before it starts."""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from typing import Final
+
+from huton.runs.limits import Limit
+from huton.runs.records import Call
+from huton.tasks.application import growing_delay
+from huton.tasks.attempt import Attempt
+from huton.tasks.retries import fraction
+from huton.tasks.runtimes import WAIT_MIN_S, Runtime
+from huton.tasks.task import derive_id
+
+__all__ = ["RateCheck"]
+
+BURST_SHARE: Final = 10
+"""One in this many starts may come at once. That makes up for the time that a worker takes to come back."""
+
+POLLS_PER_START: Final = 4
+"""Runs that compete for a rate spread their requests, to about this many for each start."""
+
+
+class RateCheck(Exception):
+    """Leaves the transaction that would start *call*, because a transaction cannot count a hit against a *rate*."""
+
+    def __init__(self, call: Call, rate: tuple[int, float], has_started: bool) -> None:
+        self._call: Final = call
+        self._rate: Final = rate
+        self._has_started: Final = has_started
+
+    async def delay(self, runtime: Runtime, attempt: Attempt) -> float:
+        """Count a start and return 0, or else return when to ask again."""
+        call, (starts, seconds) = self._call, self._rate
+        limit = None if call.limit is None else Limit(*call.limit)
+        name = f"{attempt.connection.bucket}/{derive_id(call.name, None) if limit is None else limit.id}"
+        burst, node = max(1, starts // BURST_SHARE), await attempt.connection.node_for(runtime)
+        # A full bucket and its refill together must not exceed the rate.
+        request = partial(runtime.call, node.rate_limit, name, starts - burst + 1, per=seconds, burst=burst)
+        if (result := await attempt.persist(runtime, request)).allowed:
+            return 0
+        spread = growing_delay(time.time() - call.enqueued_at)
+        if limit is not None and not (limit.is_for_rate and self._has_started):  # Only runs with a slot compete.
+            spread = min(spread, (limit.slots - 1) * seconds / starts / POLLS_PER_START)
+        return max(WAIT_MIN_S, float(result.retry_after) + spread * fraction(attempt.token.fence))
