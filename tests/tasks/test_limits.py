@@ -246,3 +246,61 @@ def test_invalid_limits_are_refused(options):
 def test_a_key_must_have_one_form_in_every_process(key):
     with pytest.raises(huton.InvalidRequest, match="limit_by"):
         Tasks("unused").task(lambda a: a, limit=1, limit_by="a").enqueue(key)
+
+
+@pytest.mark.parametrize("limit", [None, 1])
+@simulated
+def test_debouncing_runs_the_last_call_and_loses_none_that_comes_during_a_run(tasks, limit):
+    calls, began = [], time.monotonic()
+
+    @tasks.task(limit=limit)
+    def index(version: int):
+        calls.append((version, round(time.monotonic() - began)))
+        time.sleep(3)
+
+    start_worker(tasks, concurrency=2)
+    runs = []
+    for version, pause in enumerate([1, 1, 2.2, 1, 0]):
+        runs.append(index.using(debounce=2, key="page").enqueue(version))
+        time.sleep(pause)
+    runs[-1].result()
+
+    assert calls == [(2, 4), (4, 7)]
+    assert [run.id for run in runs] == [runs[0].id] * 3 + [runs[3].id] * 2
+
+
+@simulated
+def test_a_debounced_run_gives_up_its_place_in_a_line(tasks):
+    order = []
+    work = tasks.task(lambda name: order.append(name), name="work", limit=1)
+    debounced = work.using(debounce=0, key="k")
+
+    debounced.enqueue("old"), work.enqueue("a"), debounced.enqueue("newer"), work.enqueue("b"), debounced.enqueue("new")
+    tasks.work(burst=True)
+
+    assert (order, leftovers(tasks)) == (["a", "b", "new"], [])
+
+
+@simulated
+def test_a_replay_does_not_repeat_a_debounced_call(tasks):
+    calls = []
+    work = tasks.task(lambda: calls.append(None), name="work").using(debounce=1, key="k")
+
+    @tasks.workflow
+    def flow(context):
+        run = work.enqueue()
+        context.sleep("nap", 2)
+        return run.id
+
+    first = work.enqueue()
+    start_worker(tasks)
+
+    assert flow.enqueue().result() == first.id
+    time.sleep(2)
+    assert len(calls) == 1
+
+
+@pytest.mark.parametrize("options", [{"debounce": 1}, {"debounce": 1, "key": "k", "delay": 1}])
+def test_debounce_needs_a_key_and_no_delay(options):
+    with pytest.raises(huton.InvalidRequest, match="debounce"):
+        Tasks("unused").task(print).using(**options)
