@@ -14,7 +14,7 @@ import trio
 
 import huton
 import huton.sync
-from huton.runs.records import STATUSES, RunInfo, State, Status, index_prefix
+from huton.runs.records import STATUSES, RunInfo, State, Status, index_prefix, pause_key
 from huton.tasks.attempt import CurrentRun, current_attempt
 from huton.tasks.connection import Connection, Location
 from huton.tasks.context import AsyncContext, Context
@@ -272,6 +272,27 @@ class Tasks:
         await awork(
             application, queues=self._choose(queues), concurrency=concurrency, stop=stop, grace=grace, burst=burst
         )
+
+    def pause(self, queue: str = "default") -> None:
+        """Start no further try in *queue*, in any worker, until ``resume``. Running tries and ``enqueue`` continue."""
+        complete(self._set_paused(BLOCKING, queue, True))
+
+    async def apause(self, queue: str = "default") -> None:
+        """Like ``pause``, for asyncio and trio."""
+        await self._set_paused(current_runtime(), queue, True)
+
+    def resume(self, queue: str = "default") -> None:
+        """Reverse ``pause``. Workers continue within about a second."""
+        complete(self._set_paused(BLOCKING, queue, False))
+
+    async def aresume(self, queue: str = "default") -> None:
+        """Like ``resume``, for asyncio and trio."""
+        await self._set_paused(current_runtime(), queue, False)
+
+    async def _set_paused(self, runtime: Runtime, queue: str, is_paused: bool) -> None:
+        key = pause_key(f"{self.bucket}/{check_name('queue', queue, QUEUE_BYTES_MAX)}")
+        bucket = (await self._connection.node_for(runtime)).bucket(self.bucket)
+        await (runtime.call(bucket.set, key, b"") if is_paused else runtime.call(bucket.delete, key))
 
     def _choose(self, queues: Sequence[str] | None) -> list[str]:
         if queues is None:

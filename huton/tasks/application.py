@@ -26,7 +26,7 @@ __all__ = ["SCHEDULED", "Action", "Application", "Delivery", "Outcome", "Schedul
 SCHEDULED: Final = b"@"
 """The job of a schedule has this prefix and the schedule's name as its value. It enqueues a run."""
 
-Action = Literal["ack", "retry", "release", "postpone", "reject", "fail"]
+Action = Literal["ack", "retry", "release", "pause", "postpone", "reject", "fail"]
 
 # Any, throughout this module: the results of tasks, and the arguments of ``Queue.periodic``.
 
@@ -52,6 +52,7 @@ class Outcome:
 
     Attributes:
         action: "reject" leaves the job dead. "fail" also deletes it, because the run has the error.
+            "pause" releases it, and the worker then waits until the queue is resumed.
         delay: when to retry; by default after the queue's backoff.
     """
 

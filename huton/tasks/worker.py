@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from contextvars import copy_context
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 import trio
@@ -15,12 +17,13 @@ import trio
 import huton
 import huton.aio
 import huton.sync
+from huton.runs.records import pause_key
 from huton.tasks.application import Application, Delivery, Outcome
 from huton.tasks.errors import TaskError
 from huton.tasks.execution import abandon, aexecute, execute, settle
 from huton.tasks.loops import Loop
 from huton.tasks.options import Seconds
-from huton.tasks.runtimes import ASYNCIO, BLOCKING, TRIO, complete, start_thread
+from huton.tasks.runtimes import ASYNCIO, BLOCKING, TRIO, Runtime, complete, start_thread
 from huton.tasks.supervisor import POLL_S, STRAYS_MIN, Supervisor
 from huton.tasks.upkeep import upkeep
 
@@ -28,6 +31,9 @@ __all__ = ["Worker", "awork", "work"]
 
 RELEASE_S: Final = 10.0
 """How long a stopping worker tries to mark its unfinished runs as ready."""
+
+PAUSE_CHECK_S: Final = 1.0
+"""How often a worker reads whether a paused queue has been resumed."""
 
 # Any, throughout this module: the arguments of ``Worker``, and the events of any runtime.
 
@@ -76,6 +82,8 @@ class Worker:
         self._upkeep: Final = partial(upkeep, application, queues, concurrency)
         self._lock: Final = threading.Lock()
         self._running: Final[dict[Delivery, None]] = {}
+        self._paused_at: Final[dict[str, float]] = {}  # When each queue was last seen to be paused.
+        self._has_left = False
 
     # ------------------------------------------------------------------ threads
 
@@ -92,6 +100,8 @@ class Worker:
             finally:
                 self._end(delivery, is_interrupted)
             complete(settle(self._connection, BLOCKING, job, outcome))
+            if outcome.action == "pause":
+                complete(self._sit_out_pause(BLOCKING, job.queue, stop))
 
         with self._serving(lambda: stop.set()), self._surroundings():  # *stop* is not checked yet
             try:
@@ -105,7 +115,9 @@ class Worker:
 
     def _serve_in_threads(self, handle: Callable[[huton.sync.Job[bytes]], None], stop: threading.Event) -> None:
         errors: list[BaseException] = []
-        first, *others = map(self._connection.node().queue, self._full_names)
+        if not (names := complete(self._names_to_serve(BLOCKING))):
+            return
+        first, *others = map(self._connection.node().queue, names)
 
         def serve(queue: huton.sync.Queue[bytes]) -> None:
             try:
@@ -147,6 +159,8 @@ class Worker:
             finally:
                 self._end(delivery, is_interrupted)
             await settle(self._connection, ASYNCIO, job, outcome)
+            if outcome.action == "pause":
+                await self._sit_out_pause(ASYNCIO, job.queue, stop)
 
         portal = ASYNCIO.portal()
         with self._serving(lambda: portal(stop.set)):
@@ -163,7 +177,7 @@ class Worker:
             while True:
                 before = self.taken
                 async with asyncio.TaskGroup() as group:
-                    for name in self._full_names:
+                    for name in await self._names_to_serve(ASYNCIO):
                         group.create_task(node.queue(name).work(handle, stop=stop, **self._options))
                 if stop.is_set() or self._is_drained(before):
                     return
@@ -211,7 +225,10 @@ class Worker:
     @contextmanager
     def _serving(self, stop: Callable[[], object]) -> Iterator[None]:
         self._stop = stop
-        yield
+        try:
+            yield
+        finally:
+            self._has_left = True
         if self.failure:
             raise TaskError(f"the worker has stopped, and needs a new process: {self.failure}")
 
@@ -221,6 +238,28 @@ class Worker:
         lifespan = self._application.lifespan(self.supervisor) if self.runs_tasks else nullcontext()
         with lifespan, self._upkeep():
             yield
+
+    async def _names_to_serve(self, runtime: Runtime) -> list[str]:
+        """Return the full names of the queues. A burst skips those that are paused."""
+        if not self._options["burst"]:
+            return self._full_names
+        return [name for name in self._full_names if not await self._is_paused(runtime, name)]
+
+    async def _is_paused(self, runtime: Runtime, queue: str) -> bool:
+        bucket = (await self._connection.node_for(runtime)).bucket(self._connection.bucket)
+        with suppress(huton.RequestError):  # The start of each run checks this too.
+            return await runtime.call(bucket.get, pause_key(queue)) is not None
+        return False
+
+    async def _sit_out_pause(self, runtime: Runtime, queue: str, stop: Any) -> None:
+        """Keep the caller from taking another job until *queue* is resumed. One caller reads for all."""
+        self._paused_at[queue] = time.monotonic()
+        while queue in self._paused_at and not stop.is_set() and not self._has_left:
+            await runtime.sleep(POLL_S)
+            if (now := time.monotonic()) - self._paused_at.get(queue, inf) >= PAUSE_CHECK_S:
+                self._paused_at[queue] = now
+                if not await self._is_paused(runtime, queue):
+                    self._paused_at.pop(queue, None)
 
     def _give_up(self, reason: str) -> None:
         if not self.failure:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import Counter
 from contextlib import suppress
@@ -13,7 +14,7 @@ import pytest
 import huton
 from huton.runs.store import RunStore
 from huton.tasks import TaskFailed, Tasks
-from tests.tasks.simulated import simulated, start_worker, start_worker_on
+from tests.tasks.simulated import WORKERS, simulated, start_worker, start_worker_on
 
 
 def leftovers(tasks):
@@ -304,3 +305,36 @@ def test_a_replay_does_not_repeat_a_debounced_call(tasks):
 def test_debounce_needs_a_key_and_no_delay(options):
     with pytest.raises(huton.InvalidRequest, match="debounce"):
         Tasks("unused").task(print).using(**options)
+
+
+@pytest.mark.parametrize("worker", WORKERS)
+@simulated
+def test_a_paused_queue_starts_no_run_holds_no_job_and_uses_no_try(tasks, worker):
+    slow = tasks.task(lambda: time.sleep(2), name="slow", tries=1)
+    other = tasks.task(lambda: None, name="other", queue="other")
+    start_worker_on(tasks, worker, concurrency=2, grace=0)
+    running = slow.enqueue()
+    time.sleep(1)
+
+    tasks.pause()
+    runs = [slow.enqueue() for _ in range(3)]
+    other.enqueue().result(), running.result()
+    time.sleep(5)
+
+    assert [run.info().attempt for run in runs] == [0] * 3
+    assert tasks.node.queue("tasks/default").counts().leased == 0
+    tasks.resume()
+    assert [run.result(timeout=4) for run in runs] == [None] * 3
+
+
+@simulated
+def test_a_pause_delays_neither_a_burst_nor_a_stop(tasks):
+    run, stop = tasks.task(lambda: None).enqueue(), threading.Event()
+    tasks.pause()
+    threading.Timer(2, stop.set).start()
+    began = time.monotonic()
+
+    tasks.work(burst=True)
+    tasks.work(stop=stop)
+
+    assert (run.info().status, time.monotonic() - began < 3) == ("ready", True)
