@@ -19,7 +19,17 @@ from huton.errors import InvalidRequest, RequestError
 from huton.runs.records import RUN_ID, UNFINISHED, State, Step, StepKind, index_prefix, keys_of, step_key
 from huton.runs.store import RunStore
 
-__all__ = ["Access", "cancel", "delete", "fail_purged", "propagate", "retry", "runs_with_jobs"]
+__all__ = [
+    "BATCH_RUNS",
+    "Access",
+    "cancel",
+    "delete",
+    "fail_purged",
+    "in_batches",
+    "propagate",
+    "retry",
+    "runs_with_jobs",
+]
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -52,7 +62,7 @@ class _Superseded(Exception):
 
 async def cancel(access: Access, ids: Sequence[str]) -> list[str]:
     """Cancel the runs *ids* and their descendants. Return the ids of those that were unfinished."""
-    states = await _in_batches(access, RunStore.cancel, ids, may_be_refused=True)
+    states = await in_batches(access, RunStore.cancel, ids, may_be_refused=True)
     await _end_leases(access, states)
     for each in ids:
         await propagate(access, each)
@@ -67,7 +77,7 @@ async def retry(access: Access, ids: Sequence[str], *, skip_handled: bool = Fals
             return False
         return store.retry(run_id)
 
-    changed = await _in_batches(access, change, ids, may_be_refused=True)
+    changed = await in_batches(access, change, ids, may_be_refused=True)
     for each in ids:
         await propagate(access, each)
     return [each for each, is_changed in zip(ids, changed, strict=True) if is_changed]
@@ -75,7 +85,7 @@ async def retry(access: Access, ids: Sequence[str], *, skip_handled: bool = Fals
 
 async def delete(access: Access, ids: Sequence[str]) -> list[str]:
     """Delete the finished runs among *ids*, and return their ids."""
-    deleted = await _in_batches(access, RunStore.delete, ids, may_be_refused=True)
+    deleted = await in_batches(access, RunStore.delete, ids, may_be_refused=True)
     return [each for each, is_deleted in zip(ids, deleted, strict=True) if is_deleted]
 
 
@@ -102,13 +112,13 @@ async def propagate(access: Access, root_id: str) -> None:
             reads = partial(_keys_of_child, parent_id, "start" if visit is _cancel_child else "result")
             for first in range(0, len(starts), BATCH_RUNS):
                 batch = starts[first : first + BATCH_RUNS]
-                visits = await _in_batches(access, partial(visit, parent_id), batch, check_root, reads=reads)
+                visits = await in_batches(access, partial(visit, parent_id), batch, check_root, reads=reads)
                 await _end_leases(access, [each.cancelled for each in visits])
                 for start, each in zip(batch, visits, strict=True):
                     if each.is_parent and start.value not in seen:
                         parents.append(start.value)
                         seen.add(start.value)
-        await _in_batches(access, conclude, parents[::-1], check_root)
+        await in_batches(access, conclude, parents[::-1], check_root)
 
 
 @attrs.frozen
@@ -170,14 +180,14 @@ async def fail_purged(access: Access, runs: Sequence[tuple[str, int]]) -> None:
                 store.mark_busy(run[0], state)
             store.finish(run[0], state, state.with_description(list(PURGED_ERROR)).failed(store.now))
 
-    await _in_batches(access, fail, runs)
+    await in_batches(access, fail, runs)
 
 
 def _index_page(status: str, start: bytes | None, store: RunStore) -> list[bytes]:
     return [entry.key for entry in store.bucket.scan(index_prefix(status), start=start, limit=PAGE_RUNS)]
 
 
-async def _in_batches(
+async def in_batches(
     access: Access,
     change: Callable[[RunStore, T], R],
     items: Sequence[T],

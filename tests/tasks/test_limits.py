@@ -338,3 +338,43 @@ def test_a_pause_delays_neither_a_burst_nor_a_stop(tasks):
     tasks.work(stop=stop)
 
     assert (run.info().status, time.monotonic() - began < 3) == ("ready", True)
+
+
+@simulated
+def test_enqueue_many_keeps_the_order_across_its_transactions(tasks):
+    order = []
+    work = tasks.task(lambda number: order.append(number), name="work", limit=1)
+
+    with mock.patch("huton.runs.trees.BATCH_RUNS", 3):
+        runs = work.enqueue_many({"number": n} if n % 2 else (n,) for n in range(7))
+    tasks.node.transact(lambda each: work.using(transaction=each).enqueue_many([(7,), (8,)]))
+    tasks.work(burst=True, concurrency=2)
+
+    assert (order, runs[4].info().args, work.enqueue_many([])) == (list(range(9)), [4], [])
+
+
+@pytest.mark.parametrize("calls", [[(1,), ("a",)], [(1,), 2], [(1,), {"other": 1}], 3])
+@simulated
+def test_enqueue_many_checks_all_calls_first(tasks, calls):
+    @tasks.task
+    def work(number: int):
+        pass
+
+    with pytest.raises(huton.InvalidRequest):
+        work.enqueue_many(calls)
+    assert tasks.runs() == []
+
+
+@simulated
+def test_a_replay_does_not_repeat_enqueue_many(tasks):
+    work = tasks.task(lambda: None, name="work")
+
+    @tasks.workflow
+    async def flow(context):
+        await work.aenqueue_many([(), ()])
+        await context.sleep("nap", 0)
+
+    flow.enqueue()
+    tasks.work(burst=True)
+
+    assert [info.status for info in tasks.runs()] == ["successful"] * 3
