@@ -3,6 +3,7 @@
 python -m tests.queues.workflows [--workflows N] [--kills N] [--plain-steps]
 
 Each transactional step increments its own counter, so every counter must end at 1. Every other workflow also sleeps.
+Half of the workflows share keys with ``limit=1``, so their steps must take effect one by one, in order.
 Then a task kills the only worker, and its caller must get an error.
 """
 
@@ -27,34 +28,53 @@ from tests.support.waiting import DEADLINE_S, wait_until
 
 STEPS = 5
 WORKERS = 2
+KEYS = 10
 
 
 def count_effect(source, key) -> int:
     return source.bucket("effects").increment(key)
 
 
+def take_turn(transaction, number, step) -> int:
+    """Count the step's effect, and note it if a step of another workflow with its key has come too early or late."""
+    if transaction.bucket("turns").increment(str(number % (2 * KEYS))) != number // (2 * KEYS) * STEPS + step + 1:
+        transaction.bucket("misplaced").increment(f"{number}/{step}")
+    return count_effect(transaction, f"{number}/{step}")
+
+
+def is_ordered(number):
+    return number % (2 * KEYS) < KEYS
+
+
 def declare(addresses, plain_steps):
     tasks = Tasks(",".join(addresses))
 
     # Each kill of a worker uses up one try of the runs that it holds.
-    @tasks.workflow(lease=3, tries=100, backoff=(0.1, 1))
     async def flow(context, number: int) -> int:
         total = 0
         for step in range(STEPS):
             key = f"{number}/{step}"
             if plain_steps:
                 total += await context.step(key, count_effect, tasks.node, key)
+            elif is_ordered(number):
+                total += await context.transact(key, take_turn, number, step)
             else:
                 total += await context.transact(key, count_effect, key)
             if step == 2 and number % 2:
                 await context.sleep("pause", 0.1)
         return total
 
+    options = {"lease": 3, "tries": 100, "backoff": (0.1, 1)}
+    flows = [
+        tasks.workflow(flow, **options),
+        tasks.workflow(flow, name="ordered", limit=1, limit_by=lambda number: number % KEYS, **options),
+    ]
+
     @tasks.task(lease=3, tries=1)
     def crash() -> None:
         os.kill(os.getpid(), signal.SIGKILL)
 
-    return tasks, flow, crash
+    return tasks, flows, crash
 
 
 def run_worker(number, addresses, plain_steps):
@@ -73,7 +93,7 @@ def run_worker(number, addresses, plain_steps):
 def main(workflows, kills, plain_steps):
     with tempfile.TemporaryDirectory(prefix="huton-trial-") as directory, huton_cluster(Path(directory)) as cluster:
         addresses = [str(agent.peer) for agent in cluster.agents]
-        tasks, flow, crash = declare(addresses, plain_steps)
+        tasks, flows, crash = declare(addresses, plain_steps)
         effects, runs = until_available(lambda: tasks.node).bucket("effects"), []
 
         def start_worker(number):
@@ -83,7 +103,7 @@ def main(workflows, kills, plain_steps):
             return process
 
         def enqueue(transaction, numbers):
-            return [flow.using(key=str(number), transaction=transaction).enqueue(number) for number in numbers]
+            return [flows[is_ordered(n)].using(key=str(n), transaction=transaction).enqueue(n) for n in numbers]
 
         def has_reached(count):
             if any(worker.exitcode is not None for worker in workers):
@@ -116,12 +136,15 @@ def main(workflows, kills, plain_steps):
             for worker in workers:
                 worker.kill()
         counts = Counter(min(int(entry.value), 2) for entry in until_available(effects.scan))
+        misplaced = until_available(tasks.node.bucket("misplaced").count)
         tasks.node.close()
 
     click.echo(f"killed {kills} workers and {kills // KILLS_PER_LEADER_KILL} leaders; {failed:,} tries failed")
     click.echo(f"{len(results):,} workflows finished: {counts[1]:,} steps took effect once, {counts[2]:,} more often")
+    click.echo(f"{misplaced:,} steps of workflows with a limit took effect out of order")
     click.echo(f"the caller of the task that killed its worker got {error}")
-    sys.exit(results != [STEPS] * workflows or counts != {1: STEPS * workflows} or "WorkerLost" not in str(error))
+    is_exact = results == [STEPS] * workflows and counts == {1: STEPS * workflows}
+    sys.exit(not is_exact or misplaced > 0 or "WorkerLost" not in str(error))
 
 
 if __name__ == "__main__":

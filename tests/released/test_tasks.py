@@ -278,3 +278,38 @@ def test_old_and_new_workers_take_turns_with_one_run(tmp_path: Path, first: str)
         assert output.returncode == 0, output.stderr
 
     assert output.stdout == "[[31, 10, 20, 30], '3']\n"
+
+
+SHARE_A_LIMIT = """
+import sys
+from huton.tasks import Tasks
+
+tasks = Tasks(sys.argv[1], shared=False)
+
+@tasks.task(tries=1, **({"limit": 1} if hasattr(tasks, "pause") else {}))
+def work(name: str) -> None:
+    print(name, end="")
+
+if sys.argv[2] == "enqueue":
+    work.using(delay=0.001).enqueue("z")
+    for name in "abcd":
+        work.using(key=name).enqueue(name)
+elif sys.argv[2] == "old":
+    work.run(key="b").cancel()
+    tasks.work(burst=True, concurrency=2)
+else:
+    while tasks.runs("ready") or tasks.runs("waiting"):
+        tasks.work(burst=True, concurrency=2)
+"""
+
+
+def test_a_limit_holds_while_an_old_worker_serves_its_queue(tmp_path: Path) -> None:
+    old, outputs = released_python("6e0c706b", tmp_path / "released"), []
+
+    for python, part in [((sys.executable,), "enqueue"), (old, "old"), ((sys.executable,), "new")]:
+        command = [*python, "-c", SHARE_A_LIMIT, str(tmp_path / "data"), part]
+        output = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
+        assert output.returncode == 0, output.stderr
+        outputs.append(output.stdout)
+
+    assert outputs == ["", "a", "cdz"]

@@ -16,6 +16,7 @@ A workflow is a list of instructions, which ``Interpreter`` executes and ``expec
     fork LISTS   concurrent branches; a replay must see them end in the same order
     race         a step and a child that end at nearly the same time; a replay must see them in the same order
     impatient    an event that never arrives, within a timeout of asyncio or trio
+    line         children that share a limit; with one slot, they must run in the order of their starts
     abandoned    a slow step, for which an async workflow stops waiting
 """
 
@@ -29,6 +30,7 @@ import time
 from collections import Counter
 from contextlib import nullcontext, suppress
 from functools import partial
+from itertools import accumulate
 from math import inf
 from random import Random
 from unittest import mock
@@ -58,7 +60,9 @@ SIMPLE = (
     "abandoned",
     "race",
     "impatient",
+    "line",
 )
+LINE_RUNS = 3
 OPTIONS = {"tries": 5, "backoff": 0, "lease": 1}
 
 
@@ -108,6 +112,7 @@ class World:
     calls: Counter = attrs.Factory(Counter)
     effects: Counter = attrs.Factory(Counter)
     divergences: list = attrs.Factory(list)
+    turns: dict = attrs.Factory(dict)  # The beginnings and ends of the children of each line.
     failures: int = 0
     is_cancelled: bool = False
     commits: int = 0
@@ -141,6 +146,18 @@ class Interpreter:
             self.tasks.workflow(self.run, **OPTIONS),
         ]
         self.fail = self.tasks.task(lambda: 1 / 0, name="fail", tries=1, lease=1)
+        self.limited = [
+            self.tasks.workflow(self.take_turn, name=f"limit {slots}", limit=slots, limit_by="line", **OPTIONS)
+            for slots in (1, 2)
+        ]
+
+    def take_turn(self, context, line, number):
+        def note(edge):
+            self.world.turns.setdefault(line, {}).setdefault((number, edge))
+
+        context.step("begin", note, 1)
+        context.sleep("hold", (LINE_RUNS - number) / 10)
+        context.step("end", note, -1)
 
     def act(self, name, failures):
         self.world.calls[name] += 1
@@ -189,6 +206,10 @@ class Interpreter:
         elif kind == "doomed":
             with suppress(TaskFailed):
                 return ["unexpected", await resolved(context.result(await resolved(context.start(name, self.fail))))]
+        elif kind == "line":
+            task, line = self.limited[argument // 2], f"{name}/{argument // 2 + 1}"
+            for child in [await resolved(context.start(f"{name} {n}", task, line, n)) for n in range(LINE_RUNS)]:
+                await resolved(context.result(child))
         elif kind == "first":
             child = await resolved(context.start(name, self.flows[0], [["transact", name, 0]]))
             assert await resolved(context.first(f"{name} first", "never", child)) == child
@@ -288,6 +309,12 @@ def client(case, interpreter):
             run.retry()
     while unfinished(tasks) or tasks.node.bucket("tasks").scan("pending/"):
         time.sleep(0.5)
+    deadline = time.monotonic() + 15  # A worker that has died may have left a slot.
+    while left := [
+        each for prefix in ("limit/", "slot/", "ticket/") for each in tasks.node.bucket("tasks").scan(prefix)
+    ]:
+        assert time.monotonic() < deadline, left
+        time.sleep(0.5)
     return result, counts(tasks)
 
 
@@ -330,6 +357,12 @@ def check(case, fault=None, target=0):
     assert increments == dict.fromkeys(names(case.instructions, "transact", "enqueue", "first"), 1)
     assert sorted(world.effects) == sorted(names(case.instructions, "step", "broken", "refused"))
     assert bool(world.failures) == bool(names(case.instructions, "broken"))
+    assert sorted(line.partition("/")[0] for line in world.turns) == sorted(names(case.instructions, "line"))
+    for line, turns in world.turns.items():
+        assert len(turns) == 2 * LINE_RUNS
+        if case.cancel_after is None:  # A cancelled run gives up its slot half way, and joins the line again.
+            assert max(accumulate(edge for _, edge in turns)) <= int(line[-1]), f"too many runs at once: {turns}"
+            assert line[-1] != "1" or [number for number, edge in turns if edge == 1] == list(range(LINE_RUNS)), turns
     interruptions = fault in ("crash before", "crash after")
     assert max(world.effects.values(), default=0) <= 1 + interruptions, f"a step was repeated: {world.effects}"
     return world.commits
