@@ -48,7 +48,8 @@ class Slots:
         self._id: Final = limit_id
         self._key: Final = f"limit/{limit_id}"
         entry = bucket.get_many([self._key])[0]
-        self.size, self._used, self._waiting, self._ticket = (1, 0, 0, 0) if entry is None else json.loads(entry.value)
+        numbers: list[int] = [1, 0, 0, 0] if entry is None else json.loads(entry.value)
+        self.size, self._used, self._waiting, self._ticket = numbers
 
     def take(self, run_id: str) -> bool:
         """Give the run a slot and return True, or else a place at the end of the line."""

@@ -8,7 +8,7 @@ from typing import Any, Final
 import attrs
 
 import huton
-from huton.runs.records import State, index_prefix, keys_of
+from huton.runs.records import State, index_prefix, keys_of, pause_key
 from huton.runs.store import RunStore
 from huton.tasks.attempt import Attempt
 from huton.tasks.runtimes import BLOCKING, Runtime, complete, start_thread
@@ -70,6 +70,8 @@ class DeadlockCheck:
         waiters, queues = Counter(queue for queue, _, _ in waits), [first_queue]
         for queue in queues:
             counts = await call(node.queue(queue).counts)
+            if await call(bucket.get, pause_key(queue)) is not None:  # It may have idle workers.
+                return False
             are_running = all(target in states for _, target_queue, target in waits if target_queue == queue)
             if not 0 < counts.leased == waiters[queue] or not (counts.ready or are_running):
                 return False

@@ -71,7 +71,7 @@ def failure_task(hook: Callable[[FailedRun], Any]) -> Callable[..., Any]:
 def with_headers(hooks: Hooks, call: Call) -> Call:
     """Return *call* with the headers of the calling task, and those that the hooks add."""
     attempt = current_attempt.get()
-    headers = dict(attempt.run.headers) if attempt is not None and attempt.run is not None else {}
+    headers: dict[Any, Any] = dict(attempt.run.headers) if attempt is not None and attempt.run is not None else {}
     for hook in hooks.on_enqueue:
         hook(call.name, headers)
     if not headers:

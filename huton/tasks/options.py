@@ -177,7 +177,7 @@ def to_backoff(value: object) -> list[float]:
     return delays
 
 
-def check_retry_if(value: RetryIf | None) -> RetryIf | None:
+def check_retry_if(value: object) -> RetryIf | None:
     if isinstance(value, type | tuple):
         kinds: tuple[object, ...] = value if isinstance(value, tuple) else (value,)
         is_valid = bool(kinds) and all(isinstance(each, type) and issubclass(each, BaseException) for each in kinds)
@@ -185,7 +185,7 @@ def check_retry_if(value: RetryIf | None) -> RetryIf | None:
         is_valid = value is None or (callable(value) and not inspect.iscoroutinefunction(value))
     if not is_valid:
         raise huton.InvalidRequest(f"retry_if is {value!r:.50}: expected exception classes or a plain predicate")
-    return value
+    return cast("RetryIf | None", value)
 
 
 def check_integer(name: str, value: object, lowest: int, highest: int) -> int:

@@ -138,8 +138,9 @@ class StepTries:
         if self.timeout is None:
             return await awaitable
         if current_runtime() is ASYNCIO:
+            scope = asyncio.timeout(self.timeout)
             try:
-                async with asyncio.timeout(self.timeout) as scope:
+                async with scope:
                     return await awaitable
             except TimeoutError:
                 if not scope.expired():

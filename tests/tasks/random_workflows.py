@@ -60,7 +60,6 @@ SIMPLE = (
     "abandoned",
     "race",
     "impatient",
-    "line",
 )
 LINE_RUNS = 3
 OPTIONS = {"tries": 5, "backoff": 0, "lease": 1}
@@ -270,7 +269,11 @@ class Case:
     def of(cls, seed, size):
         random = Random(seed)
         cancel_after = random.choice((0.02, 0.05, 0.1, 0.3)) if random.random() < 0.4 else None
-        return cls(generate(random, size), WORKERS[seed % len(WORKERS)], cancel_after, seed % 2 == 1)
+        instructions = generate(random, size)
+        if seed % 5 in (0, 3):
+            lines = [[["line", name, random.choice((0, 0, 2))]] for name in ("x", "y")]
+            instructions.insert(random.randint(0, size), random.choice([lines[0][0], ["fork", "lines", lines]]))
+        return cls(instructions, WORKERS[seed % len(WORKERS)], cancel_after, seed % 2 == 1)
 
 
 def counts(tasks):

@@ -396,6 +396,15 @@ def test_a_replay_sees_a_step_and_a_child_end_in_the_same_order(worker):
     assert random_workflows.check(random_workflows.Case([["race", "0", 0]], worker, None)) > 0
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("fault", random_workflows.FAULTS)
+def test_a_limit_keeps_its_order_after_a_fault_at_each_commit(fault):
+    case = random_workflows.Case([["line", "0", 0]], "threads", None)
+
+    for target in range(1, random_workflows.check(case) + 1):
+        assert random_workflows.check(case, fault, target) >= target
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_a_random_workflow_agrees_with_the_model(seed):

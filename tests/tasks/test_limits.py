@@ -328,6 +328,18 @@ def test_a_paused_queue_starts_no_run_holds_no_job_and_uses_no_try(tasks, worker
 
 
 @simulated
+def test_a_pause_is_no_deadlock(tasks):
+    inner = tasks.task(lambda: 1, name="inner")
+    run = tasks.task(lambda: tasks.pause() or inner.enqueue().result(), name="outer").enqueue()
+    start_worker(tasks, concurrency=2)
+    time.sleep(16)
+
+    tasks.resume()
+
+    assert run.result() == 1
+
+
+@simulated
 def test_a_pause_delays_neither_a_burst_nor_a_stop(tasks):
     run, stop = tasks.task(lambda: None).enqueue(), threading.Event()
     tasks.pause()
