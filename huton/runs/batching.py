@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from huton.runs.records import Entry
 
@@ -11,6 +11,11 @@ __all__ = ["BatchingBucket"]
 
 WRITES_MAX: Final = 200
 """This many writes are passed on at once, so that a call stays within the limits of one request."""
+
+
+class _Written(NamedTuple):
+    key: bytes
+    value: bytes
 
 
 class BatchingBucket:
@@ -27,8 +32,6 @@ class BatchingBucket:
     def get_many(self, keys: Sequence[str]) -> list[Entry | None]:
         encoded = [key.encode() for key in keys]
         if missing := [key for key in dict.fromkeys(encoded) if key not in self._entries]:
-            if any(key in self._writes for key in missing):
-                self.flush()
             self._entries.update(zip(missing, self._bucket.get_many(missing), strict=True))
         return [self._entries[key] for key in encoded]
 
@@ -41,7 +44,7 @@ class BatchingBucket:
 
     def set(self, key: str | bytes, value: bytes, *, ttl: float | None = None) -> None:
         self._writes[key := _to_bytes(key)] = value, ttl
-        self._entries.pop(key, None)
+        self._entries[key] = _Written(key, value)
         self._limit_writes()
 
     def delete(self, key: str | bytes) -> None:
