@@ -33,7 +33,7 @@ from huton.cli.output import (
 from huton.cli.progress import Progress
 from huton.cli.requests import client_options
 from huton.errors import HutonError, InvalidRequest
-from huton.runs.records import RUN_ID, STATUSES, UNFINISHED
+from huton.runs.records import RUN_ID, STATUSES, UNFINISHED, pause_key
 
 __all__ = ["tasks"]
 
@@ -281,6 +281,38 @@ def cancel(
         confirm("cancel", f"{_count_runs(len(selected))} in the bucket {bucket!r}", as_json)
     changed = _change(client, "cancel", bucket, selected, as_json)
     _explain_unchanged(client, "cancel", bucket, [each for each in ids if each not in changed])
+
+
+@tasks.command(
+    epilog="""\b
+Running tries finish, and new runs are still enqueued. Workers of huton 0.4 ignore a pause."""
+)
+@click.argument("queue", default="default")
+@bucket_option
+@json_option
+@client_options
+def pause(client: NodeClient, queue: str, bucket: str | None, as_json: bool) -> None:
+    """Start no further try in QUEUE, which is 'default' by default."""
+    bucket = _choose_bucket(client, bucket)
+    client.set(bucket, os.fsencode(pause_key(f"{bucket}/{queue}")), b"")
+    print_result(as_json, f"paused the queue {queue!r}", paused=queue)
+    if client.queue(f"{bucket}/{queue}") is None:
+        print_warning(f"the bucket {bucket!r} has no jobs in a queue {queue!r}: check the name")
+
+
+@tasks.command()
+@click.argument("queue", default="default")
+@bucket_option
+@json_option
+@client_options
+def resume(client: NodeClient, queue: str, bucket: str | None, as_json: bool) -> None:
+    """Let the workers of a paused QUEUE continue."""
+    bucket = _choose_bucket(client, bucket)
+    if not client.delete(bucket, os.fsencode(pause_key(f"{bucket}/{queue}"))):
+        prefix = pause_key(f"{bucket}/")
+        paused = [repr(os.fsdecode(each.key).removeprefix(prefix)) for each in client.scan(bucket, os.fsencode(prefix))]
+        exit_with_error(1, f"the queue {queue!r} is not paused; paused queues: {', '.join(paused) or 'none'}")
+    print_result(as_json, f"resumed the queue {queue!r}", resumed=queue)
 
 
 @tasks.command(

@@ -94,6 +94,25 @@ def test_workflow_that_is_retried_in_a_closed_directory_resumes(tmp_path):
 
 
 @pytest.mark.slow
+def test_pause_and_resume_a_queue_and_cancel_the_run_that_has_a_slot(tmp_path):
+    tasks, place = Tasks(tmp_path), ("--data-dir", tmp_path)
+    work = tasks.task(lambda: None, queue="mail", limit=1, lease=DEADLINE_S)
+
+    with huton.sync.open(tmp_path, request_timeout=DEADLINE_S) as node, tasks.use(node):
+        first, second = work.enqueue_many([(), ()])
+        assert invoke("pause", "mail", *place).output == "paused the queue 'mail'\n"
+        assert 'limit "a slot of <lambda>"' in invoke("runs", *place).output
+        assert invoke("cancel", first.id, *place).exit_code == 0
+        tasks.work(burst=True)
+        assert second.info().status == "ready"
+
+        assert "check the name" in invoke("pause", "male", *place).stderr
+        assert "paused queues: 'mail', 'male'" in invoke("resume", *place).stderr
+        assert invoke("resume", "mail", "--json", *place).output == '{"resumed": "mail"}\n'
+        tasks.work(burst=True)
+        assert second.info().status == "successful"
+
+
 @pytest.mark.slow
 def test_retry_all_skips_a_handled_failure_and_delete_all_spares_unfinished_runs(tmp_path):
     tasks, place = Tasks(tmp_path), ("--data-dir", tmp_path)
