@@ -174,6 +174,8 @@ class Run(Generic[R_co]):
         if state.status == "CANCELLED":
             raise TaskCancelled(f"{subject} was cancelled")
         hint = "; is a worker running that knows this task?" if state.started_at is None else ""
+        if state.waiting and state.is_in_line:
+            hint = f" for {state.waiting[1]}"
         raise TimeoutError(f"{subject} is still {state.status.lower()}{hint}")
 
     async def _wait(self, runtime: Runtime, deadline: float, deadlock: DeadlockCheck | None) -> State:

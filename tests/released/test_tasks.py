@@ -303,6 +303,7 @@ else:
 """
 
 
+@pytest.mark.long
 def test_a_limit_holds_while_an_old_worker_serves_its_queue(tmp_path: Path) -> None:
     old, outputs = released_python("6e0c706b", tmp_path / "released"), []
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from datetime import date
 
@@ -47,6 +48,7 @@ def test_a_replay_spends_few_calls_on_each_earlier_child(kind, monkeypatch):
     async def flow(context):
         for number in range(6):
             calls, profile = [], sys.getprofile()
+            gc.disable()  # A collection would add the calls of finalizers.
             sys.setprofile(lambda _frame, event, _argument, calls=calls: calls.append(event))
             try:
                 started = context.start(str(number), echo, number)
@@ -54,6 +56,7 @@ def test_a_replay_spends_few_calls_on_each_earlier_child(kind, monkeypatch):
                 assert (context.result(child) if kind == "plain" else await context.result(child)) == number
             finally:
                 sys.setprofile(profile)
+                gc.enable()
             counts.append(calls.count("call"))
 
     task = tasks.workflow((lambda context: complete(flow(context))) if kind == "plain" else flow)

@@ -16,6 +16,8 @@ from huton.tasks import Fail, TaskFailed, Tasks
 from huton.tasks.runtimes import current_runtime
 from tests.tasks.simulated import WORKERS, simulated, start_async, start_worker, start_worker_on
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("worker", WORKERS)
 @simulated

@@ -16,6 +16,8 @@ from huton.runs.store import RunStore
 from huton.tasks import TaskFailed, Tasks
 from tests.tasks.simulated import WORKERS, simulated, start_worker, start_worker_on
 
+pytestmark = pytest.mark.slow
+
 
 def leftovers(tasks):
     return [entry.key for prefix in ("limit/", "slot/", "ticket/") for entry in tasks.node.bucket("tasks").scan(prefix)]
@@ -36,6 +38,8 @@ def test_runs_with_one_key_share_its_slots_and_start_in_order(tasks, limit, work
 
     runs = [sync.enqueue(0), sync.enqueue(1, "a/b"), *[sync.enqueue(n, account="a/b") for n in range(2, 6)]]
     runs.append(sync.enqueue(0, "a"))
+    with pytest.raises(TimeoutError, match="still waiting for a slot"):
+        runs[4].result(timeout=0)
     assert (runs[4].info().status, runs[4].info().waiting_for) == ("waiting", "a slot of sync for 'a/b'")
     assert tasks.node.queue("tasks/default").counts().ready == limit + 1
     start_worker(tasks)
@@ -195,7 +199,7 @@ def test_a_transaction_enqueues_in_order_or_not_at_all(tasks):
     assert order == [3, 1, 2]
 
 
-@pytest.mark.parametrize(("worker", "limit"), [("asyncio", None), ("trio", 3)])
+@pytest.mark.parametrize(("worker", "limit"), [("asyncio", None), pytest.param("trio", 3, marks=pytest.mark.long)])
 @simulated
 def test_a_rate_spaces_the_tries_of_all_workers(tasks, worker, limit):
     times = []

@@ -13,6 +13,8 @@ from huton.tasks import Fail, Retry, StepFailed, TaskError, TaskFailed, Tasks
 from huton.tasks.runtimes import current_runtime
 from tests.tasks.simulated import WORKERS, simulated, start_worker, start_worker_on
 
+pytestmark = pytest.mark.slow
+
 
 def gaps(times):
     return [later - earlier for earlier, later in pairwise(times)]
