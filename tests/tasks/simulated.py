@@ -6,10 +6,12 @@ import inspect
 import threading
 from functools import partial
 
+import pytest
+
 import huton
 from huton.tasks import Tasks
 
-WORKERS = ("threads", "asyncio", "trio")
+WORKERS = ("threads", pytest.param("asyncio", marks=pytest.mark.long), "trio")
 
 _requested = []
 
@@ -45,7 +47,7 @@ def start_async(function, loop):
 
 
 def start_worker_on(tasks, worker, **options):
-    """Start a worker of one of the kinds in ``WORKERS``."""
+    """Start a worker on "threads", "asyncio" or "trio"."""
     if worker == "threads":
         start_worker(tasks, **options)
     else:

@@ -23,7 +23,7 @@ def leftovers(tasks):
     return [entry.key for prefix in ("limit/", "slot/", "ticket/") for entry in tasks.node.bucket("tasks").scan(prefix)]
 
 
-@pytest.mark.parametrize(("limit", "worker"), [(1, "asyncio"), (2, "trio")])
+@pytest.mark.parametrize(("limit", "worker"), [(1, "asyncio"), pytest.param(2, "trio", marks=pytest.mark.long)])
 @simulated
 def test_runs_with_one_key_share_its_slots_and_start_in_order(tasks, limit, worker):
     running, most, order = Counter(), Counter(), []
@@ -253,7 +253,7 @@ def test_a_key_must_have_one_form_in_every_process(key):
         Tasks("unused").task(lambda a: a, limit=1, limit_by="a").enqueue(key)
 
 
-@pytest.mark.parametrize("limit", [None, 1])
+@pytest.mark.parametrize("limit", [pytest.param(None, marks=pytest.mark.long), 1])
 @simulated
 def test_debouncing_runs_the_last_call_and_loses_none_that_comes_during_a_run(tasks, limit):
     calls, began = [], time.monotonic()

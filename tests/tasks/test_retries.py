@@ -53,7 +53,7 @@ def test_a_scheduled_run_knows_its_slot(tasks):
     assert slots[0] % 2 == 0
 
 
-@pytest.mark.parametrize("is_step", [False, True])
+@pytest.mark.parametrize("is_step", [pytest.param(False, marks=pytest.mark.long), True])
 @pytest.mark.parametrize(
     ("error", "retry_if", "count"),
     [
