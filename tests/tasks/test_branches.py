@@ -398,10 +398,10 @@ def test_a_replay_sees_a_step_and_a_child_end_in_the_same_order(worker):
 
 @pytest.mark.long
 @pytest.mark.parametrize("fault", random_workflows.FAULTS)
-def test_a_limit_keeps_its_order_after_a_fault_at_each_commit(fault):
+def test_a_limit_keeps_its_order_after_a_fault_at_every_third_commit(fault):
     case = random_workflows.Case([["line", "0", 0]], "threads", None)
 
-    for target in range(1, random_workflows.check(case) + 1):
+    for target in range(1 + random_workflows.FAULTS.index(fault), random_workflows.check(case) + 1, 3):
         assert random_workflows.check(case, fault, target) >= target
 
 

@@ -272,6 +272,7 @@ def test_debouncing_runs_the_last_call_and_loses_none_that_comes_during_a_run(ta
 
     assert calls == [(2, 4), (4, 7)]
     assert [run.id for run in runs] == [runs[0].id] * 3 + [runs[3].id] * 2
+    assert runs[0].id != runs[3].id
 
 
 @simulated
