@@ -7,12 +7,11 @@ from functools import partial
 from typing import Final
 
 from huton.runs.limits import Limit
-from huton.runs.records import Call
+from huton.runs.records import Call, derive_id
 from huton.tasks.application import growing_delay
 from huton.tasks.attempt import Attempt
 from huton.tasks.retries import fraction
 from huton.tasks.runtimes import WAIT_MIN_S, Runtime
-from huton.tasks.task import derive_id
 
 __all__ = ["RateCheck"]
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 import attrs
 import trio
 
+from huton.runs.records import derive_id
 from huton.tasks.attempt import Attempt, leaves
 from huton.tasks.errors import Fail, Retry, StepFailed, TaskTimeout, WorkerLost
 from huton.tasks.options import (
@@ -25,7 +26,6 @@ from huton.tasks.options import (
 )
 from huton.tasks.runtimes import ASYNCIO, BLOCKING, WAIT_MIN_S, current_runtime, start_thread
 from huton.tasks.supervisor import POLL_S, has_lost_lease
-from huton.tasks.task import derive_id
 
 __all__ = ["StepTries", "backoff_delay", "fraction", "may_retry", "requested_retry", "unwrapped"]
 
