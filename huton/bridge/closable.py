@@ -5,12 +5,15 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from importlib import import_module
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import huton.bridge.exit_handlers  # noqa: F401  # registers its handler
 from huton.backend.simulation_hook import simulated_process
 from huton.base.declined import DECLINED, Declined
+from huton.base.lazy_imports import delaying_forks, run_imports
 from huton.storage.mapped.closed import ClosedState, load_closed_state
 
 if TYPE_CHECKING:
@@ -53,6 +56,7 @@ def find_closed_state(path: object, settings: Collection[str]) -> ClosedState | 
 def launch_early(path: Any, settings: Mapping[str, object]) -> None:  # Any: not validated yet
     """Start the node's process if the API is not imported yet, so that both processes import at the same time."""
     if "huton.api.open" not in sys.modules and simulated_process.get() is None:
+        run_imports(partial(import_module, "huton.rpc.early_launch"))
         from huton.rpc.early_launch import launch_if_absent
 
         launch_if_absent(path, settings)
@@ -76,6 +80,7 @@ class ClosedNode:
     def attach(self) -> tuple[Node, NodeLoop]:
         """Import the API, and return the trio node and its loop. This does not start the node's process."""
         if not self._attached:
+            run_imports(lambda: list(map(import_module, ("huton.bridge.lifetime", "huton.bridge.deferred_start"))))
             from huton.bridge.lifetime import attach_closed
 
             attach_closed(self.state, lambda attached: self._attached.setdefault(None, attached) is attached)
@@ -86,8 +91,9 @@ class ClosedNode:
     def prepare_start(self) -> None:
         """Call this before a method that needs the node's process."""
         if not (self._attached or self.is_released or self.state.is_lost()):
-            launch_early(self.state.directory, {})
-            self.attach()[1].attachment.loop()
+            with delaying_forks():
+                launch_early(self.state.directory, {})
+                self.attach()[1].attachment.loop()
 
     def close(self) -> None:
         self.is_released = True

@@ -253,6 +253,51 @@ def test_annotations_and_attributes_need_no_earlier_import(unopened: Path) -> No
     assert run_script(code, unopened) == "NodeStatus\n(<class 'int'>, <class 'bytes'>)\nClosed False\n"
 
 
+DURING_IMPORT = """
+import logging, os, signal, sys, threading, warnings, huton.sync
+warnings.simplefilter("ignore")
+class Finder:
+    def find_spec(self, name, *_):
+        if name == "trio._subprocess":
+            during_import()
+bucket = huton.sync.open(sys.argv[1]).bucket("b")
+sys.meta_path.insert(0, Finder())
+"""
+
+
+@pytest.mark.slow
+def test_interrupt_does_not_break_the_imports_of_the_first_write(path: Path) -> None:
+    code = """
+signal.signal(signal.SIGINT, signal.default_int_handler)
+def during_import(): signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+try: bucket.increment("n")
+except KeyboardInterrupt: print("interrupted")
+print(bucket.increment("n"))
+"""
+
+    assert run_script(DURING_IMPORT + code, path) == "interrupted\n1\n"
+
+
+@pytest.mark.slow
+def test_fork_waits_for_the_imports_of_another_thread(path: Path) -> None:
+    code = """
+import concurrent.futures.thread, huton.base.lazy_imports
+huton.base.lazy_imports.FORK_DELAY_MAX_S = 600
+started = threading.Event()
+during_import = started.set
+(writer := threading.Thread(target=bucket.increment, args=["n"])).start()
+started.wait()
+if not (child := os.fork()):
+    signal.alarm(100)
+    bucket.increment("n")
+    os._exit(0)
+writer.join()
+print(os.waitpid(child, 0)[1], bucket.get("n"))
+"""
+
+    assert run_script(DURING_IMPORT + code, path) == "0 b'2'\n"
+
+
 @pytest.mark.slow
 @pytest.mark.long
 def test_a_script_that_writes_launches_the_node_before_it_imports_trio(path: Path) -> None:
