@@ -83,6 +83,18 @@ class Parameters:
             raise huton.InvalidRequest(f"limit_by cannot find the argument {name!r} of {self._name}: pass it by name")
         return kwargs[name]
 
+    def key(self, function: Callable[..., object], args: Sequence[Any], kwargs: Mapping[str, Any]) -> object:
+        """Call *function*, the task's ``limit_by``, with these arguments, and with their defaults if it needs them."""
+        with suppress(ValueError):  # A built-in function may have no signature.
+            if not _accepts(_signature_of(function, True), args, kwargs) and _accepts(self._inner, args, kwargs):
+                (bound := self._inner.bind(*args, **kwargs)).apply_defaults()
+                args, kwargs = bound.args, bound.kwargs
+        try:
+            return function(*args, **kwargs)
+        except Exception as error:
+            error.add_note(f"This is an error of the limit_by of {self._name}. Nothing was enqueued.")
+            raise
+
     def _may_differ(self, outer: inspect.Signature, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
         """Return whether arguments that the inner function refuses may still be right for its wrapper."""
         if not _accepts(self._inner, args, kwargs):

@@ -21,6 +21,10 @@ BURST_SHARE: Final = 10
 POLLS_PER_START: Final = 4
 """Runs that compete for a rate spread their requests, to about this many for each start."""
 
+RECHECKS_MAX: Final = 20
+RECHECK_MIN_S: Final = 10.0
+"""A run asks again this many times in a period, at least this far apart, because a deployment may raise the rate."""
+
 
 class RateCheck(Exception):
     """Leaves the transaction that would start *call*, because a transaction cannot count a hit against a *rate*."""
@@ -43,4 +47,5 @@ class RateCheck(Exception):
         spread = growing_delay(time.time() - call.enqueued_at)
         if limit is not None and not (limit.is_for_rate and self._has_started):  # Only runs with a slot compete.
             spread = min(spread, (limit.slots - 1) * seconds / starts / POLLS_PER_START)
-        return max(WAIT_MIN_S, float(result.retry_after) + spread * fraction(attempt.token.fence))
+        wait_s = min(float(result.retry_after), max(seconds / RECHECKS_MAX, RECHECK_MIN_S))
+        return max(WAIT_MIN_S, wait_s + spread * fraction(attempt.token.fence))

@@ -8,6 +8,7 @@ from collections import Counter
 from contextlib import suppress
 from itertools import pairwise
 from unittest import mock
+from uuid import UUID
 
 import pytest
 
@@ -51,6 +52,38 @@ def test_runs_with_one_key_share_its_slots_and_start_in_order(tasks, limit, work
     assert order.index(("a", 0)) <= limit
     assert limit > 1 or [number for account, number in order if account == "a/b"] == list(range(6))
     assert not leftovers(tasks)
+
+
+@simulated
+def test_the_key_is_that_of_the_arguments_that_the_task_receives(tasks):
+    @tasks.task(limit=1, limit_by="account")
+    def by_name(account: UUID): ...
+
+    @tasks.task(limit=1, limit_by=lambda account, region: (account[0], region))
+    def by_function(account: tuple[UUID, int], region: str = "eu"): ...
+
+    account = UUID(int=0xABC)
+    named = [by_name.enqueue(each) for each in (account, account.hex, str(account).upper())]
+    computed = [by_function.enqueue((account, 1)), by_function.enqueue([account.hex, 2], "eu")]
+
+    assert [run.info().status for run in named + computed] == ["ready", "waiting", "waiting", "ready", "waiting"]
+
+
+@pytest.mark.parametrize("new_rate", [None, (100, 1)])
+@simulated
+def test_a_changed_rate_reaches_the_backlog(tasks, new_rate):
+    @tasks.task(rate=(1, 200))
+    def send(): ...
+
+    runs = [send.enqueue() for _ in range(3)]
+    tasks.work(burst=True)
+    assert [run.info().status for run in runs] == ["successful", "ready", "waiting"]
+    deployed = Tasks(tasks.node)
+    deployed.task(rate=new_rate)(send.function)
+
+    start_worker(deployed)
+
+    runs[2].result(timeout=30)
 
 
 @simulated
