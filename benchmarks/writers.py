@@ -116,9 +116,10 @@ def main() -> None:
     with tempfile.TemporaryDirectory(dir=Path.cwd()) as name:
         directory = Path(name)
         if options.sync_ms:
-            library = os.environ["LD_PRELOAD"] = str(directory / "slow_sync.so")
+            library = str(directory / "slow_sync.so")
             command = ["cc", "-shared", "-fPIC", f"-DSYNC_NS={round(options.sync_ms * 1e6)}", "-xc", "-", "-o", library]
             subprocess.run(command, input=SLOW_SYNC, text=True, check=True)
+            os.environ["LD_PRELOAD"] = library
         print("| processes |", *(f"{system}, per second | p50 / p99 / longest, ms |" for system in SYSTEMS))
         print("|---" * 5 + "|")
         for processes in options.processes:
