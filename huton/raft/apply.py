@@ -20,7 +20,8 @@ def commit(state: RaftState, index: Index) -> None:
 def apply_committed(state: RaftState) -> None:
     """Emit ``Apply`` for the next batch of entries that are both committed and on the local disk.
 
-    The state machine gets one batch of entries at a time.
+    The state machine gets one batch of entries at a time, and none until the current term is durable. Otherwise a
+    checkpoint could survive a crash that loses the term, and conflict with the log of an earlier term's leader.
 
     Source: rule R7 in docs/disk.md.
     """
@@ -28,7 +29,7 @@ def apply_committed(state: RaftState) -> None:
         return
     first = Index(state.applied + 1)
     last = min(state.commit_index, state.durability.index)
-    if first > last:
+    if first > last or not state.durability.hard_state_durable:
         return
     entries = state.log.cached_entries(first, last, state.config.append_bytes_max)
     if entries is None:
@@ -49,7 +50,7 @@ def apply_loaded_entries(state: RaftState, first: Index, entries: tuple[Entry, .
     if state.apply_reading_from != first:
         return
     state.apply_reading_from = None
-    if entries:
+    if entries and state.durability.hard_state_durable:
         # These entries may have been read for a follower, so they may extend past the commit index.
         last = min(state.commit_index, state.durability.index)
         _emit_apply(state, first, entries[: last + 1 - first])

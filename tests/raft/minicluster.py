@@ -482,6 +482,7 @@ class Cluster:
                 case SnapshotRestored(snapshot):
                     assert server.checkpoint == snapshot.index == len(server.machine)
                 case Apply():
+                    assert server.hard_state.term == server.raft.status().term, "R7: the term must be durable"
                     server.applying.append(effect)
                 case ReadLog(first):
                     assert first > server.base, "compacted entries must not be read"

@@ -11,8 +11,8 @@ import pytest
 
 from huton.raft import Raft
 from huton.raft.durability import DEFERRED_SENDS_MAX
-from huton.raft.effects import Apply, Committed, FailureReason, Persist, ProposalUndecided, RequestRejected
-from huton.raft.events import Persisted, PersistFailed, Timeout
+from huton.raft.effects import Apply, Committed, FailureReason, Persist, ProposalUndecided, ReadLog, RequestRejected
+from huton.raft.events import LogRead, Persisted, PersistFailed, Timeout
 from huton.raft.messages import AppendEntriesReply, PreVote, PreVoteReply, RequestVote, RequestVoteReply
 from huton.raft.types import HardState, RequestId, Role, Term
 from tests.raft.harness import (
@@ -28,6 +28,7 @@ from tests.raft.harness import (
     campaign,
     complete_applies,
     complete_persists,
+    entries_of,
     make_candidate,
     make_follower,
     make_leader,
@@ -416,6 +417,22 @@ def test_r7_a_follower_applies_only_what_is_on_its_own_disk() -> None:
 
     [apply] = of_type(raft.step(NOW, Persisted(1)), Apply)
     assert (apply.first_index, len(apply.entries)) == (1, 2)
+
+
+@pytest.mark.parametrize("is_reading", [False, True])
+def test_r7_a_follower_applies_only_in_a_durable_term(is_reading) -> None:
+    """R7: else a checkpoint could outlive the term in a crash, and an earlier leader's entries conflict with it."""
+    raft = make_raft(log_terms=(1, 2), term=3)
+    effects = raft.step(NOW, append(N2, 3, prev=(2, 2), commit=1)) if is_reading else []
+
+    effects += raft.step(NOW, append(N3, 4, prev=(2, 2), commit=2))
+    for _ in of_type(effects, ReadLog):
+        effects += raft.step(NOW, LogRead(1, entries_of((1, 2), 1)))
+    assert of_type(effects, Apply) == []
+
+    assert of_type(raft.step(NOW, Persisted(1)), ReadLog)
+    [apply] = of_type(raft.step(NOW, LogRead(1, entries_of((1, 2), 1))), Apply)
+    assert len(apply.entries) == 2
 
 
 def test_r7_each_entry_is_applied_once() -> None:
