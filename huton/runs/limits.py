@@ -1,7 +1,8 @@
 """``Slots``: which runs may use a limit, and which wait for it. Each change is part of one transaction.
 
     key                     value
-    limit/LIMIT             JSON: the number of slots, of those in use and of waiting runs, and the latest ticket
+    limit/LIMIT             JSON: the number of slots, of those in use and of waiting runs, the latest ticket, and the
+                            new queue for each one that the task has left
     limit/LIMIT/TICKET      the id of a run that waits. It has no job, so it occupies no worker
     ticket/ID               the key above, while the run waits
     slot/ID                 LIMIT, while the run has a slot: through crashes, retries and waits
@@ -48,8 +49,10 @@ class Slots:
         self._id: Final = limit_id
         self._key: Final = f"limit/{limit_id}"
         entry = bucket.get_many([self._key])[0]
-        numbers: list[int] = [1, 0, 0, 0] if entry is None else json.loads(entry.value)
-        self.size, self._used, self._waiting, self._ticket = numbers
+        fields: tuple[int, int, int, int, dict[str, str]] = (
+            (1, 0, 0, 0, {}) if entry is None else json.loads(entry.value)
+        )
+        self.size, self._used, self._waiting, self._ticket, self.moves = fields
 
     def take(self, run_id: str) -> bool:
         """Give the run a slot and return True, or else a place at the end of the line."""
@@ -88,6 +91,7 @@ class Slots:
 
     def save(self) -> None:
         if self._used > 0 or self._waiting > 0:
-            self._bucket.set(self._key, json.dumps([self.size, self._used, self._waiting, self._ticket]).encode())
+            fields = [self.size, self._used, self._waiting, self._ticket, self.moves]
+            self._bucket.set(self._key, json.dumps(fields).encode())
         else:
             self._bucket.delete(self._key)

@@ -243,4 +243,5 @@ def _move(job: huton.sync.Job[bytes], run_id: str, turn: int, queue: str, store:
     state = store.state(run_id)
     if state is not None and not state.is_finished and (state.turn, state.queue) == (turn, job.queue):
         moved = attrs.evolve(state if state.waiting else state.ready(), queue=queue)
+        store.move_line(state, queue)
         store.next_turn(run_id, state, moved, 0, max(1, min(job.tries, state.tries) - job.attempt + 1))

@@ -87,6 +87,21 @@ def test_a_changed_rate_reaches_the_backlog(tasks, new_rate):
 
 
 @simulated
+def test_a_whole_line_follows_its_task_to_another_queue(tasks):
+    order = []
+    before = tasks.task(lambda number: None, name="sync", limit=1)
+    runs = before.enqueue_many([(number,) for number in range(8)])
+    deployed = Tasks(tasks.node)
+    deployed.task(lambda number: order.append(number), name="sync", limit=1, queue="other")
+    time.sleep(1)
+
+    start_worker(deployed)
+
+    runs[-1].result(timeout=4)
+    assert (order, leftovers(tasks)) == (list(range(8)), [])
+
+
+@simulated
 def test_a_run_keeps_its_slot_through_retries_and_waits(tasks):
     events = []
 

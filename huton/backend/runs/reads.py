@@ -32,9 +32,11 @@ from huton.runs.records import (
     Call,
     State,
     Step,
+    debounce_key,
     derive_id,
     index_prefix,
     keys_of,
+    pause_key,
     schedule_key,
 )
 from huton.statemachine import StateReader
@@ -47,6 +49,7 @@ __all__ = [
     "count_runs",
     "describe_run",
     "group_runs",
+    "list_paused_queues",
     "list_runs",
     "list_schedules",
 ]
@@ -216,15 +219,24 @@ def list_runs(
     """Return a page of runs, the newest first, and the cursor of the next page. With a filter, a page may be empty."""
 
     def matches(run: dict[str, Any]) -> bool:
-        has_key = key is None or run["id"] == derive_id(run["task"], key)
+        has_key = key is None or run["id"] in _ids_with_key(reader, bucket, run["task"], key)
         return has_key and task in (None, run["task"]) and (run["overdue"] or not overdue)
 
     if task is not None and key is not None:
-        run = _read_summary(reader, bucket, derive_id(task, key), now)[0]
-        return [run] if run and run["status"] in statuses and matches(run) else [], None
+        runs = [_read_summary(reader, bucket, each, now)[0] for each in _ids_with_key(reader, bucket, task, key)]
+        return [run for run in runs if run and run["status"] in statuses and matches(run)], None
     indexes = [_index(reader, bucket, each, cursor) for each in statuses if each == "running" or not overdue]
     keys, text = heapq.merge(*indexes, reverse=True), b"" if task is None else json.dumps(task).encode()
     return _summarize_slice(reader, bucket, keys, now, limit=limit, matches=matches, containing=text)
+
+
+def _ids_with_key(reader: StateReader, bucket: str, task: str, key: str) -> list[str]:
+    """Return the id of the latest debounced run of *task* with *key*, if any, and the id that the key itself gives."""
+    ids = [derive_id(task, key)]
+    with suppress(WrongType):
+        if (record := get_record(reader, bucket.encode(), debounce_key(ids[0]).encode())) is not None:
+            ids.insert(0, record_value(record)[:33].decode(errors="replace"))
+    return ids
 
 
 def group_runs(reader: StateReader, bucket: str, runs: Sequence[dict[str, Any]], now: float) -> list[dict[str, Any]]:
@@ -249,6 +261,13 @@ def group_runs(reader: StateReader, bucket: str, runs: Sequence[dict[str, Any]],
         return keys
 
     return [known[keys[-1][1]] | {"depth": len(keys) - 1} for keys in sorted(map(path, known.values()))]
+
+
+def list_paused_queues(reader: StateReader, bucket: str) -> list[str]:
+    """Return the names of the first ``SLICE_RECORDS`` paused queues."""
+    prefix = pause_key(f"{bucket}/").encode()
+    records = islice(scan_range(reader, bucket.encode(), prefix, None, None, reverse=False), SLICE_RECORDS)
+    return [_cut(key.removeprefix(prefix).decode(errors="replace")) for key, _ in records]
 
 
 class _Schedule(msgspec.Struct):

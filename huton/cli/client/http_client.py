@@ -529,8 +529,8 @@ class NodeClient:
         )
 
     def workers(self, bucket: str) -> dict[str, Any]:
-        """Return the ``workers`` of the tasks in *bucket*, and the queues that are ``unserved``."""
-        return self._get_json(f"{_bucket_path(bucket)}/workers", "workers", "unserved")
+        """Return the ``workers`` of the tasks in *bucket*, and the queues that are ``unserved`` or ``paused``."""
+        return self._get_json(f"{_bucket_path(bucket)}/workers", "workers", "unserved", "paused")
 
     def schedules(self, bucket: str) -> list[dict[str, Any]]:
         """Return the schedules of the tasks in *bucket*."""

@@ -285,6 +285,10 @@ def cancel(
 
 @tasks.command(
     epilog="""\b
+Examples:
+  huton tasks pause mail
+
+\b
 Running tries finish, and new runs are still enqueued. Workers of huton 0.4 ignore a pause."""
 )
 @click.argument("queue", default="default")
@@ -300,7 +304,11 @@ def pause(client: NodeClient, queue: str, bucket: str | None, as_json: bool) -> 
         print_warning(f"the bucket {bucket!r} has no jobs in a queue {queue!r}: check the name")
 
 
-@tasks.command()
+@tasks.command(
+    epilog="""\b
+Examples:
+  huton tasks resume mail"""
+)
 @click.argument("queue", default="default")
 @bucket_option
 @json_option
@@ -390,14 +398,18 @@ def send(client: NodeClient, *, id: str, event: str, value: str, bucket: str | N
     if (is_sent := client.send_event(bucket, id, event, os.fsencode(value))) is None:
         exit_with_error(1, _no_such_run(bucket, id))
     if not is_sent:
-        exit_with_error(
-            1, f"cannot send {event!r} to {id}: the run has finished, has this event, or its wait has ended"
-        )
+        has_finished = (run := client.run(bucket, id)) is None or run["status"] in FINISHED
+        reason = "has finished" if has_finished else "has this event already, or has stopped waiting for it"
+        exit_with_error(1, f"cannot send {event!r} to {id}: the run {reason}")
     print_result(as_json, f"sent {event!r}", sent=event)
 
 
 @tasks.command(
     epilog="""\b
+Examples:
+  huton tasks workers --json
+
+\b
 A worker is listed while it is connected. Workers of huton 0.4 are not listed.
 'concurrency' applies to each queue."""
 )
@@ -405,7 +417,7 @@ A worker is listed while it is connected. Workers of huton 0.4 are not listed.
 @json_option
 @client_options
 def workers(client: NodeClient, bucket: str | None, as_json: bool) -> None:
-    """List the live workers, and warn of queues without one."""
+    """List the live workers, and warn of queues that have none or are paused."""
     found, rows = client.workers(_choose_bucket(client, bucket)), [("worker", "started", "concurrency", "queues")]
     for each in found["workers"]:
         if as_json:
@@ -418,10 +430,16 @@ def workers(client: NodeClient, bucket: str | None, as_json: bool) -> None:
     for each in found["unserved"]:
         age = format_duration(each["oldest_age"])
         print_warning(f"no worker serves the queue {each['queue']!r}: {each['ready']:,} ready, for up to {age}")
+    for queue in found["paused"]:
+        print_warning(f"the queue {queue!r} is paused: 'huton tasks resume' continues it")
 
 
 @tasks.command(
     epilog="""\b
+Examples:
+  huton tasks schedules --json
+
+\b
 A schedule is 'late' if no worker has enqueued its next slot within 10 seconds. One that
 you have removed stays listed until 'huton delete schedule/NAME --bucket BUCKET'."""
 )

@@ -85,7 +85,8 @@ async def list_workers(context: ServerContext, request: Request) -> Response:
     request.query.reject_unknown()
     found = await workers.list_workers(context.backend, bucket)
     unserved = await workers.find_unserved_queues(context.backend, [bucket])
-    return json_response(200, {"workers": found, "unserved": unserved})
+    paused = reads.list_paused_queues(context.backend.state(), bucket)
+    return json_response(200, {"workers": found, "unserved": unserved, "paused": paused})
 
 
 async def list_schedules(context: ServerContext, request: Request) -> Response:

@@ -54,6 +54,11 @@ def test_worker_and_its_schedule_are_listed_and_its_workflow_gets_an_event(tmp_p
         for words in ((), ("--task", "order")):
             assert [each["id"] for each in listed("runs", "--key", "1815", *words)] == [waiting.id]
         assert not listed("runs", "--key", "1815", "--task", "order", "--status", "failed")
+        debounced = order.using(key="page", debounce=10**6).enqueue()
+        for words in ((), ("--task", "order")):
+            assert [each["id"] for each in listed("runs", "--key", "page", *words)] == [debounced.id]
+        tasks.pause("mail")
+        assert "the queue 'mail' is paused" in invoke("workers", *place).stderr
         with working(tasks, concurrency=3):
             (worker,) = wait_until(lambda: listed("workers"))
             assert (worker["queues"], worker["concurrency"]) == (["daily reports", "default"], 3)
@@ -70,7 +75,7 @@ async def test_send_names_what_is_wrong(tmp_path):
         for words, code, message in [
             ((ready, "paid", "-7"), 0, "sent"),
             ((ready, "paid"), 1, "has this event"),
-            ((done, "paid"), 1, "has finished"),
+            ((done, "paid"), 1, "has finished\n"),
             (("f" * 32, "paid"), 1, "has no run"),
             (("12", "paid"), 2, "32 hexadecimal digits"),
             ((ready, ""), 2, "event's name"),

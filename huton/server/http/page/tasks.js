@@ -49,10 +49,11 @@ function drawRunRow(bucket, run) {
 
 const drawCells = (...contents) => createElement("tr", "", ...contents.map(content => createElement("td", "", content)));
 
-function drawWorkers({workers = [], unserved = [], message}) {
+function drawWorkers({workers = [], unserved = [], paused: pausedQueues = [], message}) {
   const queues = unserved.map(each => `"${each.queue}"`).join(", ");
   update("workers-title", `Workers: ${message ? "unknown" : formatNumber(workers.length)}`,
-    createElement("strong", "warn", queues && `, but none for ${queues}`));
+    createElement("strong", "warn", queues && `, but none for ${queues}`),
+    ...pausedQueues.map(queue => createElement("strong", "warn", `; "${queue}" is paused`)));
   update("workers-note", message ? `Cannot list the workers: ${message}.` : "");
   updateRows("workers", workers.map(each => drawCells(each.name, each.queues.join(", "), formatNumber(each.concurrency), formatTime(each.started_at))));
 }
