@@ -97,8 +97,8 @@ def test_a_restore_undoes_a_mistaken_clear(monkeypatch: pytest.MonkeyPatch) -> N
         assert (bucket.get("k"), bucket.count()) == (b"good", 3)
         assert 9_000 < bucket.ttl("session") < 10_000
     assert restored("backups") is None
-    *_, row = map(json.loads, run_restore("backups", "--list", "--json").output.splitlines())
-    assert row["name"].endswith(".archive")
+    rows = map(json.loads, run_restore("backups", "--list", "--json").output.splitlines())
+    (row,) = [row for row in rows if row["name"].endswith(".archive")]
     assert datetime.fromisoformat(row["from"]) < datetime.fromisoformat(moment) < datetime.fromisoformat(row["to"])
 
 
