@@ -476,6 +476,13 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
         needs=TLC,
         lane="background",
     ),
+    "mix-traces": Check(
+        "python -m specs traces --mix",
+        nightly=Form(lambda number: f"{seeds(100)(number)} --records 1500", 10),
+        default="--seeds 0..39 --records 500",
+        needs=TLC,
+        lane="background",
+    ),
     "saved-traces": Check(
         "python -m specs traces sim/schedules specs/schedules",
         release=Form("--records 1000", 2.3),

@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 
 from huton.sim.faults.generator import draw_schedule
+from huton.sim.mix import fresh_schedule
 from huton.sim.profile import PROFILE_NAMES
 from huton.sim.schedule import SECOND, read_schedule
 from specs.models import check_models, find_models
@@ -71,6 +72,7 @@ def _print_steps(outcome: TlcResult) -> None:
 @click.option("--seeds", "seeds", default="", help="Also simulate this range of seeds (A..B).")
 @click.option("--seconds", type=click.IntRange(1), default=10, show_default=True, help="Virtual seconds per seed.")
 @click.option("--profile", type=click.Choice(PROFILE_NAMES), default="swarm", show_default=True, help="Fault profile.")
+@click.option("--mix", is_flag=True, help="Take each seed's profile, tier and duration from the default campaign.")
 @click.option("--records", type=click.IntRange(1), default=None, help="Maximum number of steps to check per run.")
 @click.option("--cover", is_flag=True, help="Fail if a branch of Raft.tla was never taken.")
 @jobs_option
@@ -80,6 +82,7 @@ def traces(
     seeds: str,
     seconds: int,
     profile: str,
+    mix: bool,
     records: int | None,
     cover: bool,
     jobs: int,
@@ -89,9 +92,9 @@ def traces(
     recorded = [record_trace(file.name, read_schedule(file.read_text()), records) for file in files]
     first, _, last = seeds.partition("..")
     for seed in range(int(first), int(last or first) + 1) if seeds else ():
-        recorded.append(
-            record_trace(f"seed {seed}", draw_schedule(seed, profile=profile, duration_ns=seconds * SECOND), records)
-        )
+        schedule = fresh_schedule(seed) if mix else draw_schedule(seed, profile=profile, duration_ns=seconds * SECOND)
+        if not (mix and schedule.profile == "real-node"):  # That profile records no steps of the core.
+            recorded.append(record_trace(f"seed {seed}", schedule, records))
     outcomes = []
     rejected = 0
     failed = [trace for trace in recorded if trace.failure is not None]

@@ -56,6 +56,7 @@ class RunState:
         predictions: the cluster time, command and result of each renewal that a member could answer early.
         queue_commands: how often clients have submitted each command that involves a work queue.
         ended_session_used_at: when a command of an ended session was last applied, by the reference model.
+        started_faults: the kinds of fault that have been injected so far.
         exemptions: how often a check has used each exemption. docs/simulator-inside.md lists them.
         previous: the previously observed state of the member whose step is being checked.
         event, effects: the input and the output of that step.
@@ -78,6 +79,7 @@ class RunState:
     queue_commands: dict[bytes, int] = attrs.Factory(dict)
     predictions: dict[tuple[int, bytes, bytes], None] = attrs.Factory(dict)
     ended_session_used_at: int = -1
+    started_faults: dict[str, None] = attrs.Factory(dict)
     exemptions: dict[str, int] = attrs.Factory(dict)
     previous: ObservedRaftState | None = None
     event: Event | None = None

@@ -8,7 +8,7 @@ from huton.backend.leases.job_ledger import Lease
 from huton.errors import LeaseLost
 from huton.sim.checks.base import Check
 from huton.sim.checks.jobs import JobsCheck
-from huton.sim.checks.locks import DRIFT_MAX
+from huton.sim.checks.locks import blames_clocks
 from huton.sim.run_state import RunState
 from huton.statemachine import ApplyContext
 
@@ -33,8 +33,6 @@ class JobLeaseCheck(Check):
         # For each lease that may still be valid: whether its worker finishes the job in a transaction.
         self._leases: dict[Lease, bool] = {}
         self._last_revision = 0
-        is_disturbed = any(fault.do in ("clock_jump", "clock_drift") for fault in world.schedule.faults)
-        self._trusts_clocks = not is_disturbed and world.options.clocks.drift <= DRIFT_MAX
 
     def track(self, lease: Lease, *, needs_effect: bool) -> None:
         """Check *lease* from now on. With *needs_effect*, only a transaction may acknowledge its job."""
@@ -68,5 +66,5 @@ class JobLeaseCheck(Check):
             if needs_effect and jobs.acknowledged.get(id) == fence and id not in jobs.effects:
                 raise self.violation(f"{lease} was acknowledged, although the transaction with its effect failed")
             # A worker cannot know that an operator has deleted its job.
-            if id in queue.jobs and self._trusts_clocks and lease.is_held:
+            if id in queue.jobs and lease.is_held and not blames_clocks(self.world):
                 raise self.violation(f"a worker believes that it holds {lease}, but the cluster has {queue.jobs[id]}")

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["LockLossDetected", "LockSafety", "decode_outcome"]
+__all__ = ["LockLossDetected", "LockSafety", "blames_clocks", "decode_outcome"]
 
 QUEUE_GRACE_NS: Final = SECOND
 """Time for which a free lock stays reserved for the waiting clients of one node.
@@ -258,6 +258,15 @@ def decode_outcome(result: bytes) -> object:
         return None
 
 
+def blames_clocks(world: BaseWorld) -> bool:
+    """Return whether the clocks may explain a lease that ends too late, and count that exemption."""
+    run_state = world.checks.run_state
+    started = run_state.started_faults
+    if is_off := "clock_jump" in started or "clock_drift" in started or world.options.clocks.drift > DRIFT_MAX:
+        run_state.count_exemption("lease_after_clock_fault")
+    return is_off
+
+
 class LockLossDetected(Check):
     """A holder detects that it has lost a lock before another client can acquire the lock, unless the holder is paused.
 
@@ -274,11 +283,9 @@ class LockLossDetected(Check):
         # each lock to its fencing token and the real time at which it expires.
         self._written_at: dict[int, int] = {}
         self._free_at: dict[bytes, tuple[int, int]] = {}
-        disturbed = any(fault.do in ("clock_jump", "clock_drift") for fault in world.schedule.faults)
-        self._enabled = not disturbed and world.options.clocks.drift <= DRIFT_MAX
 
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
-        if not self._enabled or context.revision <= self._last_revision:
+        if context.revision <= self._last_revision:
             return
         self._last_revision = context.revision
         if command[1] in HOLD_COMMAND_TAGS:
@@ -296,12 +303,13 @@ class LockLossDetected(Check):
         if held is None:
             return
         lease, member = held
-        if lease.fence < fence:
+        if lease.fence < fence and not blames_clocks(self.world):
             raise self.violation(
                 f"{client.name} believes that it holds lock {name!r}, which another client has acquired"
             )
         ends_at = member.clock.time_of(lease.expires_at)
-        if lease.fence == fence and ends_at > free_at and ends_at > self._predicted_free_at(fence):
+        ends_late = lease.fence == fence and ends_at > free_at and ends_at > self._predicted_free_at(fence)
+        if ends_late and not blames_clocks(self.world):
             raise self.violation(
                 f"{client.name} believes that it holds lock {name!r} until {ends_at}, but other clients can "
                 f"acquire it at {free_at}"
@@ -317,6 +325,5 @@ class LockLossDetected(Check):
         return free_at
 
     def on_append(self, member: SimMember, state: RaftState, persist: Persist) -> None:
-        if self._enabled:
-            for entry in persist.entries:
-                self._written_at[entry.stamp] = self.world.now
+        for entry in persist.entries:
+            self._written_at[entry.stamp] = self.world.now

@@ -21,7 +21,7 @@ __all__ = ["LongCommandsCheck"]
 class LongCommandsCheck(Check):
     """A renewal that is answered before it is applied later has exactly that result.
 
-    In a run without faults, long commands also cause no election, fail no request, and cost no holder its lock.
+    Until the first fault, long commands also cause no election, fail no request, and cost no holder its lock.
     """
 
     name = "long-commands"
@@ -50,7 +50,8 @@ class LongCommandsCheck(Check):
             self.require_fault(f"{member.name} replaced the leader")
 
     def require_fault(self, what: str) -> None:
-        """Fail the run unless it has faults, which would explain *what* has happened."""
+        """Fail the run unless a fault has started, which would explain *what* has happened."""
         # The shrinker drops messages by setting the loss to 1, without adding a fault.
-        if not self.world.schedule.faults and self.world.options.network.loss < 1:
+        if not self.run_state.started_faults and self.world.options.network.loss < 1:
             raise self.violation(f"{what}, although long commands were the only disturbance")
+        self.run_state.count_exemption("long_command_after_fault")

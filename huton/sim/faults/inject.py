@@ -67,6 +67,7 @@ def inject_fault(world: BaseWorld, fault: Fault) -> bool:
 
     Placeholders in *fault*, such as "$leader", must already be replaced by member names.
     """
+    world.checks.run_state.started_faults[fault.do] = None
     handler = NODE_FAULT_HANDLERS.get(fault.do)
     if handler is None:
         return CLUSTER_FAULT_HANDLERS[fault.do](world, fault)

@@ -90,6 +90,8 @@ class JobProcess(ProcessBackend):
         luck = 100 if world.healed else world.rng.between(0, 99, "job loss", self._client, world.now, len(self.sent))
         if self.has_long_commands and not world.schedule.faults:
             luck = 100  # ``LongCommandsCheck`` requires every request of such a run to succeed.
+        if luck < LOST_REQUESTS_PERCENT + REFUSED_WRITES_PERCENT:
+            world.checks.run_state.started_faults["failed_job_request"] = None
         if luck < LOST_REQUESTS_PERCENT:
             if luck % 2:
                 await self._send(data)

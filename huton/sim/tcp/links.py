@@ -49,7 +49,7 @@ class TcpLinks(Links):
         self._moves: dict[str, int] = {}
         self._clone_count = 0
         network.processes = {}
-        network.clone_seen_at = {}
+        network.clone_seen_at, network.reset_at = {}, {}
         network.pending_takeovers = {}
         network.apart = world.options.apart
         network.streams = SimTcp(
@@ -96,8 +96,9 @@ class TcpLinks(Links):
 
     def disconnect(self, member: SimMember) -> bool:
         """Reset all connections of *member*, and return whether there were any."""
-        self._network.reset_at = self._world.now
-        return self._network.streams.reset_connections(member.name)
+        hosts = self._network.streams.reset_connections(member.name)
+        self._network.reset_at.update(dict.fromkeys(hosts, self._world.now))
+        return bool(hosts)
 
     def transaction_backend(self, number: int, member: SimMember) -> tuple[SimWriteBackend, TransactionBackend]:
         """Return (recorder, backend) for the simulated transaction client with the given *number*.

@@ -53,16 +53,16 @@ class TcpNetwork(SimNetwork):
         pending_takeovers: for each member that restarted from an old disk, the peers that have not admitted it yet.
         apart: the members that can never connect to each other directly.
         impostor_count: the number of non-members that have replayed members' messages so far.
-        reset_at: the last time that a fault reset a member's connections.
+        reset_at: by host, the last time that a fault reset one of its connections.
     """
 
     streams: SimTcp
     processes: dict[str, MemberProcess]
     clone_seen_at: dict[str, int]
+    reset_at: dict[str, int]
     pending_takeovers: PendingTakeovers
     apart: tuple[str, ...]
     impostor_count: int = 0
-    reset_at: int = -1
 
     def allows(self, source: str, target: str) -> bool:
         """Return whether data can pass from host *source* to host *target*.
@@ -390,17 +390,15 @@ class MemberProcess:
             for peer in self._process.peers.connected():
                 self.on_peer_reachable(peer)
             return
-        network = self._network
-        is_reliable = not network.loss_threshold and self._world.options.network.delay_ns <= SLOW_NETWORK_NS
-        if (
-            is_reliable
-            and member.replica is not None
-            and member.incarnation == self._member_incarnation
-            and member.paused_until < self._started_at
-        ):
-            if network.reset_at < self._started_at:
+        network, count_exemption = self._network, self._world.checks.run_state.count_exemption
+        is_same = member.replica is not None and member.incarnation == self._member_incarnation
+        if is_same and member.paused_until < self._started_at:
+            if network.loss_threshold or self._world.options.network.delay_ns > SLOW_NETWORK_NS:
+                count_exemption("clone_admitted_on_bad_network")
+            elif network.reset_at.get(member.name, -1) >= self._started_at:
+                count_exemption("clone_admitted_after_reset")
+            else:
                 raise Violation("copy-admitted", f"a clone of {member.name} was admitted while {member.name} is up")
-            self._world.checks.run_state.count_exemption("clone_admitted_after_reset")
         self._world.call_later(0, self._exit)
 
     def receive(self, sender: NodeId, message: PeerMessage) -> None:

@@ -304,13 +304,13 @@ class SimTcp:
 
     # ------------------------------------------------------------------ faults
 
-    def reset_connections(self, host: str) -> bool:
-        """Reset both ends of all connections of *host*, and return whether there were any."""
+    def reset_connections(self, host: str) -> list[str]:
+        """Reset both ends of all connections of *host*, and return the hosts of those ends."""
         sockets = list(self._sockets.get(host, ()))
         for sock in sockets:
             self.fail(sock, "connection reset")
             self.fail(_peer_of(sock), "connection reset")
-        return bool(sockets)
+        return [end.host for sock in sockets for end in (sock, _peer_of(sock))]
 
     def retransmit_all(self) -> None:
         """Retransmit the undelivered segments of all connections in order, after a link has healed."""

@@ -2,10 +2,15 @@
 
 from pathlib import Path
 
+import attrs
 import pytest
 
 from huton.kv import expiry
+from huton.sim.checks.locks import blames_clocks
+from huton.sim.checks.long_commands import LongCommandsCheck
 from huton.sim.faults.generator import draw_schedule
+from huton.sim.faults.inject import inject_fault
+from huton.sim.faults.kinds import Fault
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate
 from huton.sim.schedule import change_schedule, read_schedule
@@ -25,6 +30,21 @@ def test_tiny_limits_alone_excuse_no_failure(error, is_write):
     world.now = 10 * world.options.duration_ns
     with pytest.raises(Violation, match=f"c1 got {error}"):
         world.report_unserved("c1", world.options.duration_ns, error, is_write=is_write)
+
+
+def test_a_fault_excuses_nothing_before_it_has_started():
+    faults = (Fault(id="late", do="clock_jump", at=SECOND, for_ns=SECOND, node="n1"),)
+    world = World(attrs.evolve(load("0-sweeps-among-writes", "long_commands=0.1", "clocks.drift=0"), faults=faults))
+    check = world.checks.find(LongCommandsCheck)
+    assert not blames_clocks(world)
+    with pytest.raises(Violation, match="only disturbance"):
+        check.require_fault("an election")
+
+    inject_fault(world, faults[0])
+
+    check.require_fault("an election")
+    assert blames_clocks(world)
+    assert world.checks.run_state.exemptions == {"long_command_after_fault": 1, "lease_after_clock_fault": 1}
 
 
 @pytest.mark.slow
