@@ -64,8 +64,8 @@ def driver_reply(server: Server) -> None:
 
 
 def checkpoint(server: Server) -> None:
-    """Write a checkpoint. The check assumes that it does not overtake the write of a new term."""
-    if server.memory.hard_state == server.disk.hard_state and not server.raft.is_restoring:
+    """Write a checkpoint, which may overtake the pending writes to the log."""
+    if not server.raft.is_restoring:
         server.checkpoint = server.raft.applied
         server.step(events.Checkpointed(server.checkpoint))
 

@@ -230,6 +230,7 @@ class Server:
                 self._record_message(effect.to, effect.message)
             case effects.Apply(first_index=first, entries=entries):
                 require(first == self.applied + 1, "entries are applied in order")
+                require(self.disk.hard_state.term == self.raft.current_term, "entries are applied in a durable term")
                 self.applied += len(entries)
                 self.world.add("applied", *((self.id, at, entry.term) for at, entry in enumerate(entries, first)))
                 self.replies.append(events.Applied(self.applied))
