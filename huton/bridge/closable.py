@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 import huton.bridge.exit_handlers  # noqa: F401  # registers its handler
 from huton.backend.simulation_hook import simulated_process
 from huton.base.declined import DECLINED, Declined
-from huton.base.lazy_imports import delaying_forks, run_imports
 from huton.storage.mapped.closed import ClosedState, load_closed_state
+from huton.system.imports import delaying_forks, run_imports
 
 if TYPE_CHECKING:
     from huton.api.node import Node

@@ -281,8 +281,8 @@ print(bucket.increment("n"))
 @pytest.mark.slow
 def test_fork_waits_for_the_imports_of_another_thread(path: Path) -> None:
     code = """
-import concurrent.futures.thread, huton.base.lazy_imports
-huton.base.lazy_imports.FORK_DELAY_MAX_S = 600
+import concurrent.futures.thread, huton.system.imports
+huton.system.imports.FORK_DELAY_MAX_S = 600
 started = threading.Event()
 during_import = started.set
 (writer := threading.Thread(target=bucket.increment, args=["n"])).start()

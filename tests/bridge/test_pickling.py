@@ -254,7 +254,7 @@ def test_every_error_survives_pickling() -> None:
     for kind in kinds:
         parameters = inspect.signature(kind).parameters if inspect.isfunction(kind.__init__) else {}
         required = [name for name, each in parameters.items() if each.default is each.empty]
-        error = kind(*required or ["message"])
+        error = kind(5) if kind is huton.tasks.Retry else kind(*required or ["message"])
         error.attempts = 7
         error.add_note("note")
 

@@ -28,8 +28,8 @@ pytestmark = pytest.mark.real_time
 NO_RUNNING_NODE: Final = {"agent", "demo", "keygen", "recover", "restore"}
 """The commands that start nodes, need none, or that need them to be stopped."""
 
-TESTED_ELSEWHERE: Final = {"ui", "worker"}
-"""The commands that serve until they are interrupted."""
+TESTED_ELSEWHERE: Final = {"ui", "worker", "tasks workers", "tasks schedules"}
+"""The commands that serve until they are interrupted, or that need a running worker."""
 
 PATIENT: Final = {"request_timeout": DEADLINE_S, "election_timeout": DEADLINE_S}
 """Only the steps change the leader."""
@@ -61,6 +61,9 @@ STEPS: Final[list[tuple[str, str, dict[str, Any]]]] = [
     ("tasks runs", "  mail  failed", {"task": "mail"}),
     ("tasks retry --all", "retried 1 run\n", {"retried": 1}),
     (f"tasks show {1:032}", "  ready\n", {"status": "ready"}),
+    (f"tasks send {1:032} paid true", "sent 'paid'\n", {"sent": "paid"}),
+    ("tasks pause", "paused the queue 'default'\n", {"paused": "default"}),
+    ("tasks resume", "resumed the queue 'default'\n", {"resumed": "default"}),
     (f"tasks cancel {1:032}", "cancelled 1 run\n", {"cancelled": 1}),
     (f"tasks delete {1:032}", "deleted 1 run\n", {"deleted": 1}),
     ("members add {b} --learner", "added b as a learner\n", {"added": "b", "learner": True}),

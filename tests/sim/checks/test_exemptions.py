@@ -6,6 +6,8 @@ import attrs
 import pytest
 
 from huton.kv import expiry
+from huton.replica import Send
+from huton.sim.checks.exemptions import FailureCauses
 from huton.sim.checks.locks import blames_clocks
 from huton.sim.checks.long_commands import LongCommandsCheck
 from huton.sim.faults.generator import draw_schedule
@@ -16,6 +18,7 @@ from huton.sim.runner import simulate
 from huton.sim.schedule import change_schedule, read_schedule
 from huton.sim.violation import Violation
 from huton.sim.world import World
+from huton.wire import OutcomeStatus, WriteAnswers, WriteOutcome
 
 SCHEDULES = Path(__file__).parents[3] / "sim" / "schedules"
 
@@ -48,17 +51,25 @@ def test_a_fault_excuses_nothing_before_it_has_started():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("name", "exemption"),
-    [
-        pytest.param("7341953-read-queue-stays-full", "leader_read_queue_full", marks=pytest.mark.long),
-        ("7320087-session-evicted-during-retries", "session_evicted_during_retries"),
-    ],
-)
-def test_failure_with_an_observed_cause_is_counted(name, exemption):
-    report = simulate(load(name))
+@pytest.mark.long
+def test_failure_with_an_observed_cause_is_counted():
+    report = simulate(load("7341953-read-queue-stays-full"))
     assert report.failure is None, report.evidence
-    assert report.exemptions[exemption] > 0
+    assert report.exemptions["leader_read_queue_full"] > 0
+
+
+def test_an_expired_session_needs_an_omitted_outcome_and_an_eviction():
+    world = World(load("7320087-session-evicted-during-retries"))
+    causes = world.checks.find(FailureCauses)
+    world.now, world.healed = SECOND, True
+    omitted = WriteAnswers(epoch=1, answers=((1, WriteOutcome(OutcomeStatus.APPLIED)),))
+    causes.on_send(world.members["n1"], Send("n2", omitted))
+    assert causes.find_exemption(SECOND, "SessionExpired", is_write=True) is None
+
+    world.checks.run_state.ended_session_used_at = 2 * SECOND
+
+    assert causes.find_exemption(SECOND, "SessionExpired", is_write=True) == "session_evicted_during_retries"
+    assert causes.find_exemption(SECOND + 1, "SessionExpired", is_write=True) is None
 
 
 @pytest.mark.slow
