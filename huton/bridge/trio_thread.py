@@ -404,6 +404,8 @@ async def enter_block(manager: _Closable) -> None:
     await manager.__aenter__()
     if trio.current_effective_deadline() == -inf:
         manager.close()
+    elif (register := on_discard.get()) is not None:  # The caller's cancellation may be on its way.
+        register(manager.close)
 
 
 class GeneratorProxy(Generic[T]):

@@ -7,12 +7,13 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import trio
 
 import huton
-from huton.bridge.trio_thread import LoopCall, TrioLoop
+from huton.bridge.trio_thread import LoopCall, TrioLoop, enter_block
 from huton.sync import open_node
 from tests.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S
@@ -98,3 +99,14 @@ def test_crashed_loop_is_replaced(tmp_path: Path) -> None:
         with open_node(single_node_config(tmp_path / "2")) as node:
             node.wait_ready(timeout=DEADLINE_S)
         loop.release()
+
+
+def test_a_block_is_closed_if_its_caller_stops_waiting_after_it_was_entered():
+    manager = mock.MagicMock()
+    call = LoopCall(lambda: enter_block(manager), lambda: None)
+    trio.run(call.run)
+    assert not manager.close.called
+
+    call.abandon()
+
+    assert manager.close.called

@@ -33,7 +33,9 @@ LONG = 100_000
 @contextmanager
 def no_reference_cycles() -> Iterator[None]:
     """Fail if the block leaves large byte strings in reference cycles."""
-    gc.collect()
+    for _ in range(5):  # A finalizer of an earlier test's garbage can leave more garbage.
+        if not gc.collect():
+            break
     gc.disable()
     try:
         yield
