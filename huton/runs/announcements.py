@@ -1,6 +1,6 @@
 """How a worker shows that it is alive: it subscribes to one channel for each of its queues, whose name describes it.
 
-Nobody publishes on these channels. Subscriptions are not replicated and end with their connection, so they cost no
+These channels carry no messages. Subscriptions are not replicated and end with their connection, so they cost no
 write, and need no expiry. A reader asks all members for their channels. Workers of version 0.4 announce nothing.
 """
 

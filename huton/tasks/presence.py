@@ -21,7 +21,7 @@ RETRY_S: Final = 5.0
 @contextmanager
 def presence(application: Application, queues: Sequence[str], concurrency: int) -> Iterator[None]:
     """Announce a worker for the duration of the block. This never delays or stops the worker."""
-    if is_simulated():  # Nobody could read the announcement.
+    if is_simulated():  # A simulation has no reader for the announcement.
         yield
         return
     connection, stop, now = application.connection, threading.Event(), time.time()

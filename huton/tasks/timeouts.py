@@ -41,7 +41,7 @@ from huton.tasks.subtasks import is_busy, is_huton
 __all__ = ["Timeouts"]
 
 EXPIRED_MAX: Final = 500
-"""How many timeouts may expire in a run that waits again. Each leaves a record, and a loop could poll for ever."""
+"""How many timeouts may expire in a run that waits again. Each leaves a record, and a loop could poll forever."""
 
 SUSPENSION: Final = 2
 """The middle of a suspension's ``Order``."""
