@@ -192,7 +192,10 @@ def crash_once() -> tuple[int, int]:
     if not Path("crashed").exists():
         Path("crashed").touch()
         os._exit(1)
-    return os.getpid(), subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"]).pid
+    code = "import os, time; print(os.getpid(), flush=True); time.sleep(600)"
+    program = subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE)
+    # Under Wine, a process that is killed while it starts can hang in the loader, so wait until it runs.
+    return os.getpid(), int(program.stdout.readline())
 
 
 def worker_survives_a_crash_and_reloads() -> None:
