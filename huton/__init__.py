@@ -35,9 +35,9 @@ if TYPE_CHECKING:
     from huton.api.collections.views_and_transactions import TransactionRanking as TransactionRanking
     from huton.api.collections.views_and_transactions import TransactionSet as TransactionSet
     from huton.api.locks import Lock as Lock
-    from huton.api.memoize import AsyncMemoized as AsyncMemoized
-    from huton.api.memoize import Memoized as Memoized
-    from huton.api.memoize import Memoizer as Memoizer
+    from huton.api.memoize.decorator import AsyncMemoized as AsyncMemoized
+    from huton.api.memoize.decorator import Memoized as Memoized
+    from huton.api.memoize.decorator import Memoizer as Memoizer
     from huton.api.mirror import Mirror as Mirror
     from huton.api.node import Node as Node
     from huton.api.open import connect as connect
@@ -138,7 +138,7 @@ _HOMES = {
     "Address": "huton.config",
     "AddressUnavailable": "huton.errors",
     "AdminRequestRefused": "huton.errors",
-    "AsyncMemoized": "huton.api.memoize",
+    "AsyncMemoized": "huton.api.memoize.decorator",
     "AutopilotStatus": "huton.backend.monitoring.status",
     "BackupStatus": "huton.backend.monitoring.status",
     "BackupUnavailable": "huton.errors",
@@ -186,8 +186,8 @@ _HOMES = {
     "MemberRemoved": "huton.errors",
     "MemberReport": "huton.backend.monitoring.status",
     "MemberStatus": "huton.backend.monitoring.status",
-    "Memoized": "huton.api.memoize",
-    "Memoizer": "huton.api.memoize",
+    "Memoized": "huton.api.memoize.decorator",
+    "Memoizer": "huton.api.memoize.decorator",
     "Message": "huton.api.subscriptions",
     "MessagesLost": "huton.errors",
     "Metrics": "huton.backend.monitoring.metrics",

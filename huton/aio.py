@@ -104,7 +104,7 @@ from huton.kv.machine import KeyValue
 from huton.kv.queues.reads import QueueCounts
 
 if TYPE_CHECKING:
-    from huton.api.memoize import Memoizer
+    from huton.api.memoize.decorator import Memoizer
 
 # Without ``open``, so that a star import does not hide the built-in function.
 __all__ = [

@@ -51,7 +51,7 @@ from huton.api.watch import Watch
 from huton.base.public import public
 
 if TYPE_CHECKING:
-    from huton.api.memoize import Memoizer
+    from huton.api.memoize.decorator import Memoizer
 
 __all__ = ["CodedBucket", "CodedBucketView", "CodedTransactionBucket", "CodedWatch"]
 

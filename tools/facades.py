@@ -174,7 +174,7 @@ CONVERTED_ARGUMENTS: Final = {"keys": "keys_bytes(keys)", "items": "item_bytes(i
 
 TYPING_IMPORTS: Final = """
 if TYPE_CHECKING:
-    from huton.api.memoize import Memoizer
+    from huton.api.memoize.decorator import Memoizer
 """
 
 IMPORT_ON_DEMAND: Final = "from huton.base.lazy_imports import import_for_annotations, import_on_demand\n"

@@ -14,7 +14,7 @@ import attrs
 import msgspec
 
 from huton.api.arguments import Items, Key, item_bytes, key_bytes
-from huton.api.pydantic_models import dump_model
+from huton.api.values.pydantic_models import dump_model
 from huton.backend.changes import Batch, Change, K
 from huton.base.public import public
 from huton.errors import InvalidRequest

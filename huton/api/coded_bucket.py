@@ -39,7 +39,7 @@ from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
 
 if TYPE_CHECKING:
-    from huton.api.memoize import Memoizer
+    from huton.api.memoize.decorator import Memoizer
 
 __all__ = ["CodedBucket", "CodedBucketView", "CodedTransactionBucket", "CodedWatch"]
 

@@ -25,10 +25,10 @@ from huton.errors import ConfigError, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.node.adoption import check_cluster_id, check_stored_cluster, open_storage
+from huton.node.backups.restore import check_restore, read_origin, save_origin
 from huton.node.core import NodeCore
 from huton.node.credentials_file import CredentialsFile, warn_if_clients_can_join
 from huton.node.key_file import load_cluster_keys
-from huton.node.restore import check_restore, read_origin, save_origin
 from huton.node.system import system_env
 from huton.node.transport.listener import listen, watch_address, wrap_tls
 from huton.peers import AddressBook
@@ -85,7 +85,7 @@ async def open_embedded(
         try:
             download = None
             if must_fetch:
-                from huton.node.restore_source import fetch_restore
+                from huton.node.backups.restore_source import fetch_restore
 
                 download = await fetch_restore(config, env, storage, restore_time_ms)
             elif isinstance(config.restore, Path) and storage.cluster_info is None:

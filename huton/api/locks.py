@@ -24,7 +24,7 @@ from huton.errors import InvalidRequest, LockLost, LockTaken
 from huton.eventloop.thread_guard import Closed, ThreadGuard
 from huton.kv.commands import Acquire
 from huton.kv.coordination.semaphores import AcquirePermit
-from huton.node.error_log import ErrorLog
+from huton.node.logs.errors import ErrorLog
 
 __all__ = ["Lock", "LockAcquisition", "LockBlock", "as_leadership_term", "leadership_terms"]
 

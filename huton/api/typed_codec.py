@@ -1,6 +1,6 @@
 """The codec of a bucket with ``type=``.
 
-It writes what msgspec writes. If that does not decode to the same value, it adds a patch (see ``value_patches``) where
+It writes what msgspec writes. If that does not decode to the same value, it adds a patch (see ``values.patches``) where
 other readers ignore it. A program that rewrites the value without knowing about patches leaves no patch in effect.
 ``docs/formats.md`` describes the bytes.
 """
@@ -20,9 +20,9 @@ from typing import Any, Final
 import attrs
 import msgspec
 
-from huton.api.exact_values import find_patch
-from huton.api.pydantic_models import dump_model, is_model, load_model
-from huton.api.value_patches import Patcher, essential, is_same
+from huton.api.values.exact import find_patch
+from huton.api.values.patches import Patcher, essential, is_same
+from huton.api.values.pydantic_models import dump_model, is_model, load_model
 
 __all__ = ["cached_typed_codec", "is_checked_class"]
 

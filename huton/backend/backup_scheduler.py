@@ -33,7 +33,7 @@ from huton.kv.backup_schedule import (
     read_schedule,
 )
 from huton.kv.results import ChangeResult
-from huton.node.backup_directory import BackupFile
+from huton.node.backups.directory import BackupFile
 
 __all__ = ["BackupScheduler", "BackupTarget"]
 

@@ -38,7 +38,7 @@ from huton.kv.commands import Acquire
 from huton.kv.queries import Query, ReadContext
 from huton.node.admin import MembershipAdmin
 from huton.node.backend import ReactorBackend, TaskBackend
-from huton.node.backup import stream_backup
+from huton.node.backups.online import stream_backup
 from huton.node.core import NodeCore
 from huton.node.interface import Core
 from huton.node.lifecycle import run_in_background

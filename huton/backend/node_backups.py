@@ -13,13 +13,13 @@ from huton.backend.backup_scheduler import BackupScheduler, BackupTarget
 from huton.backend.local import LocalBackend
 from huton.base.object_url import archive_name, parse_object_url
 from huton.config import Config
-from huton.node.archive_host import NodeShipperHost
-from huton.node.archive_store import open_store
-from huton.node.backup_directory import BackupDirectory
-from huton.node.backup_markers import MarkedDirectory, Markers
-from huton.node.backup_objects import BackupObjects
+from huton.node.backups.archive_host import NodeShipperHost
+from huton.node.backups.archive_store import open_store
+from huton.node.backups.directory import BackupDirectory
+from huton.node.backups.markers import MarkedDirectory, Markers
+from huton.node.backups.objects import BackupObjects
+from huton.node.backups.restore import Origin
 from huton.node.driver import ReplicaDriver
-from huton.node.restore import Origin
 from huton.storage.interface import Storage
 
 __all__ = ["NodeBackups"]

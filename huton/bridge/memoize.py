@@ -8,7 +8,7 @@ from typing import TypeVar
 
 import attrs
 
-from huton.api.memoize import AsyncRunner, BlockingRunner
+from huton.api.memoize.decorator import AsyncRunner, BlockingRunner
 from huton.bridge import asyncio, threads
 from huton.bridge.trio_thread import Loop
 from huton.bridge.write_behind import finish_at_exit

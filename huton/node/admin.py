@@ -27,7 +27,7 @@ from huton.errors import (
     StorageFull,
 )
 from huton.node.driver import ReplicaDriver
-from huton.node.error_log import ErrorLog
+from huton.node.logs.errors import ErrorLog
 from huton.raft.effects import ChangeFinished, FailureReason
 from huton.raft.events import ChangeMembers, TransferLeadership
 from huton.raft.membership import MEMBERSHIP_CHANGES_SINCE

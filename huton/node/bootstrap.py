@@ -43,8 +43,8 @@ from huton.config import Config
 from huton.errors import StorageError, WrongCluster
 from huton.eventloop.env import Env
 from huton.eventloop.wakeup import Wakeup
-from huton.node.error_log import ErrorLog
-from huton.node.restore import restored_state
+from huton.node.backups.restore import restored_state
+from huton.node.logs.errors import ErrorLog
 from huton.raft.types import Configuration, Member, MemberRole, NodeId
 from huton.storage.interface import ClusterInfo, Storage
 from huton.wire import BootstrapMessage, Hello, member_name

@@ -30,10 +30,10 @@ from huton.node.clock_store import ClockStore, StateAt
 from huton.node.cross_thread import CrossThreadReader, GuardedStorage
 from huton.node.direct_reads import DirectReads
 from huton.node.driver import ReplicaDriver
-from huton.node.event_log import EventLog
-from huton.node.job_admission import JobAdmission, RefusalLog
+from huton.node.jobs.admission import JobAdmission, RefusalLog
 from huton.node.key_file import ClusterKeys
-from huton.node.outage_log import OutageLogger
+from huton.node.logs.events import EventLog
+from huton.node.logs.outages import OutageLogger
 from huton.node.read_snapshots import ReadSnapshot, ReadSnapshots
 from huton.node.readiness import ReadinessLogger, not_ready_reason
 from huton.node.recovery.rejoin import required_cluster_id, set_data_aside

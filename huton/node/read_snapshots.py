@@ -15,7 +15,7 @@ from huton.errors import Overloaded, ViewExpired
 from huton.eventloop.env import Clock
 from huton.eventloop.thread_guard import Closed, ThreadGuard
 from huton.eventloop.wakeup import Wakeup
-from huton.node.error_log import ErrorLog
+from huton.node.logs.errors import ErrorLog
 from huton.statemachine import StateReader
 from huton.storage.interface import LiveState, PinnedState
 

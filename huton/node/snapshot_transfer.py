@@ -19,7 +19,7 @@ from huton.errors import FrameError, RemoteError, StorageError
 from huton.eventloop.env import Env, Offload
 from huton.eventloop.wakeup import Wakeup
 from huton.node.driver import ReplicaDriver
-from huton.node.error_log import format_error
+from huton.node.logs.errors import format_error
 from huton.node.snapshot_stream import (
     CHUNK_TIMEOUT_S,
     DISK_TIMEOUT_S,

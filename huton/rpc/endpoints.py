@@ -15,7 +15,7 @@ from huton.base.keys import KeyContext, explain_key_failure
 from huton.config import parse_address
 from huton.errors import ConfigError, HutonError, NoLeader, NotCertified
 from huton.eventloop.env import Clock, Network
-from huton.node.error_log import connect_failure_reason
+from huton.node.logs.errors import connect_failure_reason
 from huton.node.transport.names import follow_names
 from huton.rpc.blocking_client import LINK_TIMEOUT_S, BlockingClient, Connection
 from huton.rpc.client import RECEIVE_BYTES, RpcClient

@@ -22,9 +22,10 @@ import trio
 import trio.testing
 
 from huton import aio, sync
-from huton.api import iteration, memoize
+from huton.api import iteration
 from huton.api.collections import pages
 from huton.api.interrupt_cleanup import _GuardedExit
+from huton.api.memoize import decorator as memoize
 from huton.api.queues.consumer import log as queue_log
 from huton.api.queues.queue import Queue
 from huton.backend.simulation_hook import simulated_process

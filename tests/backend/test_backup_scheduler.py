@@ -15,7 +15,7 @@ import trio
 
 import huton
 from huton.backend import backup_scheduler
-from huton.node import backup_directory
+from huton.node.backups import directory as backup_directory
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
 

@@ -9,7 +9,7 @@ import pytest
 
 import huton
 from huton.base.object_url import ObjectUrl, parse_object_url
-from huton.node import object_store
+from huton.node.backups import object_store
 from tests.support.agents import free_addresses
 
 

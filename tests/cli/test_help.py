@@ -19,9 +19,9 @@ import huton.cli.commands.agent
 import huton.cli.commands.keygen
 import huton.cli.demo.tour
 import huton.kv.backup
-import huton.node.object_store
+import huton.node.backups.object_store
+import huton.node.backups.restore
 import huton.node.recovery.force_new_cluster
-import huton.node.restore
 import huton.server.agent
 import huton.tasks.command
 from huton.cli import main
@@ -53,8 +53,8 @@ def stub_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(huton.kv.backup, "BackupReader", reach)
     monkeypatch.setattr(huton.node.recovery.force_new_cluster, "open_salvaged_directories", reach)
     # The URLs in the examples must never reach a real storage client.
-    monkeypatch.setattr(huton.node.object_store.ObjectStore, "__init__", reach)
-    monkeypatch.setattr(huton.node.restore, "observe_restores", lambda _: None)
+    monkeypatch.setattr(huton.node.backups.object_store.ObjectStore, "__init__", reach)
+    monkeypatch.setattr(huton.node.backups.restore, "observe_restores", lambda _: None)
     monkeypatch.setattr(huton.api.embedded, "open_embedded", reach)
     monkeypatch.setattr(huton.server.agent, "run_agent", reach)
     monkeypatch.setattr(huton.cli.demo.tour, "run_demo", reach)

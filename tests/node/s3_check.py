@@ -25,9 +25,9 @@ import huton
 from huton.backend import backup_scheduler
 from huton.base.object_url import parse_object_url
 from huton.cli.client.http_client import HttpClient
-from huton.node import object_store
-from huton.node.backup_lineage import list_backups
-from huton.node.backup_objects import OWNER, BackupObjects
+from huton.node.backups import object_store
+from huton.node.backups.lineage import list_backups
+from huton.node.backups.objects import OWNER, BackupObjects
 from tests.support.agents import free_addresses
 from tests.support.command import huton as run_command
 from tests.support.s3 import BUCKET, KEY_ID, SECRET, FaultyProxy, open_bucket, run_s3_server
@@ -42,9 +42,9 @@ OLD_NAME: Final = "huton-00000000-20200101T000000Z-1.backup"
 LATER_NAME: Final = "huton-00000000-20210101T000000Z-2.backup"
 
 PATIENT_HUTON: Final = f"""
-import runpy, huton.node.object_store
-huton.node.object_store.REQUEST_TIMEOUT_S = {10 * DEADLINE_S}
-huton.node.object_store.RETRY_PERIOD_S = huton.node.object_store.RETRIES_MAX = 0
+import runpy, huton.node.backups.object_store
+huton.node.backups.object_store.REQUEST_TIMEOUT_S = {10 * DEADLINE_S}
+huton.node.backups.object_store.RETRY_PERIOD_S = huton.node.backups.object_store.RETRIES_MAX = 0
 runpy.run_module("huton", run_name="__main__")
 """
 """The ``huton`` command, with S3 requests that do not time out during a test, and are not repeated."""

@@ -53,7 +53,7 @@ IO_MODULES: Final = (
         "backend/leases/lock_tasks.py",
         "backend/write_behind.py",
         "eventloop/wakeup.py",
-        "node/error_log.py",
+        "node/logs/errors.py",
     ),
     *("api/queues/consumer.py", "api/queues/periodic.py", "api/queues/slots.py", "api/queues/worker.py"),
     # The simulator uses ``Job`` and ``ending_after``, but not the block and the waits that need trio.

@@ -11,7 +11,9 @@ import pytest
 
 from huton.backend import backup_scheduler
 from huton.base.object_url import ObjectUrl
-from huton.node import archive_store, backup_directory, backup_objects, restore, restore_source
+from huton.node.backups import archive_store, restore, restore_source
+from huton.node.backups import directory as backup_directory
+from huton.node.backups import objects as backup_objects
 from tests.support.waiting import DEADLINE_S
 
 URL = "s3://bucket/prefix"

@@ -18,7 +18,7 @@ from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton.kv.backup import BackupReader
 from huton.kv.backup_schedule import ClaimBackup, ScheduleRecord, read_schedule
 from huton.kv.commands import COMMAND_SINCE
-from huton.node.backup_directory import BackupFile
+from huton.node.backups.directory import BackupFile
 from huton.testing import Cluster, simulate
 from huton.testing.simulated_node import VirtualClock
 

@@ -30,7 +30,7 @@ from huton.kv.queries import ReadyAtQuery
 from huton.kv.queues.commands import TakeJobs
 from huton.kv.queues.fields import FAIR_TRIES_SINCE, QUEUES_SINCE
 from huton.kv.results import SettleResult, TakeResult
-from huton.node.error_log import ErrorLog
+from huton.node.logs.errors import ErrorLog
 from huton.replica.write_types import RetriedCommand
 
 __all__ = ["Consumer", "log"]

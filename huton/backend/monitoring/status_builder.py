@@ -29,9 +29,9 @@ from huton.kv.keyspace import bucket_counts
 from huton.kv.queues.reads import QueueCounts, queue_counts, scan_queue_names
 from huton.kv.size_limit import limited_buckets
 from huton.node.core import NodeCore
-from huton.node.event_log import describe_decision
 from huton.node.histogram import BOUNDS_NS, LatencyHistogram
 from huton.node.interface import Core
+from huton.node.logs.events import describe_decision
 from huton.raft.types import Member, MemberRole, NodeId
 from huton.statemachine import StateReader
 from huton.wire import AdminReply, member_name

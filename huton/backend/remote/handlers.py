@@ -50,7 +50,7 @@ from huton.kv.queries import ReadContext, decode_query
 from huton.kv.queues.fields import QueueName
 from huton.node.backend import ReactorBackend, TaskBackend
 from huton.node.core import NodeCore
-from huton.node.error_log import ErrorLog
+from huton.node.logs.errors import ErrorLog
 from huton.node.read_snapshots import ReadSnapshot
 from huton.node.system import accept_with_retry, stream_from_socket
 from huton.node.transport.handshake_policy import rpc_clients_max

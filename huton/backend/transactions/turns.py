@@ -27,7 +27,7 @@ from huton.backend.leases.lock_lease import LockLease
 from huton.errors import HutonError, InvalidRequest
 from huton.kv.commands import Acquire
 from huton.kv.queries import TurnsQuery
-from huton.node.error_log import ErrorLog
+from huton.node.logs.errors import ErrorLog
 
 __all__ = ["POLL_INTERVAL_NS", "Turn", "Turns"]
 

@@ -136,8 +136,8 @@ def agent(
     if bootstrap and expect not in (None, 1):
         raise click.UsageError(f"--bootstrap means --expect 1 and conflicts with --expect {expect}: pass only one")
     # Imported here so that the other commands do not load trio, lmdb and the node.
+    from huton.node.backups.restore import observe_restores
     from huton.node.key_file import load_cluster_keys
-    from huton.node.restore import observe_restores
     from huton.server.agent import ListenAddresses, run_agent
     from huton.server.tls_reload import CertificateFiles
 

@@ -67,7 +67,7 @@ interrupted.""",
 def backup(client: NodeClient, *, file: Path | str, verify: bool, local: bool, as_json: bool) -> None:
     """Back up the cluster's data to FILE, which may be a URL in object storage; '-' is standard output."""
     if isinstance(file, str):
-        from huton.node.object_store import is_temporary  # slow to import
+        from huton.node.backups.object_store import is_temporary  # slow to import
 
         url = parse_object_url(file)
         if ARCHIVE_NAME.fullmatch(url.name):
@@ -109,8 +109,8 @@ def _upload(client: NodeClient, local: bool, url: ObjectUrl, copy: BinaryIO) -> 
     """Write a backup to the empty file *copy*, verify it, and upload it. Return its summary."""
     import trio  # slow to import
 
-    from huton.node.backup_directory import backup_name
-    from huton.node.object_store import ObjectStore
+    from huton.node.backups.directory import backup_name
+    from huton.node.backups.object_store import ObjectStore
 
     def write(chunks: Iterable[bytes]) -> dict[str, Any]:
         copy.seek(0)
@@ -132,8 +132,8 @@ def _verify_object(url: ObjectUrl, copy: BufferedRandom) -> dict[str, Any]:
     """Download the backup that *url* selects to the empty file *copy*, verify it, and return its summary."""
     import trio  # slow to import
 
-    from huton.node.backup_lineage import select_backup
-    from huton.node.object_store import ObjectStore
+    from huton.node.backups.lineage import select_backup
+    from huton.node.backups.object_store import ObjectStore
 
     async def download() -> None:
         async with aclosing(store.download(name)) as parts:

@@ -86,7 +86,7 @@ def restore(
     """Restore SOURCE: a file, '-' for standard input, or a URL. A directory or a prefix selects its latest state."""
     import trio  # slow to import
 
-    from huton.node.restore import observe_restores
+    from huton.node.backups.restore import observe_restores
 
     if at is not None and list_only:
         raise click.UsageError("--at cannot be used with --list")
@@ -151,9 +151,9 @@ async def _restore(config: Config, time_ms: int | None) -> tuple[str | None, str
 async def _list(source: Path | str) -> list[dict[str, str]]:
     """Return each backup in *source* and each range of an archive, oldest first."""
     from huton.archive.catalog import format_time
-    from huton.node.archive_store import open_store, read_catalogs
-    from huton.node.backup_lineage import list_backups
-    from huton.node.restore import restore_error
+    from huton.node.backups.archive_store import open_store, read_catalogs
+    from huton.node.backups.lineage import list_backups
+    from huton.node.backups.restore import restore_error
 
     store, name = open_store(source)
     try:

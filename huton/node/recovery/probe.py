@@ -13,8 +13,8 @@ from huton.base.keys import explain_key_failure
 from huton.config import Config, Tls
 from huton.errors import ConfigError, NameTaken, RemoteError
 from huton.eventloop.env import Env
-from huton.node.error_log import connect_failure_reason
 from huton.node.key_file import load_cluster_keys
+from huton.node.logs.errors import connect_failure_reason
 from huton.node.system import system_env
 from huton.node.transport.frames import expect_payload, next_frame
 from huton.node.transport.handshake_policy import make_peer_auth

@@ -9,7 +9,7 @@ from typing import Final, NoReturn
 from huton.errors import NoRoom, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.wakeup import Wakeup
-from huton.node.error_log import ErrorLog
+from huton.node.logs.errors import ErrorLog
 from huton.peers import AddressBook
 from huton.raft.types import Member
 from huton.storage.interface import Storage

@@ -21,7 +21,7 @@ from huton.errors import ConfigError, RemoteError
 from huton.eventloop.env import Env, PausingListener
 from huton.eventloop.polled_stream import PolledStream
 from huton.eventloop.reactor import Reactor, ReactorWakeup
-from huton.node.error_log import connect_failure_reason, format_error, format_error_types
+from huton.node.logs.errors import connect_failure_reason, format_error, format_error_types
 from huton.peers import Close, Detach, Dial, Flush, PeerConnection, PeerReport, Peers, SaveAddresses
 from huton.peers.outgoing import DIAL_TIMEOUT_NS
 from huton.raft.types import Member, NodeId

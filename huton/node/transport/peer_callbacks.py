@@ -11,7 +11,7 @@ from huton.errors import NameTaken, OutdatedCopy, RemoteError, RunsElsewhere
 from huton.node.admin import AdminRequests
 from huton.node.bootstrap import BootstrapDriver
 from huton.node.driver import ReplicaDriver
-from huton.node.event_log import EventLog
+from huton.node.logs.events import EventLog
 from huton.node.transport.handshake_policy import HandshakePolicy
 from huton.node.transport.redis_ports import RedisPorts
 from huton.raft.types import NodeId

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from huton.node.event_log import describe_decision
+from huton.node.logs.events import describe_decision
 from huton.raft.configurations import BANNED_MAX, DECISIONS_MAX, decode_configuration, encode_configuration
 from huton.raft.events import ChangeMembers
 from huton.raft.types import Configuration, Decision, DecisionKind, Member, MemberRole

@@ -13,7 +13,7 @@ from huton.backend.remote import waiters
 from huton.kv.commands import encode_command
 from huton.kv.queues.commands import PutJobs, TakeJobs
 from huton.kv.queues.state import QUEUE_NAMESPACE
-from huton.node import job_handoff
+from huton.node.jobs import handoff as job_handoff
 from huton.node.request_waiters import WriteWaiters
 from tests.node.cluster import local_cluster
 from tests.support.waiting import DEADLINE_S, until

@@ -24,8 +24,8 @@ from uuid import UUID  # noqa: TID251  # used only as a type
 import attrs
 import msgspec
 
-from huton.api.memoize_arrays import describe_array, python_number
-from huton.api.memoize_names import (
+from huton.api.memoize.arrays import describe_array, python_number
+from huton.api.memoize.names import (
     ANALYZED_MAX,
     captured_variables,
     has_unique_code,
@@ -33,7 +33,7 @@ from huton.api.memoize_names import (
     qualified_name,
     script_of,
 )
-from huton.api.pydantic_models import is_model
+from huton.api.values.pydantic_models import is_model
 
 __all__ = ["PLAIN_TYPES", "ExactEncoder", "NoStableKey", "encode", "is_plain"]
 

@@ -18,7 +18,7 @@ from huton.errors import StorageError, ViewExpired
 from huton.eventloop import poller
 from huton.node import snapshot_transfer
 from huton.node.admin import MembershipAdmin
-from huton.node.error_log import ErrorLog, format_error
+from huton.node.logs.errors import ErrorLog, format_error
 from huton.node.read_snapshots import ReadSnapshot
 from huton.node.system import system_env
 from huton.peers import PeerConnection, Peers

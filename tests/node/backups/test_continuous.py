@@ -35,7 +35,7 @@ SETTINGS = {"backup_log_interval": 0.1, "backup_interval": 300 * 86_400}
 @pytest.fixture(autouse=True)
 def _storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("huton.node.restore._observer", [lambda _step, file: nullcontext(file)])
+    monkeypatch.setattr("huton.node.backups.restore._observer", [lambda _step, file: nullcontext(file)])
     use_memory_store(monkeypatch)
     Path("backups").mkdir()
 

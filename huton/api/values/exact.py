@@ -1,4 +1,4 @@
-"""Convert a value to JSON types and a patch, from which it comes back equal. See ``value_patches``."""
+"""Convert a value to JSON types and a patch, from which it comes back equal. See ``patches``."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import json
 from contextlib import suppress
 from typing import Any, Literal
 
-from huton.api.pydantic_models import dump_model, is_model
-from huton.api.value_classes import Unstorable, layout_of
-from huton.api.value_patches import Patcher, is_same, to_scalar
-from huton.api.value_types import check_keys, conform, from_json, to_json
+from huton.api.values.classes import Unstorable, layout_of
+from huton.api.values.declared_types import check_keys, conform, from_json, to_json
+from huton.api.values.patches import Patcher, is_same, to_scalar
+from huton.api.values.pydantic_models import dump_model, is_model
 
 __all__ = ["Mode", "dump_exact", "find_patch", "load_exact"]
 

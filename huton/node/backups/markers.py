@@ -1,13 +1,13 @@
-"""Write one cluster's lineage markers, and find competing clusters. ``huton.node.backup_lineage`` explains both."""
+"""Write one cluster's lineage markers, and find competing clusters. ``huton.node.backups.lineage`` explains both."""
 
 from __future__ import annotations
 
 from huton.bootstrap.force_new_cluster import REVISION_BUMP
 from huton.config import Config
-from huton.node.archive_store import DirectoryStore, Store, archive_positions, read_catalogs
-from huton.node.backup_directory import BackupDirectory, BackupFile, NewFile
-from huton.node.backup_lineage import Lineage, replaces_marker, unchanged_marker
-from huton.node.restore import Origin
+from huton.node.backups.archive_store import DirectoryStore, Store, archive_positions, read_catalogs
+from huton.node.backups.directory import BackupDirectory, BackupFile, NewFile
+from huton.node.backups.lineage import Lineage, replaces_marker, unchanged_marker
+from huton.node.backups.restore import Origin
 
 __all__ = ["MarkedDirectory", "Markers"]
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from huton.errors import StorageFull
-from huton.node.job_admission import RefusalLog
+from huton.node.jobs.admission import RefusalLog
 
 
 def test_refusals_are_logged_at_most_once_a_minute(caplog):

@@ -16,9 +16,9 @@ import trio
 
 from huton.api.arguments import Key
 from huton.api.codecs import Coder
-from huton.api.memoize_keys import CallKeys, Uncacheable
-from huton.api.memoize_methods import MemoizedMethod
-from huton.api.memoize_store import Computation, ResultStore
+from huton.api.memoize.keys import CallKeys, Uncacheable
+from huton.api.memoize.methods import MemoizedMethod
+from huton.api.memoize.store import Computation, ResultStore
 from huton.base.public import public
 from huton.errors import InvalidRequest
 from huton.kv.limits import describe_value

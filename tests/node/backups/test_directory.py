@@ -15,8 +15,8 @@ import trio
 from huton.config import Config
 from huton.errors import CorruptRecord
 from huton.kv.backup import backup_blocks
-from huton.node import backup_directory
-from huton.node.backup_directory import BackupDirectory, BackupFile
+from huton.node.backups import directory as backup_directory
+from huton.node.backups.directory import BackupDirectory, BackupFile
 from huton.system import files
 from tests.storage.dict_state import DictState
 from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # an autouse fixture

@@ -16,7 +16,7 @@ from huton.errors import CommandFailed, StorageError
 from huton.kv.commands import TransactionCommand, decode_command, encode_command
 from huton.kv.queues.commands import PutJobs
 from huton.kv.queues.state import QUEUE_NAMESPACE, read_queue
-from huton.node.job_admission import CHECKED_TAGS
+from huton.node.jobs.admission import CHECKED_TAGS
 from huton.replica import ClientWrite, Replica, WriteSource
 
 __all__ = ["JobHandoff"]

@@ -1,6 +1,6 @@
 """Backups under a prefix in object storage: upload and prune scheduled ones.
 
-Every node uploads its backups, even to a shared prefix. ``huton.node.backup_lineage`` decides which is the latest.
+Every node uploads its backups, even to a shared prefix. ``huton.node.backups.lineage`` decides which is the latest.
 A node that restores from its own ``backup_url`` also writes its id to the object ``OWNER``. That lets only one of two
 simultaneous restores succeed, and ends the backups of a replaced node of huton 0.4.
 """
@@ -15,11 +15,11 @@ from typing import Final
 from huton.base.object_url import parse_object_url
 from huton.config import Config
 from huton.errors import StorageError
-from huton.node.backup_directory import BackupDirectory, BackupFile, expired_backups
-from huton.node.backup_lineage import ListedBackup, list_backups
-from huton.node.backup_markers import Markers
-from huton.node.object_store import ObjectStore
-from huton.node.restore import Origin
+from huton.node.backups.directory import BackupDirectory, BackupFile, expired_backups
+from huton.node.backups.lineage import ListedBackup, list_backups
+from huton.node.backups.markers import Markers
+from huton.node.backups.object_store import ObjectStore
+from huton.node.backups.restore import Origin
 from huton.storage.directory import SNAPSHOTS_DIRECTORY
 
 __all__ = ["BackupObjects", "staging_directory"]

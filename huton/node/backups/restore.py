@@ -17,8 +17,8 @@ from huton.bootstrap.force_new_cluster import REVISION_BUMP, initial_state_recor
 from huton.config import Config
 from huton.errors import BackupUnavailable, ConfigError, StorageError
 from huton.kv.backup import BackupReader
-from huton.node.backup_lineage import ListedBackup
-from huton.node.object_store import is_temporary, require_obstore
+from huton.node.backups.lineage import ListedBackup
+from huton.node.backups.object_store import is_temporary, require_obstore
 from huton.storage.directory import is_data_directory
 from huton.system.files import is_stream, open_file, open_from_start
 from huton.system.fsync import sync_directory, sync_file
@@ -44,7 +44,7 @@ _observer: Final[list[RestoreObserver]] = [lambda _step, file: nullcontext(file)
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """The backup from which a data directory was created. ``huton.node.backup_objects`` turns it into markers.
+    """The backup from which a data directory was created. ``huton.node.backups.objects`` turns it into markers.
 
     Attributes:
         cluster, revision: as in the backup's generated name.

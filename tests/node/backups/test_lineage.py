@@ -6,8 +6,8 @@ import pytest
 
 from huton.bootstrap.force_new_cluster import REVISION_BUMP
 from huton.config import Config
-from huton.node.backup_directory import BackupFile, backup_name, expired_backups
-from huton.node.backup_lineage import Lineage, replaces_marker, select_backup, unchanged_marker
+from huton.node.backups.directory import BackupFile, backup_name, expired_backups
+from huton.node.backups.lineage import Lineage, replaces_marker, select_backup, unchanged_marker
 
 A, B, C = "aaaaaaaa", "bbbbbbbb", "cccccccc"
 DAY = 86_400

@@ -33,8 +33,17 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from huton.api.pydantic_models import dump_model, is_model, load_model
-from huton.api.value_classes import Classes, Layout, Unstorable, class_name, is_record, is_same_class, is_url, layout_of
+from huton.api.values.classes import (
+    Classes,
+    Layout,
+    Unstorable,
+    class_name,
+    is_record,
+    is_same_class,
+    is_url,
+    layout_of,
+)
+from huton.api.values.pydantic_models import dump_model, is_model, load_model
 
 __all__ = ["TEXT_TYPES", "Patcher", "at", "essential", "from_text", "is_same", "to_scalar"]
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from huton.node import outage_log
+from huton.node.logs import outages as outage_log
 from huton.raft.types import NodeId
 from tests.node.cluster import local_cluster
 from tests.support.waiting import until

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints, is
 import attrs
 import msgspec
 
-from huton.api.pydantic_models import is_model
+from huton.api.values.pydantic_models import is_model
 
 __all__ = [
     "Classes",

@@ -14,8 +14,8 @@ import trio
 from huton.archive.catalog import Catalog, read_catalog
 from huton.base.object_url import ARCHIVE_NAME, parse_object_url
 from huton.config import Config
-from huton.node.backup_directory import READ_BYTES, NewFile, backup_name, run_on_disk
-from huton.node.object_store import ObjectStore
+from huton.node.backups.directory import READ_BYTES, NewFile, backup_name, run_on_disk
+from huton.node.backups.object_store import ObjectStore
 from huton.system import files
 from huton.system.fsync import sync_directory
 

@@ -11,9 +11,9 @@ from typing import Annotated, Any, Final, Literal, NotRequired, Required, TypeVa
 
 import msgspec
 
-from huton.api.pydantic_models import dump_model, is_model, load_model
-from huton.api.value_classes import Layout, Unstorable, field_types, is_record, is_same_class, layout_of
-from huton.api.value_patches import TEXT_TYPES, at, from_text, to_scalar
+from huton.api.values.classes import Layout, Unstorable, field_types, is_record, is_same_class, layout_of
+from huton.api.values.patches import TEXT_TYPES, at, from_text, to_scalar
+from huton.api.values.pydantic_models import dump_model, is_model, load_model
 
 __all__ = ["check_keys", "conform", "from_json", "to_json"]
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from huton.node.event_log import EVENTS_MAX, EventLog
 from huton.node.histogram import BOUNDS_NS, LatencyHistogram
+from huton.node.logs.events import EVENTS_MAX, EventLog
 from huton.raft.effects import RoleChanged
 from huton.raft.types import Configuration, Member, MemberRole, NodeId, Role, Term
 

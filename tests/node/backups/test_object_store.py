@@ -9,8 +9,8 @@ import trio
 from trio.testing import MockClock
 
 from huton.base.object_url import parse_object_url
-from huton.node import object_store
-from huton.node.object_store import ObjectStore, is_temporary
+from huton.node.backups import object_store
+from huton.node.backups.object_store import ObjectStore, is_temporary
 
 
 class GenericError(Exception):

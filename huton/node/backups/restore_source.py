@@ -21,11 +21,11 @@ from huton.base.text import open_chunks
 from huton.config import Config
 from huton.errors import BackupUnavailable, ConfigError, StorageError
 from huton.eventloop.env import Env
-from huton.node.archive_store import Store, archive_positions, is_backup_target, open_store, read_catalogs
-from huton.node.backup_lineage import ListedBackup, list_backups, select_backup
-from huton.node.backup_objects import OWNER, staging_directory
-from huton.node.object_store import ObjectStore
-from huton.node.restore import restore_error, save_origin
+from huton.node.backups.archive_store import Store, archive_positions, is_backup_target, open_store, read_catalogs
+from huton.node.backups.lineage import ListedBackup, list_backups, select_backup
+from huton.node.backups.object_store import ObjectStore
+from huton.node.backups.objects import OWNER, staging_directory
+from huton.node.backups.restore import restore_error, save_origin
 from huton.storage.interface import Storage
 from huton.system import files
 

@@ -17,9 +17,9 @@ from types import FunctionType
 from typing import Final
 
 from huton.api.arguments import Key, key_bytes
-from huton.api.memoize_methods import Receiver
-from huton.api.memoize_names import captured_variables, has_unique_code, owns_name, qualified_name, script_of
-from huton.api.memoize_values import PLAIN_TYPES, ExactEncoder, NoStableKey, encode, is_plain
+from huton.api.memoize.methods import Receiver
+from huton.api.memoize.names import captured_variables, has_unique_code, owns_name, qualified_name, script_of
+from huton.api.memoize.values import PLAIN_TYPES, ExactEncoder, NoStableKey, encode, is_plain
 from huton.errors import InvalidRequest
 from huton.kv.limits import describe_value
 

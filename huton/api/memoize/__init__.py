@@ -1,0 +1,1 @@
+"""``Bucket.memoize``: the decorator, the keys of calls, and the stored results."""

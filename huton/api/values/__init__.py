@@ -1,0 +1,1 @@
+"""Convert the application's values so that they come back equal. Codecs and tasks share this code."""

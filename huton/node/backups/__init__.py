@@ -1,0 +1,1 @@
+"""Write backups and archives to files or object storage, and restore them."""

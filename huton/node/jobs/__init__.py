@@ -1,0 +1,1 @@
+"""The node's part in work queues: admit new jobs, and hand them to waiting workers."""
