@@ -1,4 +1,4 @@
-# The image for the Kubernetes manifest in docs/deploying.md.
+# The image for the Kubernetes manifest in docs/operate/deploy.md.
 FROM python:3.13-slim AS build
 COPY . /source
 RUN python -m venv /opt/huton && /opt/huton/bin/pip install --no-cache-dir '/source[s3,tls]'

@@ -16,26 +16,20 @@ from sphinx.application import Sphinx
 sys.path.insert(0, str(Path(__file__).parents[1]))  # For the extension in tools/.
 
 SECTIONS = {
-    "Tutorials": "tutorial tutorial-cluster tutorial-queue testing ../examples/README",
-    "Store data": "buckets collections caching memoize import-export",
-    "Coordinate processes": "transactions locks watch tasks queues pubsub",
-    "Use huton in your program": "runtimes workers processes remote-clients django django-tasks testing-web-apps",
-    "Use Redis clients": "redis-libraries task-queues blocking-pops scripting",
-    "Operations": "operating deploying command-line security monitoring membership backup disaster-recovery upgrading"
-    " scaling troubleshooting",
-    "Python API": "reference/README reference/nodes reference/buckets reference/collections reference/transactions"
-    " reference/coordination reference/tasks reference/queues reference/errors reference/testing",
-    "Reference": "cli redis http metrics limits formats glossary ../CHANGELOG README",
-    "Explanation": "guarantees architecture decisions raft direct-reads disk driver verification exhaustive-search"
-    " performance ../specs/README",
-    "Contributing": "../CONTRIBUTING adding-a-command simulator simulator-workloads simulator-inside ../SECURITY",
+    "start": "embed tasks cluster ../../examples/README",
+    "guide": "programs data cache locks events tasks queues django redis testing guarantees",
+    "operate": "cluster deploy security backup monitor shell upgrade",
+    "reference": "cli redis http metrics limits performance glossary ../../CHANGELOG ../README",
+    "reference/python": "README nodes buckets collections transactions coordination tasks queues errors testing",
+    "internals": "../../CONTRIBUTING architecture decisions raft disk formats buffers simulator verification"
+    " ../../specs/README adding-a-command ../../SECURITY",
 }
-"""The table of contents: the pages of each section, relative to ``docs/``. A page that is not listed is an error."""
+"""The table of contents: the pages of each folder of ``docs/``. A page that is not listed is an error."""
 
 project = "huton"
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "tools.reference_api"]
 root_doc = "README"
-include_patterns = ["*.md", "docs/*.md", "docs/reference/*.md", "examples/README.md", "specs/README.md"]
+include_patterns = ["*.md", "docs/**.md", "examples/README.md", "specs/README.md"]
 myst_heading_anchors = 4
 nitpicky = True
 highlight_language = "text"
@@ -58,8 +52,9 @@ html_css_files = ["site.css"]
 def append_contents(app: Sphinx, name: str, source: list[str]) -> None:
     """Append the table of contents to the first page."""
     if name == root_doc:
-        for caption, pages in SECTIONS.items():
-            entries = "\n".join(f"docs/{page}" for page in pages.split())
+        for folder, pages in SECTIONS.items():
+            caption = "Python API" if folder == "reference/python" else folder.title()
+            entries = "\n".join(f"docs/{folder}/{page}" for page in pages.split())
             source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}\n```\n"
 
 

@@ -1322,7 +1322,7 @@ class Bucket:
         takeover_after: Seconds | None = 30.0,
         fail_open: bool = False,
     ) -> Memoizer:
-        """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/memoize.md.
+        """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/guide/cache.md.
 
         One caller in the cluster computes a missing result, and the others wait for it. Exceptions are not cached.
         The decorated function raises the errors of a linearizable read or a write, and ``InvalidRequest`` if an
@@ -2116,7 +2116,7 @@ class Watch:
 
     Entering the block can raise the errors of a linearizable read. After that, the watch raises only two errors. It
     raises ``Closed`` when the node is closed. It raises ``NoLeader`` if the node has discovered a second cluster and
-    stopped serving until an operator chooses one (see docs/disaster-recovery.md).
+    stopped serving until an operator chooses one (see docs/operate/backup.md).
 
     During an outage, a watch keeps waiting. Use ``in_contact`` to distinguish an outage from an idle bucket.
     """

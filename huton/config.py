@@ -286,7 +286,7 @@ class Config:
         take_over: declare this data directory the authoritative copy of the member. The node then runs in three cases
             in which it would otherwise refuse to: another copy is running, the other members know that this directory
             is outdated, or another cluster expects a member with this name at this address. Read
-            docs/disaster-recovery.md first.
+            docs/operate/backup.md first.
         cluster_key: the key from ``huton keygen``, with which members authenticate each other and encrypt their
             traffic. Given a list, the node signs with the first key and trusts all. Needs the extra ``tls``.
         cluster_key_file: a file with such keys, one per line, which the node reloads when it changes. Without either
@@ -298,7 +298,7 @@ class Config:
         member_san: a DNS name that a member's certificate must contain besides the member's own name, such as
             ``member.huton``. A certificate without it can be used by a client, but cannot join the cluster.
         credentials_file: a TOML file of named credentials for clients, each with a role and optionally a list of
-            buckets; see docs/security.md. The node reloads the file when it changes.
+            buckets; see docs/operate/security.md. The node reloads the file when it changes.
         client_token: the token that remote clients need; see ``huton.connect``. Without it, the node accepts a remote
             client only if the client's credentials would also let it join as a member.
         http, resp: the addresses on which the node serves HTTP and Redis clients, as an agent does; by default none.
@@ -315,7 +315,7 @@ class Config:
         backup_dir: an existing directory outside ``data_dir``, to which the node writes scheduled backups. Of the
             members that have this setting, one writes each backup.
         backup_url: like ``backup_dir``, but a prefix in object storage, such as ``s3://bucket/prefix``. It needs the
-            extra ``s3``, and takes its credentials from the environment; see docs/backup.md.
+            extra ``s3``, and takes its credentials from the environment; see docs/operate/backup.md.
         backup_interval: seconds between scheduled backups; at least 1.
         backup_keep: the number of scheduled backups to keep. Additional ones, such as the backup that a stopping node
             writes, do not displace the first backup of an interval.

@@ -94,7 +94,7 @@ SealedAtOnce(s) == [s EXCEPT !.disk = Memory(s)]
 -----------------------------------------------------------------------------
 (***************************************************************************)
 (* Outgoing messages. Other servers see only a server's durable state.     *)
-(* Each rule of docs/disk.md is one line here.                             *)
+(* Each rule of docs/internals/disk.md is one line here.                             *)
 (***************************************************************************)
 
 VotesFrom(s) == s.disk     \* R1: a vote is on disk before it is sent

@@ -1,4 +1,4 @@
-"""Generate the table of log commands in ``docs/formats.md`` and of unsupported commands in ``docs/redis.md``."""
+"""Generate the table of log commands and the table of unsupported Redis commands in the manual."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ def pages() -> dict[Path, str]:
     return {
         DOCS / name: replace_rows((DOCS / name).read_text(), header, rows)
         for name, header, rows in (
-            ("formats.md", "| tag | command |", command_rows()),
-            ("redis.md", "| not in huton |", unsupported_rows()),
+            ("internals/formats.md", "| tag | command |", command_rows()),
+            ("reference/redis.md", "| not in huton |", unsupported_rows()),
         )
     }
 

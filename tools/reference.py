@@ -1,4 +1,4 @@
-"""Generate ``docs/cli.md`` and ``docs/metrics.md`` from help texts. ``nox -s generate`` runs this module."""
+"""Generate the reference of the command line and of the metrics. ``nox -s generate`` runs this module."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ ROOT: Final = Path(__file__).parents[1]
 def pages() -> dict[Path, str]:
     """Return the path and text of each generated page."""
     return {
-        ROOT / "docs/cli.md": cli_page(),
-        ROOT / "docs/metrics.md": metrics_page((ROOT / "huton/server/http/metrics.py").read_text()),
+        ROOT / "docs/reference/cli.md": cli_page(),
+        ROOT / "docs/reference/metrics.md": metrics_page((ROOT / "huton/server/http/metrics.py").read_text()),
     }
 
 

@@ -1,4 +1,4 @@
-"""Generate ``docs/cli.md`` from the click commands. ``tools.reference`` writes it.
+"""Generate ``docs/reference/cli.md`` from the click commands. ``tools.reference`` writes it.
 
 click's own help formatter is not used, because its output differs between click versions.
 """

@@ -2,7 +2,7 @@
 
 Most rules follow from declarations: the bucket of an operation or a query, the flags of a Redis command, or the path of
 a route. The tables in this module list the rest. A named credential is denied any request that has no rule.
-docs/adding-a-command.md explains how to add a rule.
+docs/internals/adding-a-command.md explains how to add a rule.
 """
 
 from __future__ import annotations

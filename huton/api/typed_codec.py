@@ -2,7 +2,7 @@
 
 It writes what msgspec writes. If that does not decode to the same value, it adds a patch (see ``values.patches``) where
 other readers ignore it. A program that rewrites the value without knowing about patches leaves no patch in effect.
-``docs/formats.md`` describes the bytes.
+``docs/internals/formats.md`` describes the bytes.
 """
 
 from __future__ import annotations

@@ -59,7 +59,7 @@ class Watch:
 
     Entering the block can raise the errors of a linearizable read. After that, the watch raises only two errors. It
     raises ``Closed`` when the node is closed. It raises ``NoLeader`` if the node has discovered a second cluster and
-    stopped serving until an operator chooses one (see docs/disaster-recovery.md).
+    stopped serving until an operator chooses one (see docs/operate/backup.md).
 
     During an outage, a watch keeps waiting. Use ``in_contact`` to distinguish an outage from an idle bucket.
     """

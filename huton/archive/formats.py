@@ -1,4 +1,4 @@
-"""The contents of an archive's objects. docs/formats.md, "Archives", specifies them."""
+"""The contents of an archive's objects. docs/internals/formats.md, "Archives", specifies them."""
 
 from __future__ import annotations
 

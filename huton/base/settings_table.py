@@ -135,7 +135,7 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "take_over": Setting(
         Kind.FLAG,
         "Treat this data directory as the authoritative copy, even if other members reject it or "
-        "expect a different one. See docs/disaster-recovery.md.",
+        "expect a different one. See docs/operate/backup.md.",
         per_process=True,
     ),
     # Client ports

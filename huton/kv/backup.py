@@ -1,7 +1,7 @@
 """The backup file format: a point-in-time copy of all buckets and work queues.
 
-The format is independent of the on-disk state layout, so that all later versions can read it. docs/formats.md,
-"Backups", specifies it; tests/repository/test_formats_page.py checks the code against it.
+The format is independent of the on-disk state layout, so that all later versions can read it.
+docs/internals/formats.md, "Backups", specifies it; tests/repository/test_formats_page.py checks the code against it.
 
 Version 1 of the format holds only strings. Version 2 adds *records*, each with a tag that says what kind of record it
 is. To back up something new, declare a ``TaggedRecord``, yield it from its ``RecordFamily``, and convert it in

@@ -1,7 +1,7 @@
 """The base classes of log commands. A command's class is its only declaration.
 
 The class states the command's tag, fields, data version and effect. The decoder, the version checks and the table in
-docs/formats.md are derived from these classes. docs/adding-a-command.md has an example.
+docs/internals/formats.md are derived from these classes. docs/internals/adding-a-command.md has an example.
 
 A command is encoded as an array: its tag, then its fields in order. Members replay stored logs, so never reuse a tag,
 and never change the fields or the effect of a released command.

@@ -1,7 +1,7 @@
 """The table of all families of state records, with the backup, the repair and the audit of each.
 
-docs/formats.md, "State records", gives the layout of the records. The replica's own records, which begin with the byte
-0, are not part of the state machine; ``huton.bootstrap.salvage`` repairs them.
+docs/internals/formats.md, "State records", gives the layout of the records. The replica's own records, which begin with
+the byte 0, are not part of the state machine; ``huton.bootstrap.salvage`` repairs them.
 """
 
 from __future__ import annotations

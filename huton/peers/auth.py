@@ -2,7 +2,8 @@
 
 The secret is never sent. The dialer and the acceptor each generate a nonce. Each handshake message is then signed with
 a MAC over both nonces, the sender's role (dialer or acceptor) and the message. So a message cannot be replayed on
-another connection, reflected or modified in transit. See docs/formats.md, "HANDSHAKE", for the message layout.
+another connection, reflected or modified in transit. See docs/internals/formats.md, "HANDSHAKE", for the message
+layout.
 """
 
 from __future__ import annotations

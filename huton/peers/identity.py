@@ -116,7 +116,7 @@ class IdentityCheck:
         if lost_state is not None and not (hello.run is not None and hello.run.takes_over):
             raise OutdatedCopy(
                 f"the data directory of {hello.node} at {hello.address} is an old copy: {lost_state}. Start "
-                "the member with its own directory; if that is lost, see docs/disaster-recovery.md"
+                "the member with its own directory; if that is lost, see docs/operate/backup.md"
             )
 
     def resolve_local_clone(self, now: int, hello: Hello) -> None:
@@ -183,6 +183,6 @@ def _check_address(hello: Hello) -> None:
 def _clone_error(hello: Hello, address: str) -> RunsElsewhere:
     return RunsElsewhere(
         f"{hello.node} at {hello.address} is refused: the same member runs at {address}, so one of "
-        "the two data directories is a copy of the other. See docs/disaster-recovery.md to choose "
+        "the two data directories is a copy of the other. See docs/operate/backup.md to choose "
         "between them"
     )

@@ -23,7 +23,7 @@ def apply_committed(state: RaftState) -> None:
     The state machine gets one batch of entries at a time, and none until the current term is durable. Otherwise a
     checkpoint could survive a crash that loses the term, and conflict with the log of an earlier term's leader.
 
-    Source: rule R7 in docs/disk.md.
+    Source: rule R7 in docs/internals/disk.md.
     """
     if state.applying_index > state.applied or state.apply_reading_from is not None or state.restoring is not None:
         return

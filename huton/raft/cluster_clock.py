@@ -6,7 +6,7 @@ cannot move cluster time forward. An estimate is a time, not a duration, so no g
 
 The core only sees a monotonic clock. ``huton.replica.clock_record`` carries the estimate across a restart.
 
-Source: docs/raft.md, "Votes carry an estimate of cluster time"; specs/Expiry.tla.
+Source: docs/internals/raft.md, "Votes carry an estimate of cluster time"; specs/Expiry.tla.
 """
 
 from __future__ import annotations

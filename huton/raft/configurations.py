@@ -1,7 +1,7 @@
 """The cluster's members and data version as of each log entry.
 
 A configuration is a log entry. It takes effect as soon as it is appended, committed or not, and is undone if the log
-is truncated. Lookups therefore take a log index. docs/formats.md describes the encoding.
+is truncated. Lookups therefore take a log index. docs/internals/formats.md describes the encoding.
 
 Source: Raft paper §6, "a server always uses the latest configuration in its log"; thesis §4.1.
 """

@@ -9,7 +9,7 @@ essential writes:
 - membership changes, which can replace the members that are full, and the uncommitted entries before them;
 - log compaction, which frees space.
 
-Source: rule D6 in docs/disk.md. Raft thesis §6.2 explains how a leader that cannot commit blocks the cluster.
+Source: rule D6 in docs/internals/disk.md. Raft thesis §6.2 explains how a leader that cannot commit blocks the cluster.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ def defer(state: RaftState, now: int, event: PersistDeferred) -> None:
 
     ``event.seq`` is the sequence number of that write. The node continues from what is on disk, as after a restart.
 
-    This is safe because the discarded entries were never acknowledged (rule R3 in docs/disk.md). The disk may still
-    hold older entries at the same indexes, which the next write truncates. A later leader has replaced those older
-    entries, so they can never be committed.
+    This is safe because the discarded entries were never acknowledged (rule R3 in docs/internals/disk.md). The disk may
+    still hold older entries at the same indexes, which the next write truncates. A later leader has replaced those
+    older entries, so they can never be committed.
     """
     assert state.restoring is None, "restoring a snapshot frees space, so it is never deferred"
     state.set_disk_full(now, full=True)

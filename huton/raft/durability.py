@@ -3,7 +3,7 @@
 The code that drives the Raft core sends each message as soon as the core emits it. So a message that must not be sent
 before a disk sync is held here, until a ``Persisted`` event reports that the sync has finished.
 
-Source: rules R1 to R4 in docs/disk.md.
+Source: rules R1 to R4 in docs/internals/disk.md.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ class Durability:
 
         Disk writes complete in order, so the current log is synced by then too.
 
-        Source: rules R1, R2 and R4 in docs/disk.md.
+        Source: rules R1, R2 and R4 in docs/internals/disk.md.
         """
         if len(self._deferred_sends) < DEFERRED_SENDS_MAX:
             self._deferred_sends.append((self.hard_state_seq, send))
@@ -151,7 +151,7 @@ class Durability:
 
         They describe this node's log, which is about to change.
 
-        Source: rule R2 in docs/disk.md.
+        Source: rule R2 in docs/internals/disk.md.
         """
         self._deferred_sends = deque(
             item for item in self._deferred_sends if not isinstance(item[1].message, RequestVote)

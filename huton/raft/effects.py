@@ -1,7 +1,7 @@
 """Effects: the actions that the Raft core asks its driver to perform.
 
-The driver may start every effect immediately, in list order, without waiting (rule D1 in docs/disk.md). The core
-itself holds back anything that must wait for the disk until ``Persisted`` arrives.
+The driver may start every effect immediately, in list order, without waiting (rule D1 in docs/internals/disk.md). The
+core itself holds back anything that must wait for the disk until ``Persisted`` arrives.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ __all__ = [
 
 @fast_struct(kw_only=True)
 class Persist:
-    """Write to the log atomically, sync, then report ``Persisted(seq)`` (rules D2, D3 in docs/disk.md).
+    """Write to the log atomically, sync, then report ``Persisted(seq)`` (rules D2, D3 in docs/internals/disk.md).
 
     The driver performs these steps in order: store the term and vote (``hard_state``) if given, drop the entries from
     ``truncate_from`` on if given, append ``entries`` at ``first_index``, and drop the entries that ``compact_to``
@@ -54,7 +54,7 @@ class Persist:
         first_index: the index of ``entries[0]``; meaningless without entries.
         entries: the entries to append.
         compact_to: the point up to which old entries are dropped, or None to keep them. A durable checkpoint of the
-            state already covers those entries (rule R11 in docs/disk.md).
+            state already covers those entries (rule R11 in docs/internals/disk.md).
     """
 
     seq: int
@@ -69,8 +69,8 @@ class Persist:
 class PersistSnapshot:
     """Replace the state with a received snapshot, empty the log, sync, then report ``Persisted(seq)``.
 
-    The write is atomic and ordered with ``Persist`` (rules D2 and R8 in docs/disk.md): after a crash the disk holds
-    either the old log and state, or ``snapshot`` and an empty log.
+    The write is atomic and ordered with ``Persist`` (rules D2 and R8 in docs/internals/disk.md): after a crash the disk
+    holds either the old log and state, or ``snapshot`` and an empty log.
 
     Attributes:
         seq: sequence number, shared with ``Persist``.
@@ -99,7 +99,7 @@ class DropSnapshot:
 
 @fast_struct
 class Send(Generic[Message_co]):
-    """Try to deliver ``message``; it may be lost, delayed, duplicated or reordered (rule D5 in docs/disk.md)."""
+    """Send ``message``; it may be lost, delayed, duplicated or reordered (rule D5 in docs/internals/disk.md)."""
 
     to: NodeId
     message: Message_co
@@ -120,7 +120,7 @@ class SendSnapshot:
 class Apply:
     """Apply these committed, locally durable entries in order and once, then report ``Applied``.
 
-    Source: rule R7 in docs/disk.md.
+    Source: rule R7 in docs/internals/disk.md.
     """
 
     first_index: Index

@@ -173,7 +173,7 @@ def handle_timeout_now(state: RaftState, now: int, event: Receive[Message]) -> N
 def _become_candidate(state: RaftState, now: int, *, force: bool) -> None:
     """Start a new term, vote for this node, and request votes once that vote and the log are durable.
 
-    Source: rule R2 in docs/disk.md.
+    Source: rule R2 in docs/internals/disk.md.
     """
     state.leader = None
     state.role = Role.CANDIDATE
@@ -192,7 +192,7 @@ def _become_candidate(state: RaftState, now: int, *, force: bool) -> None:
 
 
 def count_self_vote(state: RaftState, now: int) -> None:
-    """Candidate: count this node's own vote once it is durable (rule R2 in docs/disk.md)."""
+    """Candidate: count this node's own vote once it is durable (rule R2 in docs/internals/disk.md)."""
     if state.role is Role.CANDIDATE and state.durability.hard_state_durable:
         state.votes[state.id] = True
         _decide_vote(state, now)

@@ -119,7 +119,7 @@ class TransferLeadership:
 class Persisted:
     """The ``Persist`` or ``PersistSnapshot`` with this ``seq``, and every earlier one, is on disk and synced.
 
-    Source: rule D3 in docs/disk.md.
+    Source: rule D3 in docs/internals/disk.md.
     """
 
     seq: int
@@ -127,7 +127,7 @@ class Persisted:
 
 @attrs.frozen
 class PersistFailed:
-    """A sync failed. This process must never treat the writes from ``seq`` on as durable (rule D6 in docs/disk.md).
+    """A sync failed: the writes from ``seq`` on must never count as durable (rule D6 in docs/internals/disk.md).
 
     The core fails all pending requests and halts; the driver ends the process.
     """
@@ -146,7 +146,7 @@ class PersistDeferred:
     Only writes that contain commands are deferred. Other writes can use the disk space that is reserved for essential
     writes.
 
-    Source: rule D6 in docs/disk.md.
+    Source: rule D6 in docs/internals/disk.md.
     """
 
     seq: int
@@ -195,7 +195,7 @@ class CaughtUp:
 
 @attrs.frozen
 class Checkpointed:
-    """A synced checkpoint covers all entries up to ``index``, so the log may drop them (rule R11 in docs/disk.md)."""
+    """A synced checkpoint covers the log up to ``index``, which may be dropped (rule R11 in docs/internals/disk.md)."""
 
     index: Index
 

@@ -171,7 +171,7 @@ def _reject(state: RaftState, leader: NodeId, message: AppendEntries) -> None:
 
 
 def acknowledge(state: RaftState, leader: NodeId, matched: Index) -> None:
-    """Acknowledge entries up to *matched*, but only those that are durable (rule R3 in docs/disk.md)."""
+    """Acknowledge entries up to *matched*, but only those that are durable (rule R3 in docs/internals/disk.md)."""
     reply = AppendEntriesReply(
         term=state.current_term,
         round=state.round_seen,
@@ -189,7 +189,7 @@ def acknowledge(state: RaftState, leader: NodeId, matched: Index) -> None:
 def acknowledge_durable(state: RaftState) -> None:
     """Follower: acknowledge the entries that have become durable since the leader sent them.
 
-    Source: rule R3 in docs/disk.md.
+    Source: rule R3 in docs/internals/disk.md.
     """
     if not state.ack_pending or state.leader is None:
         return

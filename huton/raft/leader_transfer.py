@@ -162,7 +162,7 @@ def transfer_if_disk_slow(state: RaftState, now: int) -> None:
     """Leader: transfer leadership if the local disk is slow and a follower is much faster.
 
     Called once per election timeout. A slow disk delays every write, because the leader applies an entry and replies
-    only after the entry is locally durable (rule R7 in docs/disk.md).
+    only after the entry is locally durable (rule R7 in docs/internals/disk.md).
     """
     local_latency_ns = state.durability.write_latency_ns
     if local_latency_ns * SLOW_DISK_DIVISOR <= state.config.election_timeout_ns or now < state.next_transfer_at:

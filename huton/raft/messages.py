@@ -61,7 +61,7 @@ class PreVoteReply:
 
 @attrs.frozen(kw_only=True)
 class RequestVote:
-    """A candidate's request for a vote, sent only after its own vote and log are durable (rule R2 in docs/disk.md).
+    """A request for a vote, sent once the candidate's vote and log are durable (rule R2 in docs/internals/disk.md).
 
     Attributes:
         handed_over: whether voters must consider the request even if they are in contact with a leader. It is set in a
@@ -76,7 +76,7 @@ class RequestVote:
 
 @attrs.frozen(kw_only=True)
 class RequestVoteReply:
-    """Grants or denies a vote. A granted vote is durable before the reply is sent (rule R1 in docs/disk.md).
+    """Grants or denies a vote. A granted vote is durable before the reply is sent (rule R1 in docs/internals/disk.md).
 
     Attributes:
         estimate: the voter's estimate of cluster time, if it counts downtime. Older versions omit it.
@@ -119,7 +119,7 @@ class AppendEntriesReply:
         round: the latest round that the follower has received from this leader.
         success: whether its log matched at ``prev_log_index``.
         index: on success, the match index: all entries up to it match the leader's *and are durable on the
-            follower* (rule R3 in docs/disk.md). On a rejection, the ``prev_log_index`` that was rejected.
+            follower* (rule R3 in docs/internals/disk.md). On a rejection, the ``prev_log_index`` that was rejected.
         hint_index: on a rejection, an index at which the logs may still match: the follower's
             last index of a term not above the leader's ``prev_log_term``. 0 on success.
         hint_term: the follower's term at ``hint_index``. 0 on success.

@@ -3,7 +3,7 @@
 Every member compacts its own log, at most up to its durable checkpoint, and retains some entries for lagging
 followers. Compaction drops a few entries at a time, as part of writes that are needed anyway.
 
-Source: Raft paper §7, Figure 13; thesis chapter 5; rules R8 and R11 in docs/disk.md.
+Source: Raft paper §7, Figure 13; thesis chapter 5; rules R8 and R11 in docs/internals/disk.md.
 """
 
 from __future__ import annotations
@@ -148,7 +148,7 @@ def handle_snapshot_sent(state: RaftState, now: int, event: SnapshotSent) -> Non
 def handle_snapshot(state: RaftState, now: int, event: SnapshotReceived) -> None:
     """Replace the log and the state with a received snapshot, unless the log has all the entries that it covers.
 
-    Source: Raft paper, Figure 13; rule R8 in docs/disk.md.
+    Source: Raft paper, Figure 13; rule R8 in docs/internals/disk.md.
     """
     snapshot = event.snapshot
     follow_leader(state, now, event.sender)

@@ -114,7 +114,7 @@ class RaftState:
 
     Attributes:
         current_term, voted_for, log: paper Figure 2, "Persistent state".
-        commit_index: highest entry known to be committed. Not persistent (rule R9 in docs/disk.md).
+        commit_index: highest entry known to be committed. Not persistent (rule R9 in docs/internals/disk.md).
         applied: highest entry that the state machine has applied.
         applying_index: highest entry passed to the state machine with ``Apply``.
         checkpoint_index: highest entry in a durable checkpoint.
@@ -263,7 +263,7 @@ class RaftState:
         self.effects.append(Send(to, message))
 
     def send_when_durable(self, to: NodeId, message: Message) -> None:
-        """Send *message* once the current term and vote are on disk (rules R1, R2, R4 in docs/disk.md)."""
+        """Send *message* once the current term and vote are on disk (rules R1, R2, R4 in docs/internals/disk.md)."""
         if self.durability.hard_state_durable:
             self.effects.append(Send(to, message))
         else:
@@ -394,7 +394,7 @@ class RaftState:
 def new_state(
     config: RaftConfig, recovered: RecoveredState, timeouts: Callable[[], int], frees_space: Callable[[bytes], bool]
 ) -> RaftState:
-    """Return the initial state of a follower, based only on what storage has *recovered* (rule R10 in docs/disk.md)."""
+    """Return a follower's initial state, based only on what is *recovered* (rule R10 in docs/internals/disk.md)."""
     return RaftState(
         config=config,
         timeouts=timeouts,

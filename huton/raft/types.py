@@ -116,7 +116,7 @@ class Entry:
 class HardState:
     """The term and vote, which must be durable before a node acts on them (paper Figure 2, "Persistent state").
 
-    The commit index is not included, because it need not survive a restart (rule R9 in docs/disk.md).
+    The commit index is not included, because it need not survive a restart (rule R9 in docs/internals/disk.md).
     """
 
     term: Term = ZERO_TERM

@@ -57,7 +57,7 @@ class RunState:
         queue_commands: how often clients have submitted each command that involves a work queue.
         ended_session_used_at: when a command of an ended session was last applied, by the reference model.
         started_faults: the kinds of fault that have been injected so far.
-        exemptions: how often a check has used each exemption. docs/simulator-inside.md lists them.
+        exemptions: how often a check has used each exemption. docs/internals/simulator.md lists them.
         previous: the previously observed state of the member whose step is being checked.
         event, effects: the input and the output of that step.
     """

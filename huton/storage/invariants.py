@@ -60,8 +60,8 @@ def check_batch(batch: Sequence[Persist], log: LogBounds, applied: Index) -> Log
 
     Raises:
         SafetyViolation: the batch would truncate an applied entry, or compact an entry that is not in a checkpoint
-            yet (rule R11 in docs/disk.md). Applied entries are committed and are never replaced (Raft paper, Figure 3,
-            "State Machine Safety").
+            yet (rule R11 in docs/internals/disk.md). Applied entries are committed and are never replaced (Raft paper,
+            Figure 3, "State Machine Safety").
         ValueError: the batch would leave a gap, or an entry's term is above the hard state's term.
     """
     hard_state, base, last_index = log.hard_state, log.base, log.last_index

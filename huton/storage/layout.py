@@ -1,6 +1,7 @@
 """Pure functions that encode and decode the keys and records of the two LMDB environments.
 
-docs/formats.md, "On disk", specifies the formats; tests/repository/test_formats_page.py checks the code against it.
+docs/internals/formats.md, "On disk", specifies the formats; tests/repository/test_formats_page.py checks the code
+against it.
 
 The keys of log entries sort after all other keys, so an append touches only the right edge of LMDB's B-tree. An entry
 has separate checksums for its header and data, so the terms of a long log can be verified without reading the data.

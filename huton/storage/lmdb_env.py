@@ -222,7 +222,7 @@ class LmdbEnvironment:
     def _record_failure(self, error: lmdb.Error) -> Exception:
         """Convert *error* to the exception to raise. If it is a disk error, also reject all later writes.
 
-        A failed sync must not be retried (rule D6 in docs/disk.md).
+        A failed sync must not be retried (rule D6 in docs/internals/disk.md).
         """
         translated = self.translate_error(error)
         if isinstance(translated, OSError):

@@ -2,7 +2,7 @@
 
 The log retains tens of thousands of entries for lagging members. These entries are committed and never change, so the
 metadata that Raft needs about them is saved periodically in a file next to the state. The file is not synced: if it is
-missing, corrupt or stale, startup only has to read more entries. docs/formats.md specifies its format.
+missing, corrupt or stale, startup only has to read more entries. docs/internals/formats.md specifies its format.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Test your own code against a simulated huton cluster.
 
-``huton.testing.simulate`` turns a function that takes a ``cluster`` into a test; see docs/testing.md for an example.
+``huton.testing.simulate`` turns a function that takes a ``cluster`` into a test; see docs/guide/testing.md for an
+example.
 """
 
 from huton.sim.consistency.serializability import ObservedTransaction  # noqa: F401  # SeenTransaction, in pickles

@@ -73,7 +73,7 @@ def test_invalid_files_are_explained_without_secrets(text: str, message: str) ->
 
 def test_the_documented_file_is_valid() -> None:
     """The example in the security guide grants what it says."""
-    page = (Path(__file__).parents[2] / "docs/security.md").read_bytes()
+    page = (Path(__file__).parents[2] / "docs/operate/security.md").read_bytes()
 
     credentials = parse_credentials(page.split(b"```toml")[1].split(b"```")[0])
 

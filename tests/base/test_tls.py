@@ -1,4 +1,4 @@
-"""The openssl commands in docs/security.md create certificates that pass strict verification."""
+"""The openssl commands in docs/operate/security.md create certificates that pass strict verification."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from huton.config import load_server_tls, load_tls
 
 pytestmark = pytest.mark.real_time
 
-PAGE = Path(__file__).parents[2] / "docs/security.md"
+PAGE = Path(__file__).parents[2] / "docs/operate/security.md"
 
 
 @pytest.fixture

@@ -405,19 +405,19 @@ def test_chores_end_to_end(tmp_path: Path) -> None:
 
 
 def test_docs_chart_matches_stored_results() -> None:
-    """The chart in docs/performance.md is the ``--plot`` output for the stored comparison with etcd."""
+    """The chart in docs/reference/performance.md is the ``--plot`` output for the stored comparison with etcd."""
     found = json.loads((ROOT / "benchmarks/results/etcd.json").read_text())
 
-    assert (ROOT / "docs/performance.svg").read_text() == plot_cases(found["cases"])
+    assert (ROOT / "docs/reference/performance.svg").read_text() == plot_cases(found["cases"])
 
 
 def test_docs_match_stored_etcd_results() -> None:
-    """docs/performance.md lists all cases."""
+    """docs/reference/performance.md lists all cases."""
     cases = json.loads((ROOT / "benchmarks/results/etcd.json").read_text())["cases"]
     rates = {
         case: [f"{found[system]['per_second']:,.0f}" for system in ("huton", "etcd")] for case, found in cases.items()
     }
-    table = (ROOT / "docs/performance.md").read_text()
+    table = (ROOT / "docs/reference/performance.md").read_text()
 
     assert [case for case, pair in rates.items() if f"| {case} | {' | '.join(pair)} |" not in table] == []
 

@@ -32,4 +32,4 @@ def test_end_to_end(tmp_path: Path) -> None:
 def test_docs_match_stored_results() -> None:
     cases = json.loads((ROOT / "benchmarks/results/django.json").read_text())["cases"]
 
-    assert "\n".join(format_django_cache(cases)) in (ROOT / "docs/performance.md").read_text()
+    assert "\n".join(format_django_cache(cases)) in (ROOT / "docs/reference/performance.md").read_text()

@@ -1,7 +1,7 @@
 """Send seeded random commands on collections to an agent and to Redis 7.2, and compare the replies.
 
 Replies must have the same RESP types and the same bytes, including the text of errors. Only an order that Redis leaves
-unspecified, the choice of random elements, and the differences that docs/redis.md lists are allowed.
+unspecified, the choice of random elements, and the differences that docs/reference/redis.md lists are allowed.
 """
 
 from __future__ import annotations

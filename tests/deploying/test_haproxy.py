@@ -1,4 +1,4 @@
-"""The HAProxy configuration in docs/deploying.md routes clients to healthy nodes."""
+"""The HAProxy configuration in docs/operate/deploy.md routes clients to healthy nodes."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def proxy(hosts: Machines) -> Iterator[Address]:
     """Run HAProxy in front of *hosts* with the documented configuration, and yield its address."""
     haproxy = shutil.which("haproxy")
     assert haproxy is not None
-    (text,) = (block.text for block in blocks_of("docs/deploying.md") if block.language == "haproxy")
+    (text,) = (block.text for block in blocks_of("docs/operate/deploy.md") if block.language == "haproxy")
     (proxy_address,) = free_addresses(1)
     text = text.replace("127.0.0.1:6379", str(proxy_address)).replace("/etc/haproxy", str(hosts.secrets))
     for name, address in NODES.items():

@@ -1,4 +1,4 @@
-"""Agents started with the Kubernetes manifests in docs/deploying.md form a cluster and survive failures."""
+"""Agents started with the Kubernetes manifests in docs/operate/deploy.md form a cluster and survive failures."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ PODS = ("huton-0", "huton-1", "huton-2")
 
 def manifests() -> dict[tuple[str, str], Any]:
     """Return the documented Kubernetes manifests, by kind and name."""
-    (text,) = (block.text for block in blocks_of("docs/deploying.md") if block.language == "yaml")
+    (text,) = (block.text for block in blocks_of("docs/operate/deploy.md") if block.language == "yaml")
     return {(each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(text)}
 
 

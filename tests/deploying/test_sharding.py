@@ -1,4 +1,4 @@
-"""The recipe in docs/scaling.md spreads a cache over two clusters, through twemproxy and through django-redis."""
+"""The recipe in docs/guide/redis.md spreads a cache over two clusters, through twemproxy and through django-redis."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def run_recipe(directory: Path, shards: list[list[Agent]]) -> Iterator[tuple[red
         assert count and not re.search(r"10\.0\.|:\d{4}\b", text), "an address is not one of this test"
         return text + "\n"
 
-    haproxy, twemproxy, client, django = (localize(block.text) for block in blocks_of("docs/scaling.md"))
+    haproxy, twemproxy, client, django = (localize(block.text) for block in blocks_of("docs/guide/redis.md"))
     (directory / "haproxy.cfg").write_text(haproxy)
     (directory / "cache.yml").write_text(twemproxy)
     with ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""Agents started with the systemd unit in docs/deploying.md keep serving local clients when another agent dies."""
+"""Agents started with the systemd unit in docs/operate/deploy.md keep serving local clients when another agent dies."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SERVERS = ("web1", "web2", "web3")
 
 
 def unit() -> str:
-    (text,) = (block.text for block in blocks_of("docs/deploying.md") if block.language == "ini")
+    (text,) = (block.text for block in blocks_of("docs/operate/deploy.md") if block.language == "ini")
     return text
 
 

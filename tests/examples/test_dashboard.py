@@ -14,4 +14,4 @@ def test_the_dashboard_queries_only_metrics_that_exist() -> None:
     queries = " ".join(target["expr"] for panel in panels for target in panel["targets"])
     used = {name.removesuffix("_bucket") for name in re.findall(r"huton_\w+", queries)}
     assert len(used) > 10
-    assert used <= set(re.findall(r"huton_\w+", (ROOT / "docs/metrics.md").read_text()))
+    assert used <= set(re.findall(r"huton_\w+", (ROOT / "docs/reference/metrics.md").read_text()))

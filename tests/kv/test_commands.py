@@ -125,7 +125,7 @@ def test_results_round_trip(result: CommandResult) -> None:
     ids=lambda value: type(value).__name__,
 )
 def test_command_encoding_is_frozen(command: Command, data: str) -> None:
-    """Commands are stored in logs, so the table of commands in docs/formats.md may only gain rows."""
+    """Commands are stored in logs, so the table of commands in docs/internals/formats.md may only gain rows."""
     assert encode_command(command).hex() == data.replace(" ", "")
 
 

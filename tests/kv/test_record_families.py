@@ -111,7 +111,7 @@ def check_usable(world: CallHarness) -> None:
 
 def test_table_has_no_holes(records: Records) -> None:
     """The table, the documented formats and the sample state of these tests have the same prefixes."""
-    page = (Path(__file__).parents[2] / "docs" / "formats.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/internals/formats.md").read_text()
     documented = re.findall(r"^\| `(.)`", page.partition("### State records")[2].partition("\n#")[0], re.MULTILINE)
     declared = sorted(b"".join(family.prefixes for family in RECORD_FAMILIES).decode())
 

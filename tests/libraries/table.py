@@ -1,4 +1,4 @@
-"""The table of libraries in ``docs/redis-libraries.md``."""
+"""The table of libraries in ``docs/guide/redis.md``."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 from tests.libraries.expectations import Expectation, ProgramResult
 
-PAGE: Final = Path(__file__).parent.parent.parent / "docs/redis-libraries.md"
+PAGE: Final = Path(__file__).parent.parent.parent / "docs/guide/redis.md"
 BEGIN: Final = "<!-- written by `nox -s redis -- libraries` -->\n\n"
 END: Final = "\n<!-- until here -->\n"
 HEAD: Final = "| library | version | result | unsupported calls and their errors | alternative |\n"

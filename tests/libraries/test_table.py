@@ -12,7 +12,7 @@ AS_EXPECTED = "version\ta\t1.2\nnoise\nworks\tstrings\t\nrefused\tlists\tError: 
 
 
 def test_each_program_has_an_expectation_and_a_table_row() -> None:
-    """docs/redis-libraries.md matches ``libraries.toml``, in the same order."""
+    """docs/guide/redis.md matches ``libraries.toml``, in the same order."""
     expectations = load_expectations()
     page = PAGE.read_text()
 

@@ -1,4 +1,4 @@
-"""Run the applications of docs/task-queues.md under faults, or measure their speed."""
+"""Run the applications of docs/guide/redis.md under faults, or measure their speed."""
 
 from __future__ import annotations
 

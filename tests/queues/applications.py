@@ -37,7 +37,7 @@ GREETING: Final = re.compile(rb"Hello, (\d+)!")
 
 def code_blocks(heading: str, ports: Sequence[int]) -> list[str]:
     """Return the page's code between *heading* and the next heading, with *ports* as the ports of the Sentinels."""
-    (section,) = re.findall(rf"(?ims)^##+ {heading}$(.*?)^##", (DOCS / "task-queues.md").read_text())
+    (section,) = re.findall(rf"(?ims)^##+ {heading}$(.*?)^##", (DOCS / "guide/redis.md").read_text())
     # Any other port is an error, because it could belong to a server that this run has not started.
     replacements = dict(zip(DOCUMENTED_PORTS, cycle(ports)))
     return [

@@ -1,4 +1,4 @@
-"""The durability rules R1 to R10 of docs/disk.md: what must wait for the disk, and what need not.
+"""The durability rules R1 to R10 of docs/internals/disk.md: what must wait for the disk, and what need not.
 
 Each test leaves a write pending, checks which messages are sent meanwhile, and then completes the write.
 """

@@ -11,7 +11,8 @@ checked:
 - ``text`` after a line that ends in "prints:": the standard output of the preceding block. ``…`` matches any text
   within a line, or any number of lines if it stands alone.
 
-Every other block must be listed in ``NOT_RUN``, with the reason.
+Every other block must follow the line ``<!-- not run: REASON -->``. The line ``<!-- needs an agent -->`` starts an
+agent on the default ports before the next block.
 """
 
 from __future__ import annotations
@@ -45,114 +46,20 @@ from tests.support.waiting import DEADLINE_S, wait_until
 from tools import command_tables
 
 ROOT: Final = Path(__file__).parents[2]
-PAGES: Final = ["README.md", *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/*.md"))]
+MANUAL: Final = sorted(page.relative_to(ROOT).as_posix() for page in ROOT.glob("docs/**/*.md"))
+
+PAGES: Final = ["README.md", *(page for page in MANUAL if not page.startswith("docs/reference/python/"))]
 """The pages whose examples are run."""
 
-REFERENCE: Final = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/reference/*.md"))
-
-LINKED: Final = [*PAGES, *REFERENCE, "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "examples/README.md"]
+LINKED: Final = [*MANUAL, "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "examples/README.md"]
 """The pages whose links are followed."""
 
 DEMO: Final = "python3 -m venv .venv && .venv/bin/pip install . && .venv/bin/huton demo"
 CHECKS: Final = "python3 -m venv .venv-test && .venv-test/bin/pip install nox && .venv-test/bin/nox"
 
-INSTALL: Final = "python3 -m venv .venv && .venv/bin/pip install ."
-
-KUBECTL: Final = (
-    "(umask 077; huton keygen > cluster.key; "
-    "for name in password token admin-token; do openssl rand -hex 32 > $name; done)"
-)
-
-DASK: Final = "$ dask scheduler --host 127.0.0.1 --port 8786 --no-dashboard --dashboard-address 127.0.0.1:0"
-
-QUEUE_SEARCH: Final = ("docs/tutorial-queue.md", "$ python -m pytest -q test_shop.py")
-NEEDS_DJANGO_6: Final = "it needs Django 6; `nox -s django -- tasks` runs it"
-
-NOT_RUN: Final = {
-    ("README.md", DEMO): "it installs from the network; tests/cli/demo/test_tour.py runs the same demo",
-    ("README.md", CHECKS): "it runs this test; .ci/run calls it",
-    ("README.md", "pip install ."): "it installs from the network",
-    ("README.md", "uvicorn --workers 4 app:app"): "it starts a server; tests/examples runs the same program",
-    ("docs/tutorial.md", INSTALL): "it installs from the network",
-    ("docs/http.md", "{"): "a response schema; tests/server/http/test_server.py checks real responses",
-    ("docs/testing.md", "$ python -m pytest -q test_payments.py"): "it is slow; test_mistakes.py finds the same bug",
-    (
-        "docs/backup.md",
-        "export AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=... AWS_REGION=eu-west-1",
-    ): "it needs an object store; tests/node/s3_check.py runs these commands",
-    (
-        "docs/monitoring.md",
-        "$ huton ui --data-dir data/web",
-    ): "it runs until Ctrl-C; tests/cli/commands/test_ui.py starts it",
-    ("docs/security.md", "[prometheus]"): "a configuration file; tests/access/test_credentials.py loads it",
-    ("docs/runtimes.md", "[project]"): "a fragment of the reader's pyproject.toml",
-    ("docs/deploying.md", "[Unit]"): "tests/deploying/test_systemd.py starts agents from it",
-    (
-        "docs/deploying.md",
-        "python3 -m venv /opt/huton && /opt/huton/bin/pip install '.[tls]'",
-    ): "it changes the machine",
-    ("docs/deploying.md", "apiVersion: v1"): "tests/deploying/test_kubernetes.py starts agents from it",
-    ("docs/deploying.md", KUBECTL): "it needs Kubernetes",
-    (
-        "docs/deploying.md",
-        "namespace=$(kubectl get statefulset huton --output jsonpath='{.metadata.namespace}')",
-    ): "it needs Kubernetes",
-    (
-        "docs/membership.md",
-        'cluster_id = os.environ.get("HUTON_CLUSTER_ID")  # Unset only until the cluster has formed.',
-    ): "it needs a DNS name; tests/cluster/test_fleet.py uses these settings",
-    ("docs/operating.md", "$ huton verify"): "that output needs a damaged member",
-    ("docs/simulator.md", "$ python -m huton.sim shrink failures/2-ack-durable.jsonl"): "that failure needs a mutant",
-    ("docs/simulator-inside.md", "[vote-before-durable]"): "an input file, not a command",
-    ("docs/simulator.md", DASK): "it needs Dask; tests/sim/dask_check.py starts such a cluster",
-    ("docs/deploying.md", "defaults"): "tests/deploying/test_haproxy.py runs it in front of agents",
-    (
-        "docs/import-export.md",
-        "$ huton import redis://old.example:6379/0 --dry-run",
-    ): "it needs Redis; tests/cli/commands/test_redis_copy.py runs it",
-    **dict.fromkeys(
-        (("docs/scaling.md", line) for line in ("defaults", "cache:", "import redis", "CACHES = {")),
-        "tests/deploying/test_sharding.py runs it in front of two clusters",
-    ),
-    ("docs/task-queues.md", "[shop]"): "tests/libraries/sentinel starts agents with it",
-    ("docs/task-queues.md", "import ssl"): "tests/libraries/sentinel runs it",
-    QUEUE_SEARCH: "it is slow; test_the_queue_tutorial_finds_its_bug runs it",
-    ("docs/django-tasks.md", "python -m django startproject mysite ."): NEEDS_DJANGO_6,
-    ("docs/django-tasks.md", "$ ENQUEUE='from mysite.tasks import add; print(add.enqueue(2, 3).id)'"): NEEDS_DJANGO_6,
-    **dict.fromkeys(
-        (
-            ("docs/task-queues.md", "from celery import Celery"),
-            ("docs/task-queues.md", "celery --app tasks worker --concurrency 2"),
-            ("docs/task-queues.md", "from tasks import greet"),
-            ("docs/task-queues.md", "from redis.backoff import ConstantBackoff"),
-            ("docs/task-queues.md", "from broker import connect"),
-            ("docs/task-queues.md", "python tasks.py"),
-            ("docs/task-queues.md", "import asyncio"),
-            ("docs/task-queues.md", "import rq"),
-            ("docs/task-queues.md", "import uuid"),
-            ("docs/task-queues.md", "dramatiq tasks --processes 1 --threads 2"),
-            ("docs/task-queues.md", "huey_consumer tasks.huey --workers 2"),
-        ),
-        "it needs a task queue library; tests/queues reads these blocks from the page and runs them",
-    ),
-}
-"""The blocks that are not run, keyed by page and first line, with the reason."""
+QUEUE_SEARCH: Final = ("docs/start/tasks.md", "$ python -m pytest -q test_shop.py")
 
 AGENT: Final = "huton agent --name one --data-dir data/one --bind 127.0.0.1:0 --bootstrap --log-level warning &"
-
-SETUP: Final = dict.fromkeys(
-    (
-        "docs/caching.md",
-        "docs/http.md",
-        "docs/import-export.md",
-        "docs/locks.md",
-        "docs/redis.md",
-        "docs/scripting.md",
-        "docs/transactions.md",
-    ),
-    AGENT,
-)
-"""Commands that run before the first block of pages that assume a running agent."""
 
 PORTS: Final = ("7420", "7421", "7422", "7430", "7431", "7432", "7440", "7441", "7442", "8080")
 """The ports used in the pages, which the tests replace with free ones. The first three are an agent's defaults."""
@@ -166,6 +73,7 @@ class Block:
 
     Attributes:
         lead: the last line of text before it.
+        comments: the HTML comments between that line and the block.
     """
 
     page: str
@@ -173,6 +81,11 @@ class Block:
     language: str
     lead: str
     text: str
+    comments: tuple[str, ...] = ()
+
+    @property
+    def is_skipped(self) -> bool:
+        return any(comment.startswith("not run: ") for comment in self.comments)
 
     @property
     def key(self) -> tuple[str, str]:
@@ -198,33 +111,35 @@ def blocks_in(page: str, text: str) -> list[Block]:
     """Return the fenced blocks of a page's *text*."""
     blocks, lead, opened, language = [], "", 0, ""
     lines: list[str] = []
+    comments: tuple[str, ...] = ()
     for number, line in enumerate(text.splitlines(), start=1):
         if line.startswith("```") and not opened:
             opened, language, lines = number, line[3:].strip(), []
         elif line == "```":
-            blocks.append(Block(page, opened, language, lead, "\n".join(lines)))
-            opened = 0
+            blocks.append(Block(page, opened, language, lead, "\n".join(lines), comments))
+            opened, comments = 0, ()
         elif opened:
             lines.append(line)
+        elif comment := re.fullmatch(r"<!-- (.*) -->", line):
+            comments += (comment[1],)
         elif line.strip():
-            lead = line
+            lead, comments = line, ()
     assert not opened, f"{page}:{opened}: the code block is not closed"
     return blocks
 
 
 def problem_of(block: Block, before: Block | None) -> str | None:
-    """Return why *block*, which follows *before*, cannot be checked, or None if it is checked or in ``NOT_RUN``."""
-    listed = block.key in NOT_RUN
+    """Return why *block*, which follows *before*, cannot be checked, or None if it is checked or skipped."""
     if block.is_output:
-        fits = before is not None and before.language in ("sh", "python") and before.key not in NOT_RUN
-        return None if fits and not listed else f"{block}: this output does not follow a block that is run"
+        fits = before is not None and before.language in ("sh", "python") and not before.is_skipped
+        return None if fits and not block.is_skipped else f"{block}: this output does not follow a block that is run"
     if block.is_excerpt:
         named = re.findall(r"`(huton/[\w./]+\.py)`", block.lead)
         found = named and f"\n{block.text}\n" in (ROOT / named[-1]).read_text()
         return None if found else f"{block}: not an excerpt of the file that the preceding line names"
-    if listed or block.language in ("sh", "console", "python"):
+    if block.is_skipped or block.language in ("sh", "console", "python"):
         return None
-    return f"{block}: neither run nor listed in NOT_RUN with a reason"
+    return f"{block}: neither run nor marked with `<!-- not run: REASON -->`"
 
 
 def pattern_of(expected: str) -> re.Pattern[str]:
@@ -398,7 +313,7 @@ def check_command(shell: Shell, block: Block, command: str, expected: str) -> bo
 # ------------------------------------------------------------------- examples
 
 
-SEARCHING_PAGES = ("docs/simulator.md", "docs/simulator-inside.md", "docs/exhaustive-search.md")
+SEARCHING_PAGES = ("docs/internals/simulator.md", "docs/internals/verification.md")
 """The examples of these pages run searches, which the gate's session ``sim`` runs too."""
 
 
@@ -409,12 +324,10 @@ SEARCHING_PAGES = ("docs/simulator.md", "docs/simulator-inside.md", "docs/exhaus
 )
 def test_the_examples_of_a_page_work(page: str, tmp_path: Path) -> None:
     """Run all examples of a page in order, as a reader would."""
-    # Otherwise, editing the first line of a block that changes the machine would make this test run it.
-    assert {key for key in NOT_RUN if key[0] == page} <= {block.key for block in blocks_of(page)}
     blocks = blocks_of(page)
     problems = [problem_of(block, before) for block, before in zip(blocks, [None, *blocks], strict=False)]
     assert not [problem for problem in problems if problem]
-    run = [block for block in blocks if block.key not in NOT_RUN and not block.is_output and not block.is_excerpt]
+    run = [block for block in blocks if not block.is_skipped and not block.is_output and not block.is_excerpt]
     if not run:
         return
     for tool in TOOLS:
@@ -422,9 +335,9 @@ def test_the_examples_of_a_page_work(page: str, tmp_path: Path) -> None:
             pytest.skip(f"{page} shows {tool}, which is not installed")
     outputs = {id(before): block for before, block in pairwise(blocks) if block.is_output}
     with open_shell(tmp_path) as shell:
-        if page in SETUP:
-            run_block(shell, Block(page, 0, "sh", "", SETUP[page]), None)
         for block in run:
+            if "needs an agent" in block.comments:
+                run_block(shell, Block(page, block.line, "sh", "", AGENT), None)
             run_block(shell, block, outputs.get(id(block)))
 
 
@@ -443,22 +356,16 @@ def test_the_queue_tutorial_finds_its_bug(tmp_path: Path, monkeypatch: pytest.Mo
                 assert succeeded, errors
 
 
-def test_not_run_has_no_stale_entries() -> None:
-    """A stale entry would hide a future block with the same first line."""
-    there = {block.key for page in PAGES for block in blocks_of(page)}
-
-    assert [key for key in NOT_RUN if key not in there] == []
-
-
 def test_an_unlisted_block_is_reported() -> None:
     """The check reports an unknown or missing language, output without a program, and an incorrect excerpt."""
     page = "```toml\na = 1\n```\n\n```\nanything\n```\n\nIt prints:\n\n```text\nhello\n```\n\n```sh\ntrue\n```\n"
     page += "In `huton/errors.py`:\n```py\nclass HutonError(Exception):\n```\n```py\nclass HutonError(Base):\n```\n"
+    page += "<!-- not run: a reason -->\n```toml\n```\n```toml\n```\n"
     blocks = blocks_in("page.md", page)
 
     problems = [problem_of(block, before) is not None for block, before in zip(blocks, [None, *blocks], strict=False)]
 
-    assert problems == [True, True, True, False, False, True]
+    assert problems == [True, True, True, False, False, True, False, True]
 
 
 @pytest.mark.real_time
@@ -554,12 +461,17 @@ def test_the_index_links_to_every_page() -> None:
     """docs/README.md is the index of the manual."""
     named = set(links_of("docs/README.md"))
 
-    assert {path.name for path in (ROOT / "docs").glob("*.md")} - {"README.md"} <= named
+    assert {page.removeprefix("docs/") for page in PAGES} - {"README.md"} <= named
 
 
 def test_the_source_layout_matches_the_package() -> None:
-    """docs/architecture.md lists every top-level module and package, and nothing else."""
-    table = (ROOT / "docs/architecture.md").read_text().partition("| layer, from the top |")[2].partition("\n\n")[0]
+    """docs/internals/architecture.md lists every top-level module and package, and nothing else."""
+    table = (
+        (ROOT / "docs/internals/architecture.md")
+        .read_text()
+        .partition("| layer, from the top |")[2]
+        .partition("\n\n")[0]
+    )
     named = {name for row in table.splitlines()[2:] for name in re.findall(r"`huton/(.+?)`", row.split("|")[1])}
 
     entries = {path.name + ("/" if path.is_dir() else "") for path in (ROOT / "huton").iterdir()}
@@ -571,8 +483,8 @@ def test_the_source_layout_matches_the_package() -> None:
 
 
 def test_the_handler_table_matches_the_code() -> None:
-    """docs/raft.md shows every cell of ``HANDLERS``, in order, by the name of its handler."""
-    page = (ROOT / "docs/raft.md").read_text()
+    """docs/internals/raft.md shows every cell of ``HANDLERS``, in order, by the name of its handler."""
+    page = (ROOT / "docs/internals/raft.md").read_text()
     lines = page[page.index("| event | follower |") :].split("\n\n", 1)[0].splitlines()[2:]
     shown = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
 
@@ -580,15 +492,15 @@ def test_the_handler_table_matches_the_code() -> None:
 
 
 def test_the_scopes_with_late_messages_are_named() -> None:
-    """docs/exhaustive-search.md says exactly which scopes deliver messages from earlier terms."""
-    section = (ROOT / "docs/exhaustive-search.md").read_text().partition("## Message order")[2].partition("##")[0]
+    """docs/internals/verification.md says exactly which scopes deliver messages from earlier terms."""
+    section = (ROOT / "docs/internals/verification.md").read_text().partition("## Message order")[2].partition("##")[0]
 
     assert re.findall(r"`(.+?)`", section) == [name for name, scope in SCOPES.items() if scope.late_messages]
 
 
 def test_the_page_has_each_redis_command() -> None:
-    """The table of supported commands in docs/redis.md names each registered command once."""
-    page = (ROOT / "docs/redis.md").read_text()
+    """The table of supported commands in docs/reference/redis.md names each registered command once."""
+    page = (ROOT / "docs/reference/redis.md").read_text()
     rows = page[page.index("| command | description |") :].split("\n\n", 1)[0].splitlines()
     named = [name for row in rows for name in re.findall(r"`([^`]+)`", row.split(" | ")[0])]
 
@@ -603,8 +515,8 @@ def test_the_generated_command_tables_are_current() -> None:
 
 @pytest.mark.slow
 def test_the_page_on_new_commands_has_all_places() -> None:
-    """docs/adding-a-command.md names exactly the three files that contain its example, and quotes them correctly."""
-    page = (ROOT / "docs/adding-a-command.md").read_text().partition("## Add a function")[0]
+    """The page names exactly the three files that contain its example, and quotes them correctly."""
+    page = (ROOT / "docs/internals/adding-a-command.md").read_text().partition("## Add a function")[0]
     named = re.findall(r"`(huton/[\w/]+\.py)`", page)
     places = [
         path.relative_to(ROOT).as_posix()
@@ -631,7 +543,7 @@ def test_the_page_on_new_commands_has_all_places() -> None:
 
 def test_the_glossary_is_in_order_and_names_nothing_twice() -> None:
     """The terms are unique and sorted alphabetically."""
-    terms = re.findall(r"(?m)^\*\*(.+?)\.\*\*", (ROOT / "docs/glossary.md").read_text())
+    terms = re.findall(r"(?m)^\*\*(.+?)\.\*\*", (ROOT / "docs/reference/glossary.md").read_text())
     letters = [re.sub(r"[^a-z]", "", term.lower()) for term in terms]
 
     assert len(terms) > 50

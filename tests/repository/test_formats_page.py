@@ -1,4 +1,4 @@
-"""Check docs/formats.md against the code: build the expected bytes from its tables and compare them."""
+"""Check docs/internals/formats.md against the code: build the expected bytes from its tables and compare them."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.storage import harness
 from tests.storage.dict_state import DictState
 from tests.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, entry, persist
 
-PAGE = (Path(__file__).parents[2] / "docs" / "formats.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs/internals/formats.md").read_text(encoding="utf-8")
 
 Values = list[int | bytes]
 

@@ -1,4 +1,4 @@
-"""docs/limits.md gives the value of each limit, and the values are those of the code.
+"""docs/reference/limits.md gives the value of each limit, and the values are those of the code.
 
 A comment after a value names its source: ``8 MiB<!-- huton/raft/types.py::RaftConfig.inflight_bytes_max -->``.
 """
@@ -12,7 +12,9 @@ from typing import Final
 
 import attrs
 
-PAGE: Final = (Path(__file__).parents[2] / "docs/limits.md").read_text()
+PAGE: Final = "".join(
+    (Path(__file__).parents[2] / "docs" / page).read_text() for page in ("reference/limits.md", "internals/buffers.md")
+)
 
 VALUE: Final = re.compile(r"(\d[\d,]*)(?: (KiB|MiB|GiB|ms|s|minutes))?<!-- (\S+)\.py::(\S+) -->")
 

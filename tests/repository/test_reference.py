@@ -21,7 +21,7 @@ def test_the_generated_pages_are_up_to_date() -> None:
 
 def test_the_cli_reference_has_every_command_and_environment_variable() -> None:
     """This includes subcommands."""
-    text = (ROOT / "docs/cli.md").read_text()
+    text = (ROOT / "docs/reference/cli.md").read_text()
 
     assert {*main.commands, "members remove"} <= set(re.findall(r"(?m)^## huton (.+)$", text))
     assert set(env_var_names(main)) <= set(re.findall(r"`(HUTON_\w+)`", text))
@@ -30,7 +30,7 @@ def test_the_cli_reference_has_every_command_and_environment_variable() -> None:
 @pytest.mark.parametrize("name", ["huton", "huton.sync", "huton.aio", "huton.tasks", "huton.testing"])
 def test_the_api_reference_lists_every_export_once(name: str) -> None:
     """A class that a runtime shares with ``huton`` is listed only there. autodoc adds the methods."""
-    text = "".join(page.read_text() for page in ROOT.glob("docs/reference/*.md"))
+    text = "".join(page.read_text() for page in ROOT.glob("docs/reference/python/*.md"))
     listed = " ".join(re.findall(rf"(?s)```{{api}} {name}\n(.*?)```", text)).split()
     module = import_module(name)
     exported = {*module.__all__, "open"} & set(dir(module))

@@ -43,7 +43,7 @@ NOT_LOWERED: Final = {
     *("INLINE_BYTES_MAX", "RELEASE_RECORDS_MAX"),
     # Limits on plausible numbers in messages, which the fault "corrupt" exceeds.
     *("COUNTER_STEP_MAX", "ENTRIES_MISSED_MAX", "CLUSTER_TIME_MAX", "CLUSTER_TIME_STEP_MAX"),
-    # The simulator does not test these limits, and docs/simulator-workloads.md lists them.
+    # The simulator does not test these limits, and docs/internals/simulator.md lists them.
     *("QUERY_NAMES_MAX", "RUNNING_COUNTS_MAX", "TAKE_SKIPPED_MAX"),
     *("BANNED_MAX", "DECISIONS_MAX", "EXPIRED_LEASES_MAX", "MEMBERS_KEPT_MAX", "SAMPLES_MAX"),
     # Only the shutdown of a real node reads this limit.

@@ -218,14 +218,14 @@ def test_malformed_entry_key_is_corruption(key: bytes) -> None:
 
 
 def test_records_match_the_documented_bytes() -> None:
-    """docs/formats.md specifies these bytes. Any change requires a new record version."""
+    """docs/internals/formats.md specifies these bytes. Any change requires a new record version."""
     entry = Entry(Term(3), EntryKind.COMMAND, 5, b"data")
     key = layout.entry_key(Index(7))
     head = bytes.fromhex("01 01 0000000000000003 0000000000000005") + crc32(b"data").to_bytes(4, "big")
     checksum = crc32(CLUSTER + b"e" + (7).to_bytes(8, "big") + head).to_bytes(4, "big")
     record = layout.encode_entry(SALT, key, entry)
     assert record == head + checksum + b"data"
-    assert record.hex() in (Path(__file__).parents[2] / "docs" / "formats.md").read_text().replace(" ", "")
+    assert record.hex() in (Path(__file__).parents[2] / "docs/internals/formats.md").read_text().replace(" ", "")
 
     checksum = crc32(CLUSTER + b"\1" + b"skey" + b"value").to_bytes(4, "big")
     assert layout.encode_value(VALUE_SEED, b"key", b"value") == b"\1" + checksum + b"value"

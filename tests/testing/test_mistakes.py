@@ -12,7 +12,7 @@ from huton.testing import Cluster
 from huton.testing.search.seed_search import SeedSearch
 from tests.testing.mistakes import MISTAKES, Mistake, find_failure
 
-PAGE = Path(__file__).parents[2] / "docs/testing.md"
+PAGE = Path(__file__).parents[2] / "docs/guide/testing.md"
 
 
 @pytest.mark.slow
@@ -25,7 +25,7 @@ def test_buggy_program_fails_and_corrected_program_passes(mistake: Mistake) -> N
 
 @pytest.mark.slow
 def test_tutorial_bug_is_found() -> None:
-    """The program is taken verbatim from docs/testing.md."""
+    """The program is taken verbatim from docs/guide/testing.md."""
     names: dict[str, Any] = {}
     program = re.search(r"(?s)<<'END'\n(.*?)\nEND\n", PAGE.read_text())
     assert program is not None

@@ -38,7 +38,7 @@ def read_all(reader: FrameReader) -> list[Frame]:
 
 
 def test_frame_encoding_is_frozen() -> None:
-    """Nodes of all versions must be able to parse the header; see docs/formats.md."""
+    """Nodes of all versions must be able to parse the header; see docs/internals/formats.md."""
     assert encode_frame(FrameKind.MESSAGE, b"abc").hex() == "68750102000000031c7eac4d616263"
 
 

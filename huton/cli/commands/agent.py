@@ -185,7 +185,7 @@ def agent(
     except MemberRemoved as error:
         exit_with_error(EXIT_REMOVED, str(error))
     except CorruptRecord as error:
-        exit_with_error(EXIT_FAILED, f"{error}. See docs/disaster-recovery.md to recover from a corrupt data directory")
+        exit_with_error(EXIT_FAILED, f"{error}. See docs/operate/backup.md to recover from a corrupt data directory")
     except (StorageError, RemoteError) as error:
         exit_with_error(EXIT_FAILED, str(error))
     except OSError as error:

@@ -1,7 +1,7 @@
 """The table of the Redis commands that the state machine executes. Each command is one synchronous function.
 
 The Redis server, MULTI, scripts and the Python API all run these functions: in the log through ``Call``, or outside the
-log through ``CallQuery``. docs/adding-a-command.md has an example.
+log through ``CallQuery``. docs/internals/adding-a-command.md has an example.
 
 A logged ``Call`` holds the command's words, so parsing is part of its meaning. Never change the effect, the reply or
 the error messages of a released row. A new option must check ``CallContext.data_version``.

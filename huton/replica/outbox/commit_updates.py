@@ -4,9 +4,9 @@ A *commit update* is an empty AppendEntries that only tells a follower the new c
 after each commit. If a client writes sequentially, sending each update at once would wake each follower once more per
 write, just as the next write arrives.
 
-The delay is safe, because the network may also delay messages (rule D5 in docs/disk.md). It only affects reads of a
-follower's local state. Linearizable reads and forwarded writes do not wait, because the leader's replies to them carry
-the commit index.
+The delay is safe, because the network may also delay messages (rule D5 in docs/internals/disk.md). It only affects
+reads of a follower's local state. Linearizable reads and forwarded writes do not wait, because the leader's replies to
+them carry the commit index.
 """
 
 from __future__ import annotations

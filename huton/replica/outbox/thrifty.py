@@ -7,7 +7,7 @@ already replied. Messages to a delayed follower are held and sent in batches.
 
 If one of the fast followers fails or slows down, one request takes up to ``FLUSH_INTERVAL_NS`` longer. A delayed
 follower then takes its place in the quorum. The delay is safe, because the network may also delay or lose messages
-(rule D5 in docs/disk.md).
+(rule D5 in docs/internals/disk.md).
 
 The term *thrifty* comes from the Paxos literature.
 """

@@ -8,7 +8,7 @@ even if the network loses, duplicates or reorders messages. Sessions are not eno
 from being applied twice. So these rules apply:
 
 - A forwarded write names the term of its intended leader, and that leader accepts it only during that term. A node
-  never leads a term again after stepping down (rule R10 in docs/disk.md).
+  never leads a term again after stepping down (rule R10 in docs/internals/disk.md).
 - Each attempt to send a write has an id, and the leader accepts each sender's ids only in ascending order.
 """
 

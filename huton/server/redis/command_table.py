@@ -67,7 +67,7 @@ def command_(session: RedisSession, command: Command) -> Reply:
 
 
 def listed_commands() -> Mapping[bytes, CommandSpec]:
-    """Return the commands that ``COMMAND`` and docs/redis.md list, sorted by name."""
+    """Return the commands that ``COMMAND`` and docs/reference/redis.md list, sorted by name."""
     return {name: COMMANDS[name] for name in sorted(COMMANDS) if COMMANDS[name].group != HIDDEN.name}
 
 

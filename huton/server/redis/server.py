@@ -58,7 +58,7 @@ async def serve_resp(
     Args:
         tls: the TLS context for client connections, if any.
         password: the password that clients must first send with AUTH, if any.
-        broker: whether to behave as a broker for task queues; see docs/blocking-pops.md.
+        broker: whether to behave as a broker for task queues; see docs/guide/redis.md.
         advertise: the address to name to Sentinel clients, if not *address*.
         task_status: receives the bound address, with the actual port.
 

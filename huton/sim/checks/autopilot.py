@@ -35,7 +35,7 @@ class AutopilotRules(Check):
     """Autopilot has a documented reason for each change, and approves no start or stop early."""
 
     name = "autopilot"
-    source = "docs/membership.md"
+    source = "docs/operate/cluster.md"
     sent_types = (AppendEntries, PhaseApproved, PreVoteReply)
     received_types = (AppendEntriesReply, PhaseReport, PhaseApproved)
     event_types = (
@@ -267,7 +267,7 @@ class AutopilotFinishes(Check):
     """Deployments never lose the quorum. After the faults, all members become ready, and the deleted ones are gone."""
 
     name = "autopilot-finishes"
-    source = "docs/membership.md"
+    source = "docs/operate/cluster.md"
     liveness = True
 
     def pending_work(self) -> str:

@@ -60,7 +60,7 @@ class ClusterTimeCheck(Check):
     """
 
     name = "expiry-alike"
-    source = "docs/raft.md, cluster time"
+    source = "docs/internals/raft.md, cluster time"
     sent_types = (AppendEntries,)
     event_types = (SnapshotReceived,)
 

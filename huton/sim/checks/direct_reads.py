@@ -24,7 +24,7 @@ class ReadAloneFreshness(Check):
     """
 
     name = "read-freshness"
-    source = "docs/direct-reads.md"
+    source = "docs/internals/architecture.md"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

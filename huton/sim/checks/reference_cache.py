@@ -1,4 +1,4 @@
-"""A reference model of a bucket with a size limit. It states the rules of docs/caching.md, and keeps no index.
+"""A reference model of a bucket with a size limit. It states the rules of docs/guide/cache.md, and keeps no index.
 
 The model does not predict how many keys a command evicts. It applies the command's own writes, is told which keys
 remain, and decides whether the rules allow the missing keys to be evicted.

@@ -1,4 +1,4 @@
 """Exhaustive search: visit every state that the production Raft core can reach within small bounds.
 
-docs/exhaustive-search.md describes the model, the scopes and the checks.
+docs/internals/verification.md describes the model, the scopes and the checks.
 """

@@ -141,7 +141,7 @@ def _check_reaction(step: CoreStep, sender: NodeId, message: Message) -> None:
 
 
 def _check_send(view: View, to: NodeId, message: Message) -> None:
-    """Check that the disk holds everything that *message* promises (rules R1 to R4 in docs/disk.md)."""
+    """Check that the disk holds everything that *message* promises (rules R1 to R4 in docs/internals/disk.md)."""
     if isinstance(message, PreVote) or (isinstance(message, PreVoteReply) and message.granted):
         return
     synced, log = view.disk.hard_state, view.written.entries

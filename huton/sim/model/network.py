@@ -1,6 +1,6 @@
 """A simulated network that drops, duplicates, delays, reorders and corrupts messages, and can be partitioned.
 
-These are the network failures that the cluster must tolerate (rule D5 in ``docs/disk.md``).
+These are the network failures that the cluster must tolerate (rule D5 in ``docs/internals/disk.md``).
 """
 
 from __future__ import annotations

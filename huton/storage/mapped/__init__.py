@@ -1,1 +1,1 @@
-"""Let other processes on this machine read a node's state directly; see docs/direct-reads.md."""
+"""Let other processes on this machine read a node's state directly; see docs/internals/architecture.md."""

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.real_time
 
 @pytest.mark.slow
 def test_member_joins_leads_and_is_removed(tmp_path: Path) -> None:
-    """Follows docs/membership.md and checks the output of each command."""
+    """Follows docs/operate/cluster.md and checks the output of each command."""
     (one,) = make_agents(["one"], tmp_path)
     two = Agent("two", *free_addresses(3), (one.peer,), 0, tmp_path, joins=True)
     environment = {"HUTON_HTTP": str(one.http)}

@@ -463,7 +463,7 @@ def test_import_into_a_closed_directory(inward: Ends, tmp_path: Path) -> None:
 
 
 def test_the_documented_example(inward: Ends) -> None:
-    (text,) = (block.text for block in blocks_of("docs/import-export.md") if "redis://" in block.text)
+    (text,) = (block.text for block in blocks_of("docs/operate/shell.md") if "redis://" in block.text)
     send(inward.source, "SET k v; RPUSH list v")
     for step in text.replace("old.example:6379", str(inward.address)).split("$ huton import ")[1:]:
         command, _, output = step.partition("\n")

@@ -17,7 +17,7 @@ from huton.contrib.django.locations import Location
 from tests.contrib.django.servers import ROOT, SITE
 
 
-@pytest.mark.parametrize("source", [ROOT / "docs/django.md", SITE / "settings.py"], ids=["manual", "example"])
+@pytest.mark.parametrize("source", [ROOT / "docs/guide/django.md", SITE / "settings.py"], ids=["manual", "example"])
 @pytest.mark.parametrize("error", [huton.NoLeader, ImproperlyConfigured, OSError])
 def test_an_outage_keeps_the_cookie(source: Path, error: type[Exception], monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_: Location) -> None:

@@ -775,7 +775,7 @@ def test_forked_web_workers_enqueue_through_an_inherited_node(shop, start):
 
 def test_the_examples_of_the_page_work(tmp_path, monkeypatch):
     monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
-    blocks = blocks_of("docs/django-tasks.md")
+    blocks = blocks_of("docs/guide/django.md")
     outputs = {before: block for before, block in pairwise(blocks) if block.is_output}
 
     with open_shell(tmp_path) as shell:

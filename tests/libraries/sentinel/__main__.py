@@ -110,7 +110,7 @@ def _use_password(directory: Path) -> tuple[list[str], dict[str, Any]]:
 
 
 def _use_tls(directory: Path) -> tuple[list[str], dict[str, Any]]:
-    """Like ``_use_password``, with the credential of docs/task-queues.md."""
+    """Like ``_use_password``, with the credential of docs/guide/redis.md."""
     authority = trustme.CA()
     authority.cert_pem.write_to_path(directory / "ca.crt")
     authority.issue_cert(*"abc", "127.0.0.1").private_key_and_cert_chain_pem.write_to_path(directory / "agent.pem")

@@ -152,8 +152,8 @@ async def test_docs_list_all_metrics_and_alerts_use_only_those(tmp_path: Path) -
             await read_until(stream, b"}\n")
         texts = [await fetch(servers, await servers.cluster.leader()), await fetch(servers)]
     reported = {name for text in texts for name in re.findall(r"^# TYPE (\S+)", text, re.MULTILINE)}
-    alarms = (DOCS / "monitoring.md").read_text().partition("## Alerts")[2]
-    table = (DOCS / "metrics.md").read_text()
+    alarms = (DOCS / "operate/monitor.md").read_text().partition("## Alerts")[2]
+    table = (DOCS / "reference/metrics.md").read_text()
     documented = set(re.findall(r"`(huton_\w+)`", table))
     # These metrics need scheduled backups or a size limit, and have their own tests.
     reported |= {name for name in documented if name.startswith(("huton_backup_", "huton_evicted_"))}

@@ -41,7 +41,7 @@ CLIENT_PARAMETERS: Final = ("self", "holding", "min_revision")
 """The parameters that the app client sets by itself."""
 
 REDIS_NOT_SIMULATED: Final = ("FLUSHALL", "EVAL", "EVALSHA", "EVAL_RO", "EVALSHA_RO")
-"""The Redis commands on data that the reference models lack. docs/simulator-workloads.md lists them too."""
+"""The Redis commands on data that the reference models lack. docs/internals/simulator.md lists them too."""
 
 
 @pytest.mark.parametrize("kind", [Bucket, BucketView, TransactionBucket])

@@ -985,8 +985,8 @@ def test_rejected_read_is_not_retried_in_a_tight_loop(world: World) -> None:
 
 
 def test_docs_list_every_check() -> None:
-    """docs/simulator-inside.md lists exactly the checks that exist."""
-    page = (Path(__file__).parents[3] / "docs" / "simulator-inside.md").read_text()
+    """docs/internals/simulator.md lists exactly the checks that exist."""
+    page = (Path(__file__).parents[3] / "docs/internals/simulator.md").read_text()
     table = page[page.index("## What is checked") : page.index("### Other failures")]
     named = {name for row in re.findall(r"(?m)^\| ([a-z, -]+)[:|]", table) for name in re.findall(r"[a-z-]+", row)}
 

@@ -98,7 +98,7 @@ def test_every_workload_has_a_mutant() -> None:
 
 
 def test_page_lists_every_workload_with_its_checks() -> None:
-    page = (ROOT / "docs/simulator-workloads.md").read_text().partition("## Workloads")[2].partition("\n#")[0]
+    page = (ROOT / "docs/internals/simulator.md").read_text().partition("## Workloads")[2].partition("\n#")[0]
     listed = {option: set(names.split(", ")) for option, names in re.findall(r"(?m)^\| `(\S+)` \|.*\| (.*) \|$", page)}
 
     assert listed == {workload.option: check_names(workload) for workload in WORKLOADS}

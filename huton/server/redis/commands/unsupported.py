@@ -39,7 +39,8 @@ UNSUPPORTED_COMMANDS: Final[Mapping[str, str]] = {
 }
 """Maps each piece of advice to the unsupported commands whose error reply includes that advice.
 
-A name has no effect once that command is registered. The table in docs/redis.md is generated from the other names.
+A name has no effect once that command is registered. The table in docs/reference/redis.md is generated from the other
+names.
 """
 
 _HINTS: Final = {name.encode(): f": {words}" for words, names in UNSUPPORTED_COMMANDS.items() for name in names.split()}

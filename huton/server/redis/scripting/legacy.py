@@ -13,7 +13,7 @@ __all__ = ["refuse_script", "script_without_store"]
 
 NOT_UPGRADED: Final = (
     "a cluster member runs an older version of huton without Lua: upgrade it first. Until then, only the built-in "
-    "scripts work (see docs/scripting.md)"
+    "scripts work (see docs/reference/redis.md)"
 )
 
 
