@@ -75,6 +75,18 @@ become_owner(p) ==
 
 listen(p) == Moves(p, "owner", "listening") /\ listener' = p /\ UNCHANGED <<recorded, faults>>
 
+\* A first owner may fork its standby before it opens the node. That standby exits if the owner dies without a client.
+fork_standby(p) ==
+  /\ At(p, "listening") /\ process[p].standby = 0 /\ ~process[p].rejects
+  /\ \E q \in Slots :
+       /\ IsFirstFreeSlot(q)
+       /\ Becomes([process EXCEPT ![p].standby = q, ![q] = Started("forked", process[p].deployment, "next")])
+
+watch(q) ==
+  /\ \/ (\E p \in Slots : At(p, "serving") /\ process[p].standby = q) /\ Moves(q, "forked", "standby")
+     \/ (\A p \in Slots : process[p].standby # q) /\ Moves(q, "forked", "exiting")
+  /\ UNCHANGED <<listener, recorded, faults>>
+
 run_node(p) == Moves(p, "listening", "serving") /\ UNCHANGED <<listener, recorded, faults>>
 
 \* The owner shares its lock on shared.next with its standby.
@@ -169,7 +181,8 @@ fail(s) ==
   /\ UNCHANGED <<listener, recorded>>
 
 Step(p) ==
-  \/ ensure_process(p) \/ become_owner(p) \/ listen(p) \/ run_node(p) \/ ensure_standby(p)
+  \/ ensure_process(p) \/ become_owner(p) \/ listen(p) \/ fork_standby(p) \/ watch(p)
+  \/ run_node(p) \/ ensure_standby(p)
   \/ launch_successor(p) \/ offer(p)
   \/ start_handover(p) \/ close_node(p) \/ stop_standby(p) \/ send_locks(p) \/ wait_for_handover(p)
   \/ open_node(p) \/ record_owner(p) \/ replace_sockets(p) \/ report(p) \/ hand_over(p) \/ exit(p)
@@ -186,7 +199,7 @@ Spec == Init /\ [][Next]_vars /\ \A p \in Slots : WF_vars(Step(p))
 OneOpenNode == Cardinality({p \in Slots : HasOpenNode(p)}) <= 1
 OpenNodeIsLocked == \A p \in Slots : HasOpenNode(p) => {"owner", "next"} \subseteq process[p].locks
 ServingIsReachable == \A p \in Slots : At(p, "serving") => listener = p
-OneStandby == Cardinality({p \in Slots : At(p, "standby")}) <= 1
+OneStandby == Cardinality({p \in Slots : At(p, "standby") \/ At(p, "forked")}) <= 1
 
 \* The bound on processes excludes no step.
 SlotsSuffice == \E p \in Slots : At(p, "none")

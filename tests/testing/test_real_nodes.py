@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from huton.replica.requests.read_your_writes import ReadYourWrites
 from huton.sim.__main__ import main
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.mix import MIX, fresh_settings
@@ -44,6 +45,15 @@ def test_a_power_failure_loses_unsynced_writes(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setitem(REPLACEMENTS, "os.fdatasync", lambda real, fd: None)
 
     assert any(simulate(schedule(seed)).check == "ack-durable" for seed in range(20))
+
+
+@pytest.mark.long
+def test_a_node_that_reports_lag_without_waiting_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node's own report does not excuse a stale read of the caller's write."""
+    monkeypatch.setattr(ReadYourWrites, "hold", lambda *_: None)
+    monkeypatch.setattr(ReadYourWrites, "lags", lambda *_: True)
+
+    assert any(simulate(schedule(seed, 3)).check in ("stale-read", "linearizability") for seed in range(20))
 
 
 def test_the_default_mix_has_real_nodes() -> None:

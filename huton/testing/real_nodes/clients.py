@@ -236,9 +236,10 @@ class ThreadClient(Client):
         value = (b"%d " % self.scheduler.timestamp()).ljust(self.random.choice(VALUE_BYTES), b".")
         items = dict.fromkeys(keys, value)
         write = partial(self._bucket.set_many, items) if len(keys) > 1 else partial(self._bucket.set, keys[0], value)
+        started_at = self.scheduler.now
         done = self.history.latest = self._write(keys, value, partial(write, ttl=ttl, timeout=CALL_TIMEOUT_S))
         self.process.on_moment("acknowledgement")
-        if self._node_process.has_applied_own_writes:
+        if self._node_process.has_applied_write(started_at):
             self.record_read(done.key, done.call, self._bucket.get_local(done.key), done.index)
         else:
             self.history.exemptions["acknowledged_before_applied"] += 1
@@ -258,7 +259,8 @@ class ThreadClient(Client):
         call, self.history.recent_keys = self.scheduler.timestamp(), keys
         started = [self._start_write(key, value, call) for key in keys]
         try:
-            result = write()
+            with self._node_process.timing_write():
+                result = write()
         except (*REFUSALS, Closed):  # These errors promise that nothing was written.
             if not self.process.is_dead:
                 self.history.writes = [each for each in self.history.writes if each.call != call]

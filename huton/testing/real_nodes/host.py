@@ -23,7 +23,7 @@ from huton.errors import StorageError
 from huton.node.core import NodeCore
 from huton.node.system import system_env
 from huton.node.thread_writes import WriteInbox
-from huton.sim.options import MS
+from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
 from huton.storage.interface import Storage
 from huton.storage.lmdb import LmdbStorage
@@ -36,6 +36,10 @@ from huton.testing.runtime.cooperative_thread import current
 from huton.testing.simulated_bridge import SimulatedLoop
 
 __all__ = ["Host", "NodeProcess", "patch_system"]
+
+APPLY_WAIT_NS: Final = SECOND
+LAG_NS: Final = 10 * SECOND
+"""A node that has waited ``APPLY_WAIT_NS`` in vain to apply a write may acknowledge writes early for this long."""
 
 
 @attrs.define(eq=False)
@@ -87,6 +91,8 @@ class NodeProcess(Process):
         self._loop = SimulatedLoop(self.main, self.main, None)
         self._stop = trio.Event()
         self._handles = ExitStack()
+        self._writes_started_at: list[int] = []
+        self._may_lag_until = -1
 
     @property
     def is_stopping(self) -> bool:
@@ -94,11 +100,27 @@ class NodeProcess(Process):
         has_stopped = driver is not None and not driver.is_open  # The main thread raises the reason.
         return has_stopped or self.is_dead or self._stop.is_set() or self.host.disk.has_failed
 
-    @property
-    def has_applied_own_writes(self) -> bool:
-        """False if the node may have acknowledged a write early: it lags or is stopping."""
-        driver = None if self.core is None or self.is_stopping else self.core.driver
-        return driver is not None and not driver.replica.lags_acknowledged_writes
+    @contextmanager
+    def timing_write(self) -> Iterator[None]:
+        """Record that a client of this process waits for a write during the block."""
+        self._writes_started_at.append(started_at := self.scheduler.now)
+        try:
+            yield
+        finally:
+            self._writes_started_at.remove(started_at)
+            if self.scheduler.now - started_at >= APPLY_WAIT_NS:
+                self._may_lag_until = self.scheduler.now + LAG_NS
+
+    def has_applied_write(self, started_at: int) -> bool:
+        """Return False if the node may have acknowledged a write from *started_at* before it applied that write.
+
+        A node may do so if it is stopping. It may also report that it lags, but only after a client has had to wait.
+        """
+        if self.core is None or self.core.driver is None or self.is_stopping:
+            return False
+        is_waiting = any(self.scheduler.now - each >= APPLY_WAIT_NS for each in self._writes_started_at)
+        may_lag = is_waiting or started_at <= self._may_lag_until
+        return not (may_lag and self.core.driver.replica.lags_acknowledged_writes)
 
     def stop(self) -> None:
         """Close the node cleanly."""
