@@ -161,6 +161,18 @@ def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> AsyncNod
     In those two modules, opening a closed directory without settings starts no process until a call needs one. Until
     then, ``get`` reads the directory's files.
 
+    A shared node starts with the settings of the program that opens it first. A later program with another ``name``
+    gets ``ConfigError``, and ``request_timeout`` applies to each program separately. Other differences are logged, and
+    take effect when the node follows a deployment. A directory cannot be open with ``shared=True`` and ``shared=False``
+    at the same time.
+
+    The last program's ``close`` returns when the background process has exited, so you can then copy the directory. If
+    that program is killed, the process exits 5 seconds later.
+
+    If the directory is deleted, moved or replaced while it is open, the node stops, and calls raise ``StorageError``. A
+    write in flight raises ``OutcomeUnknown``, and reads can return the old data for a quarter of a second. Call
+    ``open`` again to use what is at the path now. huton does not notice files that are overwritten in place.
+
     Args:
         path: the data directory.
         settings: any other attributes of ``Config``. ``shared=False`` runs the node in this process instead.
@@ -218,6 +230,13 @@ def connect(
     method: ``db = huton.sync.connect(addresses)``, or ``db = await huton.aio.connect(addresses)``. The client of
     ``huton.sync`` connects, and raises the errors below, when you first use it or enter its block.
 
+    Membership changes and leadership transfers need a named credential with the role ``admin`` as *token*. With the
+    members' ``client_token``, they raise ``NotShared``. A token is never sent over the network, and does not encrypt
+    the connection.
+
+    If another cluster answers at one of *addresses*, for example after a restore, the client switches to it once no
+    member of the original cluster has answered for 2 seconds. Writes in flight then raise ``OutcomeUnknown``.
+
     Args:
         addresses: the peer addresses of one or more members. The client discovers the other members from them.
         client_key: the key from ``huton keygen --client``, if the members have a cluster key. Given a list, the client
@@ -242,7 +261,20 @@ class Node(AsyncClosable):
 
     ``open`` and ``connect`` return this class.
 
-    In a forked child process, all calls raise ``WrongProcess``.
+    Reads and writes raise ``Closed`` once the node is closed.
+
+    A forked child can use a shared node or a client of ``huton.sync`` or ``huton.aio``, with its buckets and the locks
+    that were not held at the fork. It reconnects on its first call. Held locks, watches, views, transactions and
+    backups stay with the parent: they raise ``WrongProcess`` in the child, and closing them there has no effect. A node
+    with ``shared=False`` also raises ``WrongProcess`` there.
+
+    A node, and its buckets, collections and queues, can be pickled. The receiving process reaches a shared node through
+    its directory. For a client, or a node with ``shared=False`` and ``bind``, it connects to the members' addresses. It
+    takes its credentials from ``HUTON_CLIENT_KEY`` or ``HUTON_CLIENT_KEY_FILE``, from ``HUTON_TOKEN_FILE``, and from
+    ``HUTON_TLS_CERT``, ``HUTON_TLS_KEY`` and ``HUTON_TLS_CA``. Its first call blocks the thread while it connects, and
+    raises ``WrongCluster`` if it finds another cluster. The process keeps that connection, and a shared directory, open
+    until it exits; closing a received node does nothing. A custom codec must consist of functions that can be pickled.
+    All of huton's exceptions can be pickled too.
     """
 
     def __init__(self, inner: inner_node.Node, loop: NodeLoop) -> None:
@@ -301,14 +333,31 @@ class Node(AsyncClosable):
     ) -> Bucket | CodedBucket[Any, Any]:
         """Return the bucket *name*. This does not write anything.
 
+        With *type*, a value is read back equal, or its write raises ``InvalidRequest`` with the path of the part at
+        fault. If the plain encoding loses something, such as a subclass, a ``ZoneInfo``, a date under ``Any`` or which
+        fields of a model were set, huton adds a patch that other readers ignore. The patch counts toward the value's
+        size, and what it restores is not validated again. A reader that has not imported a class that the patch needs
+        gets ``InvalidRequest``.
+
+        A MessagePack value without a map, as with ``type=datetime`` or ``type=list[Any]``, has no patch, and is refused
+        unless its plain encoding is equal. A ``datetime`` then keeps its instant, but not its ``ZoneInfo``. JSON has no
+        NaN or infinity, so use "msgpack" for floats that can have these values.
+
+        Models need pydantic 2.11 or later. huton stores what pydantic dumps as JSON, under the fields' names instead of
+        their aliases, and refuses a ``SecretStr`` that pydantic would mask; give that field a serializer. For bytes
+        that are not UTF-8, set the model's ``ser_json_bytes`` and ``val_json_bytes`` to "base64". Excluded fields and
+        private attributes are stored in the patch, unless they hold a ``SecretStr`` or something else that cannot be
+        stored, such as a lock.
+
         Args:
             name: 1 to 64 bytes; a str is encoded as UTF-8. The bucket need not exist yet.
-            codec: how to convert values to and from bytes: "text", "json", "msgpack", "pickle", or a pair of functions
-                ``(encode, decode)``. By default values are bytes. With "pickle", anyone who can write to the bucket can
-                run code in the processes that read it.
+            codec: how to convert values to and from bytes: "text" (UTF-8), "json", "msgpack", "pickle" (protocol 5),
+                or a pair of functions ``(encode, decode)``. By default values are bytes. With "pickle", anyone who can
+                write to the bucket can run code in the processes that read it.
             type: the type of the values: a dataclass, an attrs class, a ``msgspec.Struct``, a pydantic model, or a type
                 such as ``list[int]``. Values are checked against it, and stored as JSON unless *codec* is "msgpack".
-            key_type: ``str`` to get keys back as text. By default they are bytes.
+            key_type: ``str`` to get keys back as text. By default they are bytes. Bytes that are not UTF-8 become
+                surrogate escapes, as in ``os.fsdecode``, and you can pass such a key back to the same object.
 
         Raises:
             InvalidRequest: an argument is invalid.
@@ -370,6 +419,10 @@ class Node(AsyncClosable):
     def lock(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "", timeout: Seconds | None = None) -> Lock:
         """Return the lock *name*, for use as a context manager. Only one caller in the cluster holds it at a time.
 
+        An uncontended lock costs two writes, plus one for each renewal. Waiting costs one more, however long it lasts,
+        and so does giving up after a timeout. A waiter that crashes delays the others by 1 second; all waiters of a
+        crashed node count as one. Closing the node releases the locks that were acquired through it.
+
         Args:
             name: 1 to 400 bytes; a str is encoded as UTF-8. Lock names are independent of buckets and keys.
             ttl: how long the lock stays held after its holder crashes, in seconds or as a ``timedelta``. A running
@@ -410,6 +463,14 @@ class Node(AsyncClosable):
         The permit behaves like a lock: callers wait in order of arrival, a lost permit raises ``LockLost``, and writes
         accept it as ``holding``. Each holder needs its own permit, so call this method in each thread or task.
 
+        A caller that holds all permits in its blocks, and requests another one without a timeout, gets
+        ``InvalidRequest``. Two callers that each hold a permit and wait for another can still deadlock. Acquiring
+        another permit does not make a lost one valid again.
+
+        Lowering *n* takes no permit from its holder. A crashed waiter's *n* counts until it has missed its turn. A
+        permit costs as many writes as a lock, and the CPU time of each write grows with the number of holders and
+        waiters.
+
         Args:
             name: 1 to 400 bytes; a str is encoded as UTF-8. Semaphore names are independent of locks and keys.
             n: the number of permits in the cluster, from 1 to 1,000. If callers pass different numbers, the smallest
@@ -433,6 +494,10 @@ class Node(AsyncClosable):
         The limiter is a token bucket, which starts full and refills continuously. An allowed hit takes *cost* tokens,
         and a denied hit takes none. The call is one write, and never waits for tokens. Calls share a limiter if they
         pass the same *name*, *limit*, *per* and *burst*.
+
+        One name can therefore have both a limit per second and a limit per day, and changing a number starts a full
+        limiter. One period can admit ``burst + limit`` hits. A caller with a high *cost* can lose repeatedly to callers
+        with a low one. The cluster deletes a limiter within about 5 seconds after it is full again.
 
         Args:
             name: 1 to 400 bytes; a str is encoded as UTF-8. Limiter names are independent of locks and keys.
@@ -672,6 +737,12 @@ class Node(AsyncClosable):
         On a conflict the function is called again, up to 50 times in all. So it should have no side effects outside the
         transaction. Callers that keep conflicting on a key take turns, across all processes.
 
+        A caller starts to take turns after its second conflict, and others that read and write the key then join it, so
+        their functions usually run twice. A turn lasts about a second, or twice as long as the caller's previous
+        attempt, up to 10 seconds. Writes that do not read the key, ``transaction``, and Redis and HTTP clients never
+        wait for a turn, so they can still cause a conflict. Callers that scan a range and write into it take turns too.
+        If the quorum is lost, a waiting caller gets ``NoLeader`` after about twice ``request_timeout``.
+
         Args:
             function: may be async.
             args: further arguments for *function*.
@@ -850,6 +921,9 @@ class Bucket:
     reads raise ``NoLeader`` only if the node does not belong to a cluster yet.
 
     Reads and writes raise ``Closed`` once the node is closed. Calls raise ``WrongProcess`` in a forked child process.
+
+    In ``huton.sync`` and ``huton.aio``, however, a forked child can keep using the buckets of a shared node or a
+    client; see ``Node``.
     """
 
     def __init__(self, inner: inner_bucket.Bucket, loop: Loop) -> None:
@@ -1096,7 +1170,11 @@ class Bucket:
             raise
 
     async def get_entry(self, key: Key, *, min_revision: int | None = None) -> KeyValue | None:
-        """Return the entry for *key*, with its value, revisions and version, or None if there is no such key."""
+        """Return the entry for *key*, with its value, revisions and version, or None if there is no such key.
+
+        If the key holds a collection, the entry has its ``type`` and ``length``, and reading its ``value`` raises
+        ``WrongType``. The same holds for the entries of ``get_many`` and ``scan``.
+        """
         try:
             return await call(self._loop, self._inner.get_entry, key, min_revision=min_revision)
         except InvalidRequest as invalid:
@@ -1152,7 +1230,10 @@ class Bucket:
             raise
 
     async def count(self, *, min_revision: int | None = None) -> int:
-        """Return the number of keys in the bucket."""
+        """Return the number of keys in the bucket.
+
+        The number includes expired keys that the cluster has not reclaimed yet.
+        """
         try:
             return await call(self._loop, self._inner.count, min_revision=min_revision)
         except InvalidRequest as invalid:
@@ -1168,6 +1249,22 @@ class Bucket:
 
         The limit is replicated, and stays when the bucket is cleared. If the bucket already has this limit, the call
         costs only a read. If a large bucket is above its new limit, it shrinks in the background.
+
+        Keys from one write are evicted in byte order, and changing a TTL does not count as a write. To save work, a
+        write evicts up to 64 keys at once, as long as at most 1/64 of the limit becomes free. A transaction evicts
+        after its last operation. A write of many keys that together exceed the limit succeeds, and evicts some of its
+        own keys.
+
+        A collection is evicted whole, and each of its elements counts as its bytes plus 16. A write that would make it
+        larger than the limit raises ``ValueTooLarge``; a deque must fit before ``maxlen`` trims it.
+
+        A bucket can exceed its limit for a while in these cases:
+
+        - The limit was lowered. Until the bucket has shrunk, writes evict enough to keep it from growing.
+        - A bucket with more than 256 keys or 1 MiB gets a limit, or is restored from a backup. It grows freely until
+          the cluster has measured it, and ``usage().size`` is None meanwhile.
+        - One write would have to evict more than 10,000 keys, or one transaction writes to more than 100 full buckets.
+          The excess is at most the size of that write.
 
         Raises:
             NotUpgraded: a member runs an older version.
@@ -1194,6 +1291,9 @@ class Bucket:
         The iterator reads one page of keys at a time, without their values. It is not a snapshot: each page is a
         separate linearizable read. A key that exists throughout appears exactly once, and a key that is added or
         deleted meanwhile may or may not appear. After an error, the iterator can continue.
+
+        A page has at most 1,000 keys and about 1 MiB. You may write to the bucket while you iterate. In ``huton.sync``,
+        a timeout applies to each page.
         """
         try:
             query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=True)
@@ -1278,6 +1378,9 @@ class Bucket:
     ) -> Watch:
         """Return a ``Watch`` of this bucket's changes. Enter it in an ``async with`` block, and iterate over it.
 
+        The watch starts with the current contents if *since* is higher than the cluster's revision, and delivers them
+        again if it reconnects and finds another cluster.
+
         Args:
             prefix: watch only keys with this prefix; all keys by default.
             since: resume after this ``Batch.revision``, which may come from any node. By default the watch first
@@ -1328,6 +1431,13 @@ class Bucket:
         The decorated function raises the errors of a linearizable read or a write, and ``InvalidRequest`` if an
         argument has no stable key or the codec refuses the result. If the result is too large or the store is full,
         the function returns the result without storing it.
+
+        A caller that has waited for twice *takeover_after* computes the result itself, unless *timeout* is given.
+
+        With *write_behind*, other callers wait until the result is stored, and invalidation works as usual. If the
+        process is killed first, another caller computes the result after *lease*. Closing the node and exiting wait up
+        to 5 seconds for pending writes. A caller waits for its own write if the result exceeds 256 KiB, or if 128
+        results are pending.
 
         Args:
             ttl: how long a result is kept, in seconds or as a ``timedelta``; None keeps it indefinitely.
@@ -1862,6 +1972,11 @@ class TransactionBucket(BucketView):
 
     Every call can raise ``InvalidRequest``, or ``Closed`` outside the transaction's block. Reads, and writes
     that depend on a key's current state, can also raise ``Conflict``.
+
+    For each read of a collection, the node replays the transaction's earlier writes to that key, or only those to the
+    fields or members that the call names. A loop of calls such as ``popleft`` therefore takes quadratic time; keep it
+    to about a hundred calls. Toward the limit of 250,000 writes, a call on a collection counts as up to three, and
+    ``rotate`` as one for each step. ``del bucket[key]`` also reads the key.
     """
 
     def __init__(self, inner: inner_transaction_bucket.TransactionBucket, loop: Loop) -> None:
@@ -2024,6 +2139,11 @@ class Lock:
     it gets ``InvalidRequest`` instead of a deadlock.
 
     ``Node.semaphore`` returns this class too. The object then stands for one of the semaphore's permits.
+
+    huton does not detect a deadlock on a lock that was taken with ``acquire``, because another thread may release it.
+    Any exception in the block releases the lock, even one that a signal handler raises while the block is being entered
+    or left. If the reply that grants the lock takes more than two thirds of the TTL, huton requests the lock once more,
+    so that it is not about to expire when the block starts.
     """
 
     def __init__(self, inner: inner_locks.Lock, loop: Loop) -> None:
@@ -2066,7 +2186,7 @@ class Lock:
                 call then requests the lock again.
 
         Raises:
-            LockTaken: the cluster has confirmed that the lock is still held at the end of the timeout.
+            LockTaken: at the end of the timeout, another caller holds the lock or is first in its queue.
             InvalidRequest: this object already holds the lock or waits for it, or the caller would wait for itself.
             NoLeader, Overloaded, OutcomeUnknown: the cluster does not reply, or 1,000 callers are already waiting.
             NotUpgraded: a member runs an older version.
@@ -2119,6 +2239,11 @@ class Watch:
     stopped serving until an operator chooses one (see docs/operate/backup.md).
 
     During an outage, a watch keeps waiting. Use ``in_contact`` to distinguish an outage from an idle bucket.
+
+    If only other keys are being written, the watch gets an empty batch with a recent revision every few seconds. Above
+    25 changes per second, the node delays batches by up to 30 ms and delivers several together. Idle watches do not
+    slow down writes to other keys. A node keeps about 32 MiB of recent changes, and loses them when it installs a
+    snapshot.
     """
 
     def __init__(self, inner: inner_watch.Watch, loop: Loop) -> None:
@@ -2131,6 +2256,9 @@ class Watch:
 
         It turns False a few seconds after the member is cut off from the majority, and stays True during an ordinary
         election. It is False outside the block, and in a forked child.
+
+        The delay grows with ``election_timeout``. A follower also loses contact if it hears the leader but stays behind
+        for that long without receiving a change, for example because its disk is full or it needs a snapshot.
         """
         return self._inner.in_contact
 
@@ -2196,6 +2324,9 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
     Reads raise ``Closed`` unless the mirror and its node are open, and ``WrongProcess`` in a forked child process. If
     the mirror outgrows *max_bytes*, or its watch fails, the mirror stops and every read raises that error.
+
+    Keys that hold collections are left out. During a reset of its watch, the mirror keeps the old contents until the
+    new ones are complete. ``dict(mirror)`` reads the keys one by one, so it can mix revisions; use ``copy`` instead.
     """
 
     def __init__(self, inner: inner_mirror.Mirror[KeyT, V], loop: Loop) -> None:
@@ -2385,6 +2516,11 @@ class Queue(Generic[V]):
     async def put(self, value: V, *, delay: Seconds = 0, priority: int = 0, key: str | bytes | None = None) -> int:
         """Add a job, and return its id. Ids increase, and never repeat in the cluster.
 
+        ``StorageFull`` comes earlier than for other writes. A node keeps 16 KiB free for each unfinished job of the
+        queue, up to the size of all data, plus a second disk reserve. A running job can still add jobs, with this
+        method or in a transaction with ``finishing=job`` or ``holding=job.token``. The node that receives the call
+        decides by its own free space, so give all members the same quota.
+
         Args:
             value: bytes, or a value that the codec converts. The size limit is that of a stored value, at most 8 MiB.
             delay: how long to wait before the job is ready, in seconds or as a ``timedelta``.
@@ -2422,6 +2558,10 @@ class Queue(Generic[V]):
         """Wait for a ready job, lease it and return it. The call keeps waiting while the cluster has no leader.
 
         If the caller stops waiting while a job is being taken for it, the job is released.
+
+        Unlike ``work``, this call and ``jobs`` do not keep apart the jobs that were running when a worker died, because
+        their caller may need several jobs at once. Through a shared node or ``connect``, a take whose reply does not
+        arrive within ``request_timeout`` can use a try.
 
         Args:
             timeout: after how many seconds to return None, if no job is ready; 0 does not wait for a job.
@@ -2463,6 +2603,17 @@ class Queue(Generic[V]):
 
         Cancelling the call cancels the running functions, and releases their jobs.
 
+        A job whose worker dies for the first time in its last try repeats that try alone, unless ``tries`` is 1. Such
+        jobs are kept apart across all queues of a node object. A job that has run for 5 minutes no longer holds back
+        others, because it may hang or wait for one of them.
+
+        The worker does not wait for an acknowledgement before it asks for the next job. If one is refused or
+        unconfirmed, it logs a warning, and the job may run again. A process that a job forks starts with the default
+        signal handlers.
+
+        trio may raise ``KeyboardInterrupt`` inside one of huton's own tasks, and the jobs are then not released. To
+        prevent that, pass ``restrict_keyboard_interrupt_to_checkpoints=True`` to ``trio.run``.
+
         Args:
             function: an async function. A plain function runs in the event loop, so it must not block.
             concurrency: how many jobs run at the same time, from 1 to 10,000.
@@ -2501,6 +2652,22 @@ class Queue(Generic[V]):
         """Return a context manager that adds a job with *value* at each *slot* (due time) of a schedule.
 
         Any number of processes may run the schedule *name*. The cluster enqueues each slot once.
+
+        A cron expression has the fields of a crontab, or is ``@hourly``, ``@daily``, ``@weekly``, ``@monthly`` or
+        ``@yearly``. Daylight saving time follows Debian's cron. A fixed time such as ``30 2 * * *`` runs when a skipped
+        hour ends, and only at the first occurrence of a repeated hour. If the minute or the hour starts with ``*``,
+        there are no slots in a skipped hour, and slots in both occurrences of a repeated one.
+
+        A new schedule starts with the first slot after its block is first entered. Entering the block enqueues the
+        slots that are due, oldest first, so a program that cron starts can enter its schedules, call ``work`` with
+        *burst*, and exit. With a *catch_up* of 0, the most recent slot is still enqueued if it is less than a minute
+        old.
+
+        The cluster stores only the last enqueued slot, and rejects that slot and earlier ones. This record survives
+        ``purge``, and is part of backups. While two versions of a schedule run, the slots of both are enqueued, and the
+        new version treats its slots since the last enqueued one as missed. Each process reads its own wall clock, so
+        the fastest clock decides when a slot is enqueued. A clock that is far ahead pauses the schedule, and the other
+        processes log a warning; see ``PeriodicJob.reset``.
 
         Args:
             name: identifies the schedule within this queue; 1 to 200 bytes.
@@ -2561,7 +2728,10 @@ class Queue(Generic[V]):
             raise
 
     async def revive(self, job_id: int) -> bool:
-        """Make the dead job *job_id* ready again with all its tries. Return False if there is no such dead job."""
+        """Make the dead job *job_id* ready again with all its tries. Return False if there is no such dead job.
+
+        A dead job has given up its key. It gets the key back, unless another job holds it by then.
+        """
         try:
             return await call(self._loop, self._inner.revive, job_id)
         except InvalidRequest as invalid:
@@ -2608,6 +2778,17 @@ class Job(Generic[V]):
     pass ``holding=job.token`` to writes, or ``finishing=job`` to a transaction.
 
     If the program drops its last reference to an unfinished job, the lease is no longer renewed, and expires.
+
+    ``sys.exit`` in the block, and a ``CancelledError`` that the job raises by itself, count as failed tries. An
+    exception that was raised ``from`` a refusal counts as a refusal, and the delay grows from 1 to 60 seconds while
+    refusals last. ``OutcomeUnknown`` uses a try, but never the last one. With a ``tries`` of 1, all these errors make
+    the job dead, because it must not run twice.
+
+    A worker treats a lease that it cannot renew as lost after 99% of its duration. If the lease expires during an
+    outage, the cluster undoes that when the worker reconnects: the job is ready with the same ``attempt``, or finished
+    if the worker completed it within the lease. Until then it may be listed as dead, and the total of failed tries
+    keeps the expiry. If the job was delivered again meanwhile, that delivery continues, and the try is refunded unless
+    16 later leases have expired too. A dead job whose key a new job has taken stays dead.
     """
 
     def __init__(self, inner: inner_job.Job[V], loop: Loop) -> None:
@@ -2659,7 +2840,10 @@ class Job(Generic[V]):
 
     @property
     def token(self) -> JobToken:
-        """The fencing token of this delivery. A write with ``holding=job.token`` needs the lease to be valid."""
+        """The fencing token of this delivery. A write with ``holding=job.token`` needs the lease to be valid.
+
+        Unlike the job, the token can be pickled.
+        """
         return self._inner.token
 
     def check(self) -> None:

@@ -118,6 +118,11 @@ class Lock:
     it gets ``InvalidRequest`` instead of a deadlock.
 
     ``Node.semaphore`` returns this class too. The object then stands for one of the semaphore's permits.
+
+    huton does not detect a deadlock on a lock that was taken with ``acquire``, because another thread may release it.
+    Any exception in the block releases the lock, even one that a signal handler raises while the block is being entered
+    or left. If the reply that grants the lock takes more than two thirds of the TTL, huton requests the lock once more,
+    so that it is not about to expire when the block starts.
     """
 
     def __init__(
@@ -187,7 +192,7 @@ class Lock:
                 call then requests the lock again.
 
         Raises:
-            LockTaken: the cluster has confirmed that the lock is still held at the end of the timeout.
+            LockTaken: at the end of the timeout, another caller holds the lock or is first in its queue.
             InvalidRequest: this object already holds the lock or waits for it, or the caller would wait for itself.
             NoLeader, Overloaded, OutcomeUnknown: the cluster does not reply, or 1,000 callers are already waiting.
             NotUpgraded: a member runs an older version.

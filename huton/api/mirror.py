@@ -98,6 +98,9 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
     Reads raise ``Closed`` unless the mirror and its node are open, and ``WrongProcess`` in a forked child process. If
     the mirror outgrows *max_bytes*, or its watch fails, the mirror stops and every read raises that error.
+
+    Keys that hold collections are left out. During a reset of its watch, the mirror keeps the old contents until the
+    new ones are complete. ``dict(mirror)`` reads the keys one by one, so it can mix revisions; use ``copy`` instead.
     """
 
     def __init__(self, watch: Watch, prefix: bytes, max_bytes: int, backend: NodeBackend) -> None:

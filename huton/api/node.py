@@ -56,8 +56,21 @@ class Node:
     ``open`` and ``connect`` return this class.
 
     Other threads may use ``name``, ``address``, ``status()``, ``members()`` and some local reads (see ``Bucket``).
-    Their other calls raise ``WrongThread`` and do not affect the node. In a forked child process, all calls raise
-    ``WrongProcess``.
+    Their other calls raise ``WrongThread`` and do not affect the node. Reads and writes raise ``Closed`` once the node
+    is closed.
+
+    A forked child can use a shared node or a client of ``huton.sync`` or ``huton.aio``, with its buckets and the locks
+    that were not held at the fork. It reconnects on its first call. Held locks, watches, views, transactions and
+    backups stay with the parent: they raise ``WrongProcess`` in the child, and closing them there has no effect. A node
+    with ``shared=False`` also raises ``WrongProcess`` there.
+
+    A node, and its buckets, collections and queues, can be pickled. The receiving process reaches a shared node through
+    its directory. For a client, or a node with ``shared=False`` and ``bind``, it connects to the members' addresses. It
+    takes its credentials from ``HUTON_CLIENT_KEY`` or ``HUTON_CLIENT_KEY_FILE``, from ``HUTON_TOKEN_FILE``, and from
+    ``HUTON_TLS_CERT``, ``HUTON_TLS_KEY`` and ``HUTON_TLS_CA``. Its first call blocks the thread while it connects, and
+    raises ``WrongCluster`` if it finds another cluster. The process keeps that connection, and a shared directory, open
+    until it exits; closing a received node does nothing. A custom codec must consist of functions that can be pickled.
+    All of huton's exceptions can be pickled too.
     """
 
     def __init__(self, backend: NodeBackend) -> None:
@@ -120,14 +133,31 @@ class Node:
     ) -> Bucket | CodedBucket[Any, Any]:
         """Return the bucket *name*. This does not write anything.
 
+        With *type*, a value is read back equal, or its write raises ``InvalidRequest`` with the path of the part at
+        fault. If the plain encoding loses something, such as a subclass, a ``ZoneInfo``, a date under ``Any`` or which
+        fields of a model were set, huton adds a patch that other readers ignore. The patch counts toward the value's
+        size, and what it restores is not validated again. A reader that has not imported a class that the patch needs
+        gets ``InvalidRequest``.
+
+        A MessagePack value without a map, as with ``type=datetime`` or ``type=list[Any]``, has no patch, and is refused
+        unless its plain encoding is equal. A ``datetime`` then keeps its instant, but not its ``ZoneInfo``. JSON has no
+        NaN or infinity, so use "msgpack" for floats that can have these values.
+
+        Models need pydantic 2.11 or later. huton stores what pydantic dumps as JSON, under the fields' names instead of
+        their aliases, and refuses a ``SecretStr`` that pydantic would mask; give that field a serializer. For bytes
+        that are not UTF-8, set the model's ``ser_json_bytes`` and ``val_json_bytes`` to "base64". Excluded fields and
+        private attributes are stored in the patch, unless they hold a ``SecretStr`` or something else that cannot be
+        stored, such as a lock.
+
         Args:
             name: 1 to 64 bytes; a str is encoded as UTF-8. The bucket need not exist yet.
-            codec: how to convert values to and from bytes: "text", "json", "msgpack", "pickle", or a pair of functions
-                ``(encode, decode)``. By default values are bytes. With "pickle", anyone who can write to the bucket can
-                run code in the processes that read it.
+            codec: how to convert values to and from bytes: "text" (UTF-8), "json", "msgpack", "pickle" (protocol 5),
+                or a pair of functions ``(encode, decode)``. By default values are bytes. With "pickle", anyone who can
+                write to the bucket can run code in the processes that read it.
             type: the type of the values: a dataclass, an attrs class, a ``msgspec.Struct``, a pydantic model, or a type
                 such as ``list[int]``. Values are checked against it, and stored as JSON unless *codec* is "msgpack".
-            key_type: ``str`` to get keys back as text. By default they are bytes.
+            key_type: ``str`` to get keys back as text. By default they are bytes. Bytes that are not UTF-8 become
+                surrogate escapes, as in ``os.fsdecode``, and you can pass such a key back to the same object.
 
         Raises:
             InvalidRequest: an argument is invalid.
@@ -180,6 +210,10 @@ class Node:
     def lock(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "", timeout: Seconds | None = None) -> Lock:
         """Return the lock *name*, for use as a context manager. Only one caller in the cluster holds it at a time.
 
+        An uncontended lock costs two writes, plus one for each renewal. Waiting costs one more, however long it lasts,
+        and so does giving up after a timeout. A waiter that crashes delays the others by 1 second; all waiters of a
+        crashed node count as one. Closing the node releases the locks that were acquired through it.
+
         Args:
             name: 1 to 400 bytes; a str is encoded as UTF-8. Lock names are independent of buckets and keys.
             ttl: how long the lock stays held after its holder crashes, in seconds or as a ``timedelta``. A running
@@ -216,6 +250,14 @@ class Node:
         The permit behaves like a lock: callers wait in order of arrival, a lost permit raises ``LockLost``, and writes
         accept it as ``holding``. Each holder needs its own permit, so call this method in each thread or task.
 
+        A caller that holds all permits in its blocks, and requests another one without a timeout, gets
+        ``InvalidRequest``. Two callers that each hold a permit and wait for another can still deadlock. Acquiring
+        another permit does not make a lost one valid again.
+
+        Lowering *n* takes no permit from its holder. A crashed waiter's *n* counts until it has missed its turn. A
+        permit costs as many writes as a lock, and the CPU time of each write grows with the number of holders and
+        waiters.
+
         Args:
             name: 1 to 400 bytes; a str is encoded as UTF-8. Semaphore names are independent of locks and keys.
             n: the number of permits in the cluster, from 1 to 1,000. If callers pass different numbers, the smallest
@@ -242,6 +284,10 @@ class Node:
         The limiter is a token bucket, which starts full and refills continuously. An allowed hit takes *cost* tokens,
         and a denied hit takes none. The call is one write, and never waits for tokens. Calls share a limiter if they
         pass the same *name*, *limit*, *per* and *burst*.
+
+        One name can therefore have both a limit per second and a limit per day, and changing a number starts a full
+        limiter. One period can admit ``burst + limit`` hits. A caller with a high *cost* can lose repeatedly to callers
+        with a low one. The cluster deletes a limiter within about 5 seconds after it is full again.
 
         Args:
             name: 1 to 400 bytes; a str is encoded as UTF-8. Limiter names are independent of locks and keys.
@@ -457,6 +503,12 @@ class Node:
 
         On a conflict the function is called again, up to 50 times in all. So it should have no side effects outside the
         transaction. Callers that keep conflicting on a key take turns, across all processes.
+
+        A caller starts to take turns after its second conflict, and others that read and write the key then join it, so
+        their functions usually run twice. A turn lasts about a second, or twice as long as the caller's previous
+        attempt, up to 10 seconds. Writes that do not read the key, ``transaction``, and Redis and HTTP clients never
+        wait for a turn, so they can still cause a conflict. Callers that scan a range and write into it take turns too.
+        If the quorum is lost, a waiting caller gets ``NoLeader`` after about twice ``request_timeout``.
 
         Args:
             function: may be async.

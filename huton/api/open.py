@@ -72,6 +72,18 @@ async def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> As
     In those two modules, opening a closed directory without settings starts no process until a call needs one. Until
     then, ``get`` reads the directory's files.
 
+    A shared node starts with the settings of the program that opens it first. A later program with another ``name``
+    gets ``ConfigError``, and ``request_timeout`` applies to each program separately. Other differences are logged, and
+    take effect when the node follows a deployment. A directory cannot be open with ``shared=True`` and ``shared=False``
+    at the same time.
+
+    The last program's ``close`` returns when the background process has exited, so you can then copy the directory. If
+    that program is killed, the process exits 5 seconds later.
+
+    If the directory is deleted, moved or replaced while it is open, the node stops, and calls raise ``StorageError``. A
+    write in flight raises ``OutcomeUnknown``, and reads can return the old data for a quarter of a second. Call
+    ``open`` again to use what is at the path now. huton does not notice files that are overwritten in place.
+
     Args:
         path: the data directory.
         settings: any other attributes of ``Config``. ``shared=False`` runs the node in this process instead.
@@ -217,6 +229,13 @@ async def connect(
     Use ``async with`` on trio. In ``huton.sync`` and ``huton.aio``, you can also keep the client and call its ``close``
     method: ``db = huton.sync.connect(addresses)``, or ``db = await huton.aio.connect(addresses)``. The client of
     ``huton.sync`` connects, and raises the errors below, when you first use it or enter its block.
+
+    Membership changes and leadership transfers need a named credential with the role ``admin`` as *token*. With the
+    members' ``client_token``, they raise ``NotShared``. A token is never sent over the network, and does not encrypt
+    the connection.
+
+    If another cluster answers at one of *addresses*, for example after a restore, the client switches to it once no
+    member of the original cluster has answered for 2 seconds. Writes in flight then raise ``OutcomeUnknown``.
 
     Args:
         addresses: the peer addresses of one or more members. The client discovers the other members from them.

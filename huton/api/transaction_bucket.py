@@ -49,6 +49,11 @@ class TransactionBucket(BucketView):
 
     Every call can raise ``InvalidRequest``, or ``Closed`` outside the transaction's block. Reads, and writes
     that depend on a key's current state, can also raise ``Conflict``.
+
+    For each read of a collection, the node replays the transaction's earlier writes to that key, or only those to the
+    fields or members that the call names. A loop of calls such as ``popleft`` therefore takes quadratic time; keep it
+    to about a hundred calls. Toward the limit of 250,000 writes, a call on a collection counts as up to three, and
+    ``rotate`` as one for each step. ``del bucket[key]`` also reads the key.
     """
 
     def __init__(self, buffer: TransactionBuffer, name: bytes) -> None:

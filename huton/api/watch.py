@@ -62,6 +62,11 @@ class Watch:
     stopped serving until an operator chooses one (see docs/operate/backup.md).
 
     During an outage, a watch keeps waiting. Use ``in_contact`` to distinguish an outage from an idle bucket.
+
+    If only other keys are being written, the watch gets an empty batch with a recent revision every few seconds. Above
+    25 changes per second, the node delays batches by up to 30 ms and delivers several together. Idle watches do not
+    slow down writes to other keys. A node keeps about 32 MiB of recent changes, and loses them when it installs a
+    snapshot.
     """
 
     def __init__(self, cursor: Cursor) -> None:
@@ -82,6 +87,9 @@ class Watch:
 
         It turns False a few seconds after the member is cut off from the majority, and stays True during an ordinary
         election. It is False outside the block, and in a forked child.
+
+        The delay grows with ``election_timeout``. A follower also loses contact if it hears the leader but stays behind
+        for that long without receiving a change, for example because its disk is full or it needs a snapshot.
         """
         return self.is_open and self._pid == os.getpid() and self._cursor.in_contact
 

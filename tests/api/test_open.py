@@ -231,7 +231,7 @@ def test_processes_that_race_on_an_empty_directory_get_one_database(tmp_path: Pa
 
 @pytest.mark.slow
 def test_directory_becomes_the_first_member_of_a_cluster(tmp_path: Path) -> None:
-    """The steps are those of docs/guide/programs.md."""
+    """An agent takes over a directory that ``open`` created, and two more agents join it."""
     with huton.sync.open(tmp_path / "main") as db:
         db.bucket("users").set("ada", b"1815")
     addresses = {name: str(free_address()) for name in ("main", "b", "c")}

@@ -31,6 +31,9 @@ class StoredDeque(Handle[V, Any]):
     Elements use the bucket's codec. Indexes count from the left, or from the right if they are negative, and access by
     index takes logarithmic time. ``contains``, ``index`` and ``remove`` take linear time, and compare encoded values.
     See ``StoredDict`` for atomicity and errors.
+
+    The order of a dict's keys therefore matters in a search. With ``type=``, an element keeps only what ``==``
+    compares: a ``ZoneInfo`` becomes its offset, and all stored fields of a model count as set.
     """
 
     def __init__(self, access: AsyncAccess, coder: Coder[V, Any]) -> None:
@@ -123,6 +126,10 @@ class StoredDeque(Handle[V, Any]):
 
     async def popleft(self, *, timeout: Seconds | None = 0, holding: FencingToken | None = None) -> V:
         """Remove and return the leftmost element.
+
+        If a pop with a *timeout* is cancelled, huton puts its element back. Any other pop is an ordinary write: if it
+        is cancelled or raises ``OutcomeUnknown``, it may have removed an element. A popped element is also lost if the
+        codec cannot decode it. Each node serves its waiting callers in order of arrival.
 
         Args:
             timeout: how many seconds to wait for an element if the deque is empty. None waits indefinitely.

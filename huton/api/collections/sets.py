@@ -25,6 +25,10 @@ class StoredSet(Handle[V, Any]):
     Members use the bucket's codec, and are equal if their encodings are. So ``1`` and ``1.0`` are two members in JSON,
     but the order of a dict's keys does not matter. With "pickle", a member must be None, a bool, an int, a float, a
     str, bytes or a tuple of these. See ``StoredDict`` for atomicity and errors.
+
+    With ``type=``, dicts and sets are sorted, and each number is converted to its declared type. A member that would
+    not be read back equal, such as a date under ``Any``, raises ``InvalidRequest``. A custom codec must return equal
+    bytes for equal values.
     """
 
     def __init__(self, access: AsyncAccess, coder: Coder[V, Any]) -> None:

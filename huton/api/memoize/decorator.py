@@ -41,7 +41,50 @@ _MISS: Final = object()
 
 @public("huton")
 class Memoized(Protocol[P, R_co]):
-    """A plain function that was decorated with ``Bucket.memoize``. ``__wrapped__`` is the original function."""
+    """A plain function that was decorated with ``Bucket.memoize``. ``__wrapped__`` is the original function.
+
+    A result's key is the function's name, a colon and a digest, and is the same in every process. These arguments have
+    a stable key:
+
+    - None, bool, int, float, str, bytes, ``Decimal``, ``UUID``, paths, enums, dates, times and ``timedelta``.
+    - Tuples, lists, dicts, sets and frozen sets.
+    - Dataclasses, attrs classes, pydantic models, ``msgspec.Struct`` and named tuples.
+    - numpy's scalars, arrays and dtypes, and pandas' frames, series, indexes, arrays and scalars. Each call reads all
+      of their data.
+
+    It does not matter whether an argument is passed by position, by keyword or as a default, unless the function has
+    another decorator below ``memoize``. Like ``==``, the key ignores the order of a dict and of keyword arguments; if
+    the result depends on it, pass ``list(mapping.items())``. The key covers an argument's exact type, and its
+    attributes that are not fields. If such an attribute has no stable key, the call runs uncached, and the function
+    issues one ``RuntimeWarning``.
+
+    Without *name*, the key also covers what sets the function apart from others of the same name:
+
+    - For a function in a script or a notebook, it covers the script's file name and the function's bytecode.
+    - For a function that is nested, defined again, wrapped after its definition or wrapped without ``functools.wraps``,
+      it covers the defaults and the current values of captured variables, including other functions. It also covers the
+      bytecode if the name does not identify the code.
+
+    Python versions do not share results whose key covers bytecode. A captured variable does not count if it is used
+    only as in ``calls.append(...)`` or ``calls += 1``. A function that changes a captured value that it also reads runs
+    uncached, with a warning. With *key*, only captured functions and plain scalars count. Global variables and context
+    variables never count.
+
+    The function runs in its caller's thread or task. That caller holds a lock, and keeps a second key that ends in
+    ``:computing``. A stored result that no longer decodes is a miss. A computation can fail in these ways:
+
+    - The function raises an exception, or its result is too large. The waiting callers then run it concurrently.
+    - The computation is cancelled or invalidated. One waiting caller in each process then computes.
+    - The caller loses its lease, or computes for more than 24 hours. It still returns its result.
+    - The quorum is lost. The call returns its result after at most ``request_timeout``, and may have stored it.
+    - The function calls itself with the same arguments, which raises ``InvalidRequest``.
+
+    A result above ``max_value_bytes`` is stored in parts, which add about 0.1% to its size and count toward the
+    bucket's size limit while they are written. The write is skipped if they are evicted, and they expire after 60
+    seconds if the writer dies. The previous value stays readable meanwhile, unless the new one exceeds both the
+    bucket's free space and a quarter of its limit. A reader starts again if the value is replaced, and reports a miss
+    after three tries.
+    """
 
     __name__: str
 
@@ -57,7 +100,12 @@ class Memoized(Protocol[P, R_co]):
     def __get__(self: Memoized[Concatenate[Any, Q], T], instance: object, owner: type, /) -> Memoized[Q, T]: ...
 
     def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Delete the result for these arguments. A call that is computing it right now does not store its result."""
+        """Delete the result for these arguments. A call that is computing it right now does not store its result.
+
+        Invalidation can delete more than you name. It applies to all functions of the same name, and ignores details
+        such as an argument's subclass. If a method has another decorator above ``memoize``, this call may not receive
+        the instance, and then deletes all results of the method.
+        """
         ...
 
     def invalidate_all(self) -> None:
@@ -68,6 +116,9 @@ class Memoized(Protocol[P, R_co]):
         """Return how many results this process did not store, because they were too large or the store was full.
 
         With ``fail_open``, the results that were computed during an outage count too.
+
+        Failed background writes are counted as well. The logger ``huton.memoize`` reports the first 100 skipped
+        results, and then every 1,000th.
         """
         ...
 
@@ -158,7 +209,11 @@ class _TrioRunner:
 @public("huton")
 @attrs.frozen(repr=False)
 class Memoizer:
-    """A decorator for plain and async functions. Returned by ``Bucket.memoize``."""
+    """A decorator for plain and async functions. Returned by ``Bucket.memoize``.
+
+    A bucket of ``huton.sync`` or ``huton.aio`` accepts plain functions and asyncio functions. A trio bucket accepts
+    only async functions.
+    """
 
     _store: ResultStore
     _name: Key | None

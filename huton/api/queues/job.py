@@ -49,6 +49,17 @@ class Job(Generic[V]):
     pass ``holding=job.token`` to writes, or ``finishing=job`` to a transaction.
 
     If the program drops its last reference to an unfinished job, the lease is no longer renewed, and expires.
+
+    ``sys.exit`` in the block, and a ``CancelledError`` that the job raises by itself, count as failed tries. An
+    exception that was raised ``from`` a refusal counts as a refusal, and the delay grows from 1 to 60 seconds while
+    refusals last. ``OutcomeUnknown`` uses a try, but never the last one. With a ``tries`` of 1, all these errors make
+    the job dead, because it must not run twice.
+
+    A worker treats a lease that it cannot renew as lost after 99% of its duration. If the lease expires during an
+    outage, the cluster undoes that when the worker reconnects: the job is ready with the same ``attempt``, or finished
+    if the worker completed it within the lease. Until then it may be listed as dead, and the total of failed tries
+    keeps the expiry. If the job was delivered again meanwhile, that delivery continues, and the try is refunded unless
+    16 later leases have expired too. A dead job whose key a new job has taken stays dead.
     """
 
     def __init__(self, lease: Lease, coder: Coder[V, Any], guard: ThreadGuard) -> None:
@@ -107,7 +118,10 @@ class Job(Generic[V]):
 
     @property
     def token(self) -> JobToken:
-        """The fencing token of this delivery. A write with ``holding=job.token`` needs the lease to be valid."""
+        """The fencing token of this delivery. A write with ``holding=job.token`` needs the lease to be valid.
+
+        Unlike the job, the token can be pickled.
+        """
         return self._lease.token
 
     def check(self) -> None:

@@ -65,6 +65,11 @@ class Queue(Generic[V]):
     async def put(self, value: V, *, delay: Seconds = 0, priority: int = 0, key: str | bytes | None = None) -> int:
         """Add a job, and return its id. Ids increase, and never repeat in the cluster.
 
+        ``StorageFull`` comes earlier than for other writes. A node keeps 16 KiB free for each unfinished job of the
+        queue, up to the size of all data, plus a second disk reserve. A running job can still add jobs, with this
+        method or in a transaction with ``finishing=job`` or ``holding=job.token``. The node that receives the call
+        decides by its own free space, so give all members the same quota.
+
         Args:
             value: bytes, or a value that the codec converts. The size limit is that of a stored value, at most 8 MiB.
             delay: how long to wait before the job is ready, in seconds or as a ``timedelta``.
@@ -88,6 +93,10 @@ class Queue(Generic[V]):
         """Wait for a ready job, lease it and return it. The call keeps waiting while the cluster has no leader.
 
         If the caller stops waiting while a job is being taken for it, the job is released.
+
+        Unlike ``work``, this call and ``jobs`` do not keep apart the jobs that were running when a worker died, because
+        their caller may need several jobs at once. Through a shared node or ``connect``, a take whose reply does not
+        arrive within ``request_timeout`` can use a try.
 
         Args:
             timeout: after how many seconds to return None, if no job is ready; 0 does not wait for a job.
@@ -127,6 +136,17 @@ class Queue(Generic[V]):
 
         Cancelling the call cancels the running functions, and releases their jobs.
 
+        A job whose worker dies for the first time in its last try repeats that try alone, unless ``tries`` is 1. Such
+        jobs are kept apart across all queues of a node object. A job that has run for 5 minutes no longer holds back
+        others, because it may hang or wait for one of them.
+
+        The worker does not wait for an acknowledgement before it asks for the next job. If one is refused or
+        unconfirmed, it logs a warning, and the job may run again. A process that a job forks starts with the default
+        signal handlers.
+
+        trio may raise ``KeyboardInterrupt`` inside one of huton's own tasks, and the jobs are then not released. To
+        prevent that, pass ``restrict_keyboard_interrupt_to_checkpoints=True`` to ``trio.run``.
+
         Args:
             function: an async function. A plain function runs in the event loop, so it must not block.
             concurrency: how many jobs run at the same time, from 1 to 10,000.
@@ -159,6 +179,22 @@ class Queue(Generic[V]):
         """Return a context manager that adds a job with *value* at each *slot* (due time) of a schedule.
 
         Any number of processes may run the schedule *name*. The cluster enqueues each slot once.
+
+        A cron expression has the fields of a crontab, or is ``@hourly``, ``@daily``, ``@weekly``, ``@monthly`` or
+        ``@yearly``. Daylight saving time follows Debian's cron. A fixed time such as ``30 2 * * *`` runs when a skipped
+        hour ends, and only at the first occurrence of a repeated hour. If the minute or the hour starts with ``*``,
+        there are no slots in a skipped hour, and slots in both occurrences of a repeated one.
+
+        A new schedule starts with the first slot after its block is first entered. Entering the block enqueues the
+        slots that are due, oldest first, so a program that cron starts can enter its schedules, call ``work`` with
+        *burst*, and exit. With a *catch_up* of 0, the most recent slot is still enqueued if it is less than a minute
+        old.
+
+        The cluster stores only the last enqueued slot, and rejects that slot and earlier ones. This record survives
+        ``purge``, and is part of backups. While two versions of a schedule run, the slots of both are enqueued, and the
+        new version treats its slots since the last enqueued one as missed. Each process reads its own wall clock, so
+        the fastest clock decides when a slot is enqueued. A clock that is far ahead pauses the schedule, and the other
+        processes log a warning; see ``PeriodicJob.reset``.
 
         Args:
             name: identifies the schedule within this queue; 1 to 200 bytes.
@@ -205,7 +241,10 @@ class Queue(Generic[V]):
         return jobs
 
     async def revive(self, job_id: int) -> bool:
-        """Make the dead job *job_id* ready again with all its tries. Return False if there is no such dead job."""
+        """Make the dead job *job_id* ready again with all its tries. Return False if there is no such dead job.
+
+        A dead job has given up its key. It gets the key back, unless another job holds it by then.
+        """
         command = ReviveJobs(self._options.name, (check_job_id(job_id),))
         return bool((await submit(self._backend, command, JobsResult)).count)
 
