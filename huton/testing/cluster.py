@@ -118,7 +118,8 @@ class BaseCluster(ABC, Generic[H]):
         """Like ``start``, but run ``main(*args)``, a complete program that opens its own node.
 
         ``open`` and ``connect`` then return the simulated member on which the program runs, whatever directory or
-        addresses they are given.
+        addresses they are given. The program can use the test client of Flask, Django or Starlette, which then crashes
+        together with the member.
         """
         _check_call(main, args, str(len(args)))
         return self._start_programs(main, on, self._loop_kind_for(main, loop), partial(_call, main, args))
@@ -287,8 +288,22 @@ class Cluster(BaseCluster[Programs]):
 
         Each instance is a simulated process, which crashes and restarts with its member. A request for a path goes to a
         random running instance, and a request for ``http://n2/path`` goes to the one on n2. The status is 502 if the
-        instance crashes before it responds, 503 if no instance is running, and 504 if the request times out. An
-        unhandled ``RequestError`` gives status 500. Other unhandled exceptions fail the test.
+        instance crashes before it responds, 503 if no instance is running, and 504 if the request times out, by default
+        after 30 virtual seconds. Only 503 means that the application has not seen the request. An unhandled
+        ``RequestError`` or ``TimeoutError`` gives status 500. Other unhandled exceptions, including ``InvalidRequest``,
+        fail the test.
+
+        Each request has its own thread or task, and waits for an instance that is starting. Its host name is
+        ``localhost``. The client keeps cookies. Responses are not streamed, and WebSockets are not supported.
+
+        ``finished`` does not wait for applications. To check the final state without retries, call ``heal()`` and
+        ``sleep(10)`` first.
+
+        An instance has its own copy of the application's top-level package, and of the other modules in that directory.
+        Their globals are lost in a crash, which also skips the lifespan's shutdown, and ``monkeypatch`` does not affect
+        them. ``open``, ``connect`` and the Django cache return the node of the instance's member, and create no files.
+        Installed libraries are shared, and so are Django's settings and each app's ``models`` and ``admin``. Keep no
+        node in a shared module, and call ``settings.configure()`` only ``if not settings.configured``.
 
         Args:
             app: "module:app" or "module:create_app()". Each instance imports its own copy of the project's modules.

@@ -43,7 +43,8 @@ def check_linearizable(history: Sequence[Operation], *, initial: Mapping[bytes, 
 def check_serializable(transactions: Sequence[SeenTransaction]) -> None:
     """Check that *transactions* are strictly serializable, starting from an empty store.
 
-    Each transaction must appear to take effect atomically between its start and its end.
+    Each transaction must appear to take effect atomically between its start and its end. The check searches for a valid
+    order, so it suits hundreds of transactions, not millions.
 
     Raises:
         Inconsistent: the transactions are not strictly serializable.

@@ -70,11 +70,25 @@ def simulate(
     programs are terminated.
 
     With *faults*, the test first runs once without faults, to find the lines that call huton. The runs then aim faults
-    at those lines. If all runs pass but no fault affected a call, the test issues ``IneffectiveFaultsWarning``.
+    at those lines. With all kinds of fault, one pass takes 11 seeds for each line that writes, and 5 for each line that
+    reads. Some runs get further faults at random calls or times, which also reach error handlers.
+
+    A fault lasts up to 20 seconds. If a member's programs have set a TTL of up to 120 seconds, a pause is extended
+    until that TTL has expired. The extra time does not count toward the *within* of ``finished`` and ``wait``.
+
+    A search prints its progress every 10 seconds. pytest's summary then says in how many runs a call failed, timed out,
+    was retried by huton, or was interrupted by a crash or a pause. If all runs pass but no fault affected a call, the
+    test issues ``IneffectiveFaultsWarning``.
 
     If a run fails, huton spends a few seconds looking for a smaller set of faults that still makes it fail. It also
-    repeats the run in a second process, to check that the failure is reproducible. The error then shows what happened
-    and how to reproduce it.
+    repeats the run in a second process with the same pytest options, to check that the failure is reproducible. The
+    error then shows how to reproduce it, and up to 120 rows of calls around the faults and at the end of the run. The
+    HTML page has up to 5,000 rows, and a timeline of the members' messages. Both show pickles and MessagePack as their
+    values, and other binary data by its size and a checksum.
+
+    The seed determines when replies arrive, which program runs next, and on trio the order of tasks. It does not change
+    the order of asyncio's callbacks. Closing a node does not stop its member. The simulation replaces no class, such as
+    ``datetime``, and removes its patches when it ends.
 
     The test may be a method, and may have other parameters: fixtures, and the arguments of ``parametrize`` or of
     Hypothesis's ``@given``. Put ``@given`` above ``@simulate``.

@@ -32,7 +32,8 @@ SEED_COUNT: Final = 1 << 32
 class Run:
     """A simulated run that Hypothesis generated: a seed and the faults to inject.
 
-    Call it as ``run(function, *args)`` to execute ``function(cluster, *args)`` against a simulated cluster.
+    Call it as ``run(function, *args)`` to execute ``function(cluster, *args)`` against a simulated cluster. A run
+    exceeds Hypothesis's default deadline, so give the test ``@settings(deadline=None)``.
     """
 
     seed: int

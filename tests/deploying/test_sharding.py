@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import redis
 
-from tests.repository.test_docs import blocks_of
+from tests.repository.test_docs import ROOT, blocks_in
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.waiting import wait_until
 
@@ -54,7 +54,8 @@ def run_recipe(directory: Path, shards: list[list[Agent]]) -> Iterator[tuple[red
         assert count and not re.search(r"10\.0\.|:\d{4}\b", text), "an address is not one of this test"
         return text + "\n"
 
-    haproxy, twemproxy, client, django = (localize(block.text) for block in blocks_of("docs/guide/redis.md"))
+    section = (ROOT / "docs/guide/redis.md").read_text().partition("\n## Shard a cache\n")[2].partition("\n## ")[0]
+    haproxy, twemproxy, client, django = (localize(block.text) for block in blocks_in("docs/guide/redis.md", section))
     (directory / "haproxy.cfg").write_text(haproxy)
     (directory / "cache.yml").write_text(twemproxy)
     with ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""docs/reference/limits.md gives the value of each limit, and the values are those of the code.
+"""The manual gives the value of each limit, and the values are those of the code.
 
 A comment after a value names its source: ``8 MiB<!-- huton/raft/types.py::RaftConfig.inflight_bytes_max -->``.
 """
@@ -12,9 +12,8 @@ from typing import Final
 
 import attrs
 
-PAGE: Final = "".join(
-    (Path(__file__).parents[2] / "docs" / page).read_text() for page in ("reference/limits.md", "internals/buffers.md")
-)
+PAGES: Final = ("reference/limits.md", "internals/buffers.md", "operate/upgrade.md")
+TEXT: Final = "\n".join((Path(__file__).parents[2] / "docs" / page).read_text() for page in PAGES)
 
 VALUE: Final = re.compile(r"(\d[\d,]*)(?: (KiB|MiB|GiB|ms|s|minutes))?<!-- (\S+)\.py::(\S+) -->")
 
@@ -30,9 +29,9 @@ def value_in_code(path: str, name: str) -> float:
 
 def test_each_value_matches_the_code() -> None:
     """A duration in the code is in nanoseconds if its name says so, and otherwise in seconds."""
-    values = VALUE.findall(PAGE)
+    values = VALUE.findall(TEXT)
 
-    assert len(values) == PAGE.count("<!-- huton/")
+    assert len(values) == TEXT.count("<!-- huton/")
     for number, unit, path, name in values:
         scale = 10**9 if unit in ("ms", "s", "minutes") and "_NS" not in name else 1
         assert int(number.replace(",", "")) * UNITS[unit] == value_in_code(path, name) * scale, f"{path}.py::{name}"
@@ -40,7 +39,8 @@ def test_each_value_matches_the_code() -> None:
 
 def test_each_queue_and_buffer_has_a_checked_value() -> None:
     """The name of a constant is not enough."""
-    rows = PAGE.partition("| queue or buffer |")[2].splitlines()[2:]
+    tables = [paragraph for paragraph in TEXT.split("\n\n") if paragraph.startswith("| queue or buffer |")]
+    rows = [row for table in tables for row in table.splitlines()[2:]]
 
     assert rows
     assert [row for row in rows if not VALUE.search(row.split("|")[2])] == []

@@ -9,6 +9,29 @@ With Django 6.0 or later, configure the task backend, and run ``manage.py huton_
 
     TASKS = {"default": {"BACKEND": "huton.contrib.django.HutonTaskBackend", "LOCATION": BASE_DIR / "huton"}}
 
+A web server opens the backends' data directories when it loads the site. It waits for up to 5 seconds, logs any error,
+and keeps trying at intervals of up to 30 seconds. Under uWSGI or gunicorn's ``--preload``, each worker does so after
+the fork, and the master does not. With ``"shared": False``, only a member of a cluster starts with the server.
+
+Any test runner that calls Django's ``setup_test_environment`` gets temporary directories in place of the locations.
+
+``manage.py check`` reports the problems below. If the application is not installed, only invalid settings are found,
+and they raise ``ImproperlyConfigured``, as each use of such a backend does.
+
+- ``huton.E001``: ``LOCATION``, ``OPTIONS`` or ``TEST`` is invalid.
+- ``huton.E002``: the directory is among the static or media files.
+- ``huton.E003``: two caches share a bucket, but have different size limits.
+- ``huton.E004``: two backends share a directory, but have different settings for its node.
+- ``huton.E005``: a task backend shares its bucket with another backend.
+- ``huton.E006``: Django is too old for the task backend.
+- ``huton.W001``: the path is relative.
+- ``huton.W002``: ``MAX_ENTRIES`` or ``CULL_FREQUENCY`` is set, and has no effect.
+- ``huton.W003``: this user cannot write to the directory.
+- ``huton.W004``: a custom session engine has its own key prefix, so its sessions can be evicted.
+- ``huton.W005``: the application is not installed, so there is no worker command.
+- ``huton.W006``: the session engine is Django's ``cache`` engine, which logs users out during an outage.
+- ``huton.W007``: the session engine is ``cached_db``, and the cache does not fail open.
+
 Names are loaded when they are first used, so that this package can be imported without Django.
 """
 

@@ -67,20 +67,33 @@ class HutonCache(BaseCache):
 
     Values are pickled, so anyone who can write to the cache's buckets can run code in the site's processes.
 
-    A value that is too large for one write is stored in parts, unless it is a session.
+    Keys may have any length: the end of a key above 400 bytes is hashed. A timeout of None or above 146 years never
+    expires, and one of 0 or less deletes the key. Timeouts include the time for which the node is not running.
+
+    A value that is too large for one write is stored in parts, unless it is a session. It must fit in ``size_limit``,
+    which each process applies before it first stores a value. A value that cannot be unpickled is a miss.
 
     Sessions have a bucket of their own, which has no size limit and which ``clear`` does not touch. ``close`` keeps the
     node open, because all requests of a process share it.
 
-    With the option ``write_behind``, ``set`` returns before its write has completed, and errors are only logged.
-
     Calls raise the errors of ``Bucket``, such as ``NoLeader`` without a quorum. If a value is too large or the store is
-    full, ``set``, ``set_many`` and ``get_or_set`` skip the write, unless the value is a session. With the option
-    ``fail_open``, they also skip it without a quorum, and reads then miss. Sessions never fail open, so the option
-    also keeps the copies of the ``cached_db`` engine out of the cache.
+    full, ``set``, ``set_many`` and ``get_or_set`` skip the write, unless the value is a session. The logger
+    ``huton.contrib.django`` reports a process's first 100 skipped writes or unreadable values, and then every 1,000th.
+
+    With the option ``fail_open``, those methods also skip the write without a quorum, unless its timeout makes it a
+    deletion, and reads then miss. They do so at once, until a background read finds a quorum; only the start and the
+    end of the outage are logged. Sessions never fail open, so the option also keeps the copies of the ``cached_db``
+    engine out of the cache.
+
+    With the option ``write_behind``, ``set`` and ``aset`` return before their write has completed, and errors are only
+    logged. Sessions and values above 256 KiB are never deferred, and ``set`` waits while 128 writes are pending.
+    ``get`` and ``has_key`` wait for a pending write of their key. ``get_many``, all other writes, and the writes,
+    locks, transactions and puts of ``get_node()`` wait for all pending writes. So does an exiting process, for up to
+    5 seconds. Other processes may see different keys change in another order.
 
     As in Django's own backends, the async methods run key functions and pickling in the request's synchronous thread,
-    which owns the database connections.
+    which owns the database connections, and ``aget_or_set`` calls a callable default in the event loop. ``aget`` needs
+    no thread if the cache has no ``KEY_FUNCTION`` and the value consists of built-in types.
     """
 
     def __init__(self, location: object, params: Mapping[str, Any]) -> None:
@@ -267,6 +280,8 @@ class HutonCache(BaseCache):
 
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """Atomically add *delta* to the value of *key*, and return the sum. The key keeps its timeout.
+
+        Floats, decimals and integers beyond 64 bits use a transaction, which is slower.
 
         Raises:
             ValueError: the key does not exist.

@@ -21,6 +21,9 @@ STEPS: Final = 2
 async def check_locks(node: LocksProtocol, name: str = "contract", *, others: Sequence[LocksProtocol] = ()) -> None:
     """Check that the locks of *node* behave like huton's. The arguments are those of ``check_store``.
 
+    The check looks for two holders, locks that are not renewed or released, fencing tokens that do not increase, and
+    writes by an earlier holder.
+
     *name* is used both as a bucket name and as a lock name. The check takes more than a second, because it holds a lock
     for longer than the lock's TTL.
 

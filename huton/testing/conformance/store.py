@@ -27,6 +27,9 @@ async def check_store(node: NodeProtocol, name: str = "contract", *, others: Seq
     This always checks buckets. It also runs ``check_transactions`` if *node* has a ``transaction`` method,
     ``check_watches`` if its buckets have a ``watch`` method, and ``check_locks`` if it has a ``lock`` method.
 
+    The check of buckets looks for wrong results, keys that do not expire, conditional writes with two winners, torn
+    reads, and histories that are not linearizable.
+
     Args:
         node: the store to check, on the current trio or asyncio event loop. Do not inject faults during the check.
         name: the name of an empty bucket that the check may write to. The check also uses that name followed by "2",
