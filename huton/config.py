@@ -260,9 +260,14 @@ class Config:
     Each duration is a number of seconds or a ``timedelta``, and is stored as seconds.
 
     Attributes:
-        name: this member's name, unique in its cluster: 1 to 64 letters, digits, ``-``, ``_`` or ``.``.
+        name: this member's name, unique in its cluster: 1 to 64 letters, digits, ``-``, ``_`` or ``.``. With
+            autopilot, ``open`` and the agent default to the host name and a random suffix, which the directory keeps.
+            Set the name yourself if you use ``tls`` or ``allow_members``.
         data_dir: the directory for the node's data; created if missing.
-        bind: the address on which to listen for other members (peers).
+        bind: the address on which to listen for other members (peers). With autopilot, ``open`` and the agent default
+            to the first free address in ``peers`` that belongs to this machine, or else the one with a route to the
+            peers, preferring IPv4; with ``advertise``, to all IPv4 interfaces. If the machine then gets another
+            address, a shared node restarts within about 10 seconds, and any other stops with ``AddressUnavailable``.
         advertise: the address at which peers reach this node; by default ``bind``, with the port actually bound.
         peers: addresses at which to start looking for other members; may include this node's own. Every address of a
             DNS name counts, and names are resolved again while the node looks for members.
@@ -276,29 +281,37 @@ class Config:
             forms one if there is none. The cluster keeps ``expect`` voters, makes further nodes learners, and replaces
             failed voters with them. Set it on all members.
         autopilot_remove_after: seconds of silence after which autopilot removes a learner. A member that returns later
-            joins again, and needs a new copy of the data.
+            joins again, and needs a new copy of the data. Its views then expire, its watches continue with a reset,
+            and its subscriptions report lost messages.
         cluster_id: the id of the only cluster to which this node may belong, as in ``NodeStatus.cluster_id``. A new
-            node then joins that cluster through ``peers`` or ``join``, and never forms one.
+            node then joins that cluster through ``peers`` or ``join``, and never forms one. A directory of another
+            cluster raises ``WrongCluster``. A restore or a recovery creates a new id.
         restore: a backup file from which to bootstrap a new single-member cluster, which other nodes can then join.
             It may be the URL of a backup in object storage. A prefix or a directory selects the latest state that it
             has. If it equals ``backup_url`` and there is no backup yet, the node starts without data.
-            Ignored once the data directory belongs to a cluster.
+            Ignored once the data directory belongs to a cluster. It cannot be combined with an ``expect`` above 1. A
+            shared node runs in another process, so it needs a file or a named pipe instead of standard input.
         take_over: declare this data directory the authoritative copy of the member. The node then runs in three cases
             in which it would otherwise refuse to: another copy is running, the other members know that this directory
             is outdated, or another cluster expects a member with this name at this address. Read
             docs/operate/backup.md first.
         cluster_key: the key from ``huton keygen``, with which members authenticate each other and encrypt their
             traffic. Given a list, the node signs with the first key and trusts all. Needs the extra ``tls``.
+            The key appears in no log, ``repr`` or pickle, so a ``Config`` with a key can be pickled only if that key is
+            in ``HUTON_CLUSTER_KEY``, from which the receiving process reads it.
         cluster_key_file: a file with such keys, one per line, which the node reloads when it changes. Without either
             setting, a node that has a peer port uses ``HUTON_CLUSTER_KEY`` or ``HUTON_CLUSTER_KEY_FILE``, if set.
         tls: your own certificates, in place of a cluster key. If both are set, only ``http`` and ``resp`` use these.
+            To renew them, assign new contexts to the attributes ``accept`` and ``dial``.
         peer_secret: a shared secret with which members authenticate each other. It is never sent over the network.
         allow_members: the member names to accept besides this node's own; empty accepts any name. Names are not
             authenticated without a cluster key, ``tls`` or ``peer_secret``.
         member_san: a DNS name that a member's certificate must contain besides the member's own name, such as
             ``member.huton``. A certificate without it can be used by a client, but cannot join the cluster.
         credentials_file: a TOML file of named credentials for clients, each with a role and optionally a list of
-            buckets; see docs/operate/security.md. The node reloads the file when it changes.
+            buckets; see docs/operate/security.md. The node reloads the file when it changes. It holds up to 1,000
+            credentials, each with its own secret of up to 512 bytes. If a password or token equals such a secret, the
+            named credential applies. Redis' ``AUTH`` without a name means the name ``default``.
         client_token: the token that remote clients need; see ``huton.connect``. Without it, the node accepts a remote
             client only if the client's credentials would also let it join as a member.
         http, resp: the addresses on which the node serves HTTP and Redis clients, as an agent does; by default none.
@@ -313,20 +326,26 @@ class Config:
         plain: the client ports that do not use TLS, for example behind a proxy: "http", "resp" or both.
         insecure: allow listening on a non-loopback address without TLS, or on such a client port without credentials.
         backup_dir: an existing directory outside ``data_dir``, to which the node writes scheduled backups. Of the
-            members that have this setting, one writes each backup.
+            members that have this setting, one writes each backup. huton does not create the directory, because that
+            would hide a missing mount. A backup fails if one write takes longer than ``view_age_max``, or if the disk
+            stops responding for 30 seconds. On the data directory's disk, it leaves twice ``disk_reserve_bytes`` free.
         backup_url: like ``backup_dir``, but a prefix in object storage, such as ``s3://bucket/prefix``. It needs the
-            extra ``s3``, and takes its credentials from the environment; see docs/operate/backup.md.
+            extra ``s3``, and takes its credentials from the environment; see docs/operate/backup.md. A shared node
+            inherits the environment of the process that starts it. The URL's options ``endpoint`` and ``region``
+            override ``AWS_ENDPOINT_URL`` and ``AWS_REGION``.
         backup_interval: seconds between scheduled backups; at least 1.
         backup_keep: the number of scheduled backups to keep. Additional ones, such as the backup that a stopping node
             writes, do not displace the first backup of an interval.
         backup_log_interval: also back up continuously: each write reaches ``backup_dir`` or ``backup_url`` after this
             many seconds, and ``huton restore --at`` can restore any moment of the last ``backup_keep`` intervals.
         election_timeout: the time allowed for an election, in seconds; the actual limit is up to twice as long. A
-            leader that is silent for half of ``election_timeout`` is replaced.
+            leader that is silent for half of ``election_timeout`` is replaced. That takes longer if
+            ``heartbeat_interval`` is above a quarter of it, if the followers' disks are full, or during a long command.
         heartbeat_interval: seconds between an idle leader's heartbeats. If ``election_timeout`` is shorter than a
             second, the default is reduced to a quarter of ``election_timeout``.
         request_timeout: seconds after which a write or a linearizable read fails. With ``resp``, the default is reduced
-            to 4, because many Redis clients send a request again after 5 seconds.
+            to 4, because many Redis clients send a request again after 5 seconds. Waiting for a long command does not
+            count.
         view_age_max: seconds after which a view (a read-only picture of the data at one moment) expires. An open view
             keeps old data on disk and in memory.
         pause_time_while_down: stop TTLs, rate limits and job delays while the directory is closed, the machine is
@@ -335,7 +354,8 @@ class Config:
         map_size_bytes: the quota: the maximum size of each of the two LMDB maps, the memory-mapped database
             files that hold the log and the data.
         disk_reserve_bytes: the space to keep free on the disk and in each LMDB map. In a map, at most an eighth is kept
-            free. With less free space, the node rejects writes but still serves reads.
+            free. With less free space, the node rejects writes but still serves reads. A write of more than a quarter
+            of the reserve fails earlier if it does not fit.
         checkpoint_bytes: how much applied data is buffered in memory before a checkpoint writes it to disk. The node
             lowers this value if ``map_size_bytes`` is small or space is low.
         log_entries_kept, log_bytes_kept: how much of the log to retain before the last checkpoint; the smaller limit

@@ -79,7 +79,9 @@ Examples:
 
 \b
 TIME is seconds, or a duration such as 500ms, 5m or 1d. SIZE is bytes, or a size
-such as 500MB or 2GiB.
+such as 500MB or 2GiB. In a settings file, names may use - or _, and an unknown
+name is an error. To turn off a flag that the file sets, use its variable, as in
+HUTON_SHARED=false. A list replaces the file's list.
 
 \b
 A cluster is bootstrapped once, when all expected members have connected. After
@@ -87,6 +89,11 @@ that, a node reads its membership from its data directory and ignores --expect,
 --bootstrap, --restore and --join. With --autopilot, all nodes use the same
 options, now and later: --expect is the number of voters to keep, and each node
 chooses its --name and --bind unless you set them.
+
+\b
+With --bootstrap and an empty data directory, a node first looks for an existing
+cluster, for up to 3 seconds, unless it has no peers and binds port 0. It exits if
+one of its --peers is a member, or also has --bootstrap and a name that sorts first.
 
 \b
 SIGTERM or Ctrl-C stops the node. It remains a member and resumes when you

@@ -51,8 +51,14 @@ file is replaced only once the new backup is complete. FILE may also be a pipe.
 --verify also reads gzip-compressed backups.
 
 \b
+An interrupted backup leaves no partial file, except that SIGKILL or a crash can leave
+a hidden .FILE.* behind. The node aborts a backup if nothing is read for its
+--view-age-max. A backup to a URL passes through the temporary directory (TMPDIR).
+
+\b
 A URL that ends in .backup or .gz names one object. Any other URL is a prefix: a new
-backup gets a generated name there, and --verify checks the latest one.
+backup gets a generated name there, and --verify checks the latest one. Such a backup
+counts towards the agents' --backup-keep.
 
 \b
 Exit code 2: the backup is corrupt, or the file cannot be written.

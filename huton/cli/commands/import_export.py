@@ -71,7 +71,16 @@ REDIS_HELP: Final = """
 With a Redis URL, the command copies all types with their TTLs, replaces keys that
 exist, and then compares both sides. It names each key that is skipped or differs,
 and then exits with code 1. It is safe to repeat. The default bucket is the number
-of the database. This needs redis-py: pip install 'huton[redis]'."""
+of the database. This needs redis-py: pip install 'huton[redis]'.
+
+\b
+The URL is redis://user:password@host:port/database, rediss://... for TLS, or
+unix:///path?db=0. A skipped key keeps any value that it had in the target. TTLs are
+copied as remaining times, and compare equal within 5 seconds plus the time that the
+requests took. Pending entries of a stream keep their consumers, idle times and
+delivery counts. A stream, or a collection above 1,000 elements or 1 MiB, is built as
+KEY:huton-copy:HASH and then renamed. If the command is killed, that key expires after
+an hour, unless the next copy removes it."""
 
 
 class UrlCommand(DashArgumentsCommand):
@@ -145,7 +154,13 @@ Examples:
 The columns are key, value and ttl (seconds until the key expires, if it does).
 Binary data is written in base64 under key_base64 and value_base64. In CSV and TSV,
 so is text that a spreadsheet would take for a formula, such as =1+1 or @name.
-'huton import' restores the same keys and values, byte for byte.
+'huton import' restores the same keys and values, byte for byte. TTLs are rounded
+up to whole seconds.
+
+\b
+Text counts as a formula if it begins with = + - @, a tab or a line break and is not a
+plain number, or if that follows a comma, semicolon or tab other than the delimiter.
+Base64 that begins with + gets an apostrophe, which the import removes.
 
 \b
 A hash, list, set, sorted set or stream has one row for each element, with the
@@ -153,7 +168,8 @@ further columns type, member and score. In a list, the member is the index.
 
 \b
 Keys written during the export may be missing; all other keys are included. If a
-collection is incomplete, the command warns, continues and exits with code 1."""
+collection is incomplete, the command warns, continues and exits with code 1. That
+happens if it changes between two pages of 1,000 elements, or has consumer groups."""
     + REDIS_HELP,
 )
 @click.argument("prefix_or_url", default="", metavar="[PREFIX|URL]")
@@ -311,20 +327,29 @@ Binary data goes in base64 under key_base64 and value_base64.
 
 \b
 CSV and TSV: the delimiter is detected among , ; | and tab. Title and comment rows
-above the header are skipped.
+above the header are skipped; the header must be within the first 100 lines. Files
+with , or ; use CSV quoting. So do files with tabs or | if the header is quoted or
+comes from 'huton export'. Otherwise the first cell that begins with a quote decides,
+and if its row is valid both ways, the import asks for --quoting.
 
 \b
 JSON: one object per line, an array of objects, or one object that maps keys to
-values. A string is stored as its text, any other value as JSON.
+values. A string is stored as its text, any other value as JSON. A value of null
+needs --json-values. A single object counts as one row if it has the key's field, or
+if the file's name ends in .jsonl or .ndjson.
 
 \b
 A row with a member and the type hash, list, set, zset or stream is one element
-of a collection, as in 'huton export'. A key's rows together replace its value.
+of a collection, as in 'huton export'. A key's rows together replace its value, and
+need not be adjacent, but a file with more than 500,000 collections must be sorted by
+key. Up to 1,000 rows are written at a time, so readers can see a part of a collection.
 
 \b
 Existing keys are overwritten, and of two rows with the same key the last one wins.
 An invalid or ambiguous row ends the import with exit code 2; the message names its
-line and says how many rows were written. Use --dry-run to check a file first."""
+line and says how many rows were written. Use --dry-run to check a file first; it
+does not check the node's size limits. In an unsorted file, only duplicates of the
+first 500,000 keys cause a warning. The import waits up to 30 seconds for a leader."""
     + REDIS_HELP,
 )
 @click.argument("file", type=SourceType(), metavar="FILE|URL")
@@ -354,7 +379,7 @@ line and says how many rows were written. Use --dry-run to check a file first.""
 @click.option("--value-column", "--value-field", metavar="NAME", help="The column or JSON field with the values.")
 @click.option("--ttl-column", "--ttl-field", metavar="NAME", help="The column or JSON field with the TTLs.")
 @click.option("--no-ttl", is_flag=True, help="Ignore the TTL column: no imported key expires.")
-@click.option("--whole-record", is_flag=True, help="Store each whole row as the value, as a JSON object.")
+@click.option("--whole-record", is_flag=True, help="Store each row as a JSON object; a TTL needs --ttl-column.")
 @click.option("--json-values", is_flag=True, help='Store strings as JSON too, for buckets with codec="json".')
 @bucket_option
 @json_option

@@ -27,7 +27,9 @@ Examples:
 
 \b
 Anyone who has the cluster key can act as any member, so give it only to members.
-A client key lets huton.connect and the huton command use the peer port.""",
+A client key lets huton.connect and the huton command use the peer port, where each
+member serves up to 32 commands at once. Nodes accept only generated keys, because a
+password could be guessed offline from one handshake.""",
 )
 @click.option("--client", is_flag=True, help="Print a client key for each cluster key. It cannot act as a member.")
 @click.option("--ca", is_flag=True, help="Print the CA certificate with which Redis and HTTP clients verify members.")

@@ -161,7 +161,8 @@ Examples:
   huton queues retry mail --all
 
 \b
-A retried job is ready at once, and has all its tries again."""
+A retried job is ready at once, and has all its tries again. --all works in batches of
+1,000 jobs; if it is interrupted, run it again."""
 )
 @click.argument("queue")
 @click.argument("ids", metavar="[ID]...", nargs=-1, type=JOB_ID)
@@ -205,7 +206,8 @@ Examples:
 
 \b
 Workers that are running jobs of the queue lose their leases. Periodic jobs continue
-with their next slots."""
+with their next slots. --dead works in batches of 1,000 jobs; if it is interrupted, run
+it again."""
 )
 @click.argument("queue")
 @click.option("--dead", "dead_only", is_flag=True, help="Delete only the dead jobs.")

@@ -41,7 +41,22 @@ becomes a single-node cluster; its previous contents are kept in its subdirector
 empty data directories.
 
 \b
-Pass the same cluster key, certificates or peer secret as to the agents.
+Pass the same cluster key, certificates or peer secret as to the agents. A crash
+during recovery leaves either the old directory or the new one.
+
+\b
+From a corrupt directory, the command keeps each record whose checksum is valid.
+It rebuilds indexes and counters, and reports what it could not read:
+  a key or a job             is dropped
+  an element                 drops its whole collection
+  a bucket or queue name     is replaced by 'lost-' and a number; a recently
+                             cleared bucket or purged queue can return that way
+  a size limit               leaves the bucket without a limit
+  a session                  lets a retried write take effect twice
+  a log entry                is dropped with all later ones
+The writes since the last checkpoint are then applied to what is left. One that
+depended on a lost record can have another effect: an increment starts from 0, a
+condition fails, or a finished job runs again.
 
 \b
 Exit code 2: a directory is unusable, or confirmation (--take-over) is missing.

@@ -54,7 +54,13 @@ Examples:
 
 \b
 The directory becomes a new single-node cluster, which an agent or a program can
-open. If the restore is interrupted, run the same command again.
+open. If the restore is interrupted, run the same command again. SOURCE may be
+gzip-compressed. Corruption in a pipe is detected only during the restore.
+
+\b
+--at uses the members' wall clocks, and is precise to a few milliseconds. It fails if
+the time is after the end of an archive and later backups exist. If a base is damaged,
+the restore warns, and replays from the previous one.
 
 \b
 Exit code 2: the backup is missing, unreadable or corrupt, the prefix has unrelated

@@ -289,7 +289,7 @@ Examples:
   huton tasks pause mail
 
 \b
-Running tries finish, and new runs are still enqueued. Workers of huton 0.4 ignore a pause."""
+Running tries finish, and new runs are still enqueued."""
 )
 @click.argument("queue", default="default")
 @bucket_option
@@ -410,7 +410,7 @@ Examples:
   huton tasks workers --json
 
 \b
-A worker is listed while it is connected. Workers of huton 0.4 are not listed.
+A worker is listed while it is connected.
 'concurrency' applies to each queue."""
 )
 @bucket_option

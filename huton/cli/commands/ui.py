@@ -23,7 +23,9 @@ Examples:
 
 \b
 The printed URL contains a random token. Anyone on this machine who has the URL can
-read all data until you stop the command. The page cannot change anything.""",
+read all data until you stop the command. The page cannot change anything.
+The token follows the '#', so it appears in no request line or Referer header. The
+command refuses other host names, and requests from other sites.""",
 )
 @click.option("--data-dir", required=True, type=PathType(directory=True), help="A data directory, open or closed.")
 @click.option(
