@@ -652,7 +652,7 @@ define("lowest", "The lowest supported versions of the dependencies.", "uv", {
         default=VERSION_SENSITIVE,
     ),
 })
-define("docs", "Build the documentation site into build/docs.", f"-e . {groups('docs')}", {
+define("docs", "Build the documentation site into build/docs.", groups("docs"), {
     "site": Check("sphinx-build -q -E -W --keep-going -c docs . build/docs", gate=Form("", 0.9), lane="background"),
 })
 define("build", "Build the sdist and the pure Python wheel into dist/.", f"build[uv] {groups('examples', 'dask')}", {

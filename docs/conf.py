@@ -7,13 +7,10 @@ the repository and on the site. The table of contents is kept here, so the pages
 from __future__ import annotations
 
 import shutil
-import sys
 from pathlib import Path
 
 from pygments.lexers.special import TextLexer
 from sphinx.application import Sphinx
-
-sys.path.insert(0, str(Path(__file__).parents[1]))  # For the extension in tools/.
 
 SECTIONS = {
     "start": "embed tasks cluster ../../examples/README",
@@ -27,20 +24,13 @@ SECTIONS = {
 """The table of contents: the pages of each folder of ``docs/``. A page that is not listed is an error."""
 
 project = "huton"
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "tools.reference_api"]
+extensions = ["myst_parser"]
 root_doc = "README"
 include_patterns = ["*.md", "docs/**.md", "examples/README.md", "specs/README.md"]
 myst_heading_anchors = 4
 nitpicky = True
 highlight_language = "text"
 smartquotes = False  # It would turn --option into a dash.
-
-autodoc_member_order = "bysource"
-napoleon_use_ivar = True
-napoleon_use_rtype = False
-python_maximum_signature_line_length = 100
-python_use_unqualified_type_names = True
-toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
 html_title = "huton"

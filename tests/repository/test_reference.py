@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from importlib import import_module
 
 import pytest
 
-import huton
 from huton.cli.main import env_var_names, main
 from tools.reference import ROOT, pages
+from tools.reference_api import prose
+
+MODULES = ["huton", "huton.sync", "huton.aio", "huton.tasks", "huton.testing"]
 
 
 @pytest.mark.slow
@@ -27,13 +30,70 @@ def test_the_cli_reference_has_every_command_and_environment_variable() -> None:
     assert set(env_var_names(main)) <= set(re.findall(r"`(HUTON_\w+)`", text))
 
 
-@pytest.mark.parametrize("name", ["huton", "huton.sync", "huton.aio", "huton.tasks", "huton.testing"])
-def test_the_api_reference_lists_every_export_once(name: str) -> None:
-    """A class that a runtime shares with ``huton`` is listed only there. autodoc adds the methods."""
-    text = "".join(page.read_text() for page in ROOT.glob("docs/reference/python/*.md"))
-    listed = " ".join(re.findall(rf"(?s)```{{api}} {name}\n(.*?)```", text)).split()
-    module = import_module(name)
-    exported = {*module.__all__, "open"} & set(dir(module))
-    own = [each for each in exported if module is huton or getattr(module, each) is not getattr(huton, each, None)]
+def api_text() -> str:
+    return "".join(page.read_text() for page in sorted(ROOT.glob("docs/reference/python/*.md")))
 
-    assert sorted(listed) == sorted(own)
+
+def exports(name: str) -> dict[str, object]:
+    module = import_module(name)
+    return {each: getattr(module, each) for each in (*module.__all__, "open") if hasattr(module, each)}
+
+
+@pytest.mark.parametrize("module", MODULES)
+def test_the_api_reference_lists_every_export_once(module: str) -> None:
+    """The line below each heading has the names under which a program finds the object."""
+    lines = "\n".join(re.findall(r"(?m)^## .*\n\n(`huton\..*)", api_text()))
+
+    assert sorted(re.findall(rf"`{re.escape(module)}\.(\w+)`", lines)) == sorted(exports(module))
+
+
+@pytest.mark.parametrize("module", MODULES)
+def test_the_api_reference_has_every_documented_method(module: str) -> None:
+    """The generator reads the source, so compare its pages with the imported classes."""
+    entries = dict(re.findall(r"(?ms)^## class (\w+)$(.*?)(?=^## |\Z)", api_text()))
+    missing = [
+        f"{name}.{method}"
+        for name, cls in exports(module).items()
+        if inspect.isclass(cls) and not name.startswith("Coded")  # These refer to the class that they repeat.
+        for method, function in inspect.getmembers(cls, inspect.isfunction)
+        if function.__doc__ and function.__module__.startswith("huton") and not method.startswith("_")
+        if not any(f"def {method}(" in entries.get(base.__name__, "") for base in cls.__mro__)
+    ]
+
+    assert missing == []
+
+
+def test_a_docstring_becomes_markdown() -> None:
+    """Code, examples, lists, sections and the paths of pages are converted, and a tag is not taken for HTML."""
+    docstring = """Return ``a < b`` for <b>; see docs/guide/data.md. For example::
+
+        first()
+
+        second()
+
+    - One
+      item.
+    - Two.
+
+    Args:
+        a, b: the
+            operands.
+
+    Raises:
+        Closed: too late.
+    """
+
+    assert [part for part in prose(inspect.cleandoc(docstring).strip()) if part] == [
+        r"Return `a < b` for \<b>; see [guide/data.md](../../guide/data.md). For example:",
+        "```python\nfirst()\n\nsecond()\n```",
+        "- One item.\n- Two.",
+        "**Arguments**",
+        "- `a`, `b`: the operands.",
+        "**Raises**",
+        "- `Closed`: too late.",
+    ]
+
+
+def test_no_section_of_a_docstring_is_left_as_prose() -> None:
+    """If this fails, put a blank line before the section, and none inside it."""
+    assert re.findall(r".*\b(?:Args|Attributes|Raises|Yields): .*", api_text()) == []
