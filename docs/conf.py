@@ -17,7 +17,7 @@ SECTIONS = {
     "guide": "programs data cache locks events tasks queues django redis testing guarantees",
     "operate": "cluster deploy security backup monitor shell upgrade",
     "reference": "cli redis http metrics limits performance glossary ../../CHANGELOG ../README",
-    "reference/python": "README nodes buckets collections transactions coordination tasks queues errors testing",
+    "reference/python": "README nodes buckets collections transactions coordination tasks queues django errors testing",
     "internals": "../../CONTRIBUTING architecture decisions raft disk formats buffers simulator verification"
     " ../../specs/README adding-a-command ../../SECURITY",
 }

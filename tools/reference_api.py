@@ -79,6 +79,7 @@ class Page:
             if part.startswith(":::"):
                 module, *names = part.split()[1:]
                 parts += [each for name in names for each in self.entry(module, name)]
+                parts += [] if names else prose(find(module, "__doc__").docstring)
             elif part == "{contents}":
                 parts.append(
                     ",\n".join(self.link(name) for name, (page, _) in PUBLIC_NAMES.items() if page == self.name)

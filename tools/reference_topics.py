@@ -1,7 +1,8 @@
 """The outline of each page in ``docs/reference/python/``. ``tools.reference_api`` fills in the docstrings.
 
 In an outline, the paragraph ``::: MODULE NAME...`` stands for the reference of those names, ``{contents}`` for links to
-all names of the page, and ``{error_tree}`` for the tree in the docstring of ``huton.errors``.
+all names of the page, and ``{error_tree}`` for the tree in the docstring of ``huton.errors``. ``::: MODULE`` without
+names stands for that module's docstring.
 """
 
 from __future__ import annotations
@@ -99,6 +100,15 @@ Child Step TaskError Retry Fail TaskFailed TaskCancelled UnknownRun StepFailed E
 
 ::: huton Queue Job PeriodicJob TransactionQueue JobStatus JobToken QueueCounts
 """,
+    "django": """
+# Django
+
+For a guide, see [Django](../../guide/django.md).
+
+::: huton.contrib.django
+
+::: huton.contrib.django HutonCache HutonTaskBackend get_node aget_node
+""",
     "errors": """
 # Errors
 
@@ -124,6 +134,12 @@ WrongProcess WrongThread WrongType
 ::: huton.testing simulate Cluster SyncCluster open_cluster Programs SyncPrograms FAULTS check_linearizable
 check_local_reads check_locks check_serializable check_store check_transactions check_watches Inconsistent
 IneffectiveFaultsWarning NotSimulated Operation SeenTransaction StuckProgram TestFailed Undecided
+
+::: huton.testing.machine ClusterMachine
+
+::: huton.testing.strategies runs
+
+::: huton.testing.processes Processes
 
 ## Protocols
 
