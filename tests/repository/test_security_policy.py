@@ -74,7 +74,7 @@ TESTS_BY_CLAIM: Final = {
         "peers/test_auth.py::test_peer_without_the_secret_is_refused",
         "peers/test_auth.py::test_replayed_handshake_is_refused",
     ],
-    "With `--allow-member`": [
+    "With `--allow-members`": [
         "peers/test_auth.py::test_peer_not_on_the_allowlist_is_refused",
         "server/test_agent_ports.py::test_peer_port_description_lists_its_credentials",
     ],
