@@ -500,7 +500,8 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
     ),
     "models": Check(
         "python -m specs models",
-        release=Form("", 9.8),
+        gate=Form("Proof-disk", 0.2),
+        release=Form("", 12.1),
         nightly=Form(share("specs/full/*.cfg", 7), 45),
         default="--full",
         needs=TLC,

@@ -24,6 +24,12 @@ NoCommands ==
   \A t \in Led : \A i \in OwnIndexes(t, MaxIndex) :
     TermAt(said[t].log, i - 1) = t => \E c \in changes : c.index = i /\ c.term = t
 
+\* The first leader appends its no-op, and one change that is not joint. Only then does the second election start.
+ChangeThenElection ==
+  /\ Len(said[1].log) <= 2
+  /\ \A c \in changes : c.term <= 1 /\ Cardinality(c.quorums) = 1
+  /\ (\E n \in Servers : server[n].term = 2) => Cardinality(changes) = 2
+
 \* Symmetry: the renamings that keep the initial voters and the possible changes.
 Alike ==
   {p \in Permutations(Servers) :
