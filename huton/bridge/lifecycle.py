@@ -141,6 +141,9 @@ class _ExitSafeOffload:
     def run_timed(self, function: Callable[[], T]) -> T:
         return self._offload.run_timed(function)
 
+    def start(self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
+        self._offload.start(function, on_done)
+
     async def run_sync(self, function: Callable[[], T]) -> T:
         started = False
 

@@ -172,6 +172,16 @@ class Offload(Protocol):
         """Run *function* in one of the node's worker threads. Not cancellable."""
         ...
 
+    def start(self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
+        """Start *function* in a worker thread, and pass its result to *on_done* in the event loop. Neither may raise.
+
+        This saves two turns of the event loop. The caller limits the number of such calls, and waits for their end.
+
+        Raises:
+            RuntimeError: no thread can be started.
+        """
+        ...
+
 
 @attrs.frozen(kw_only=True)
 class Env:

@@ -364,6 +364,10 @@ class _ThreadOffload:
         finally:
             self._slots.release()
 
+    def start(self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
+        run_sync_soon = trio.lowlevel.current_trio_token().run_sync_soon
+        trio.lowlevel.start_thread_soon(function, lambda result: run_sync_soon(on_done, result.unwrap()))
+
 
 def _refuse_abort(_: object) -> trio.lowlevel.Abort:
     """Refuse cancellation while the worker thread is running."""

@@ -101,6 +101,9 @@ class _Offload:
     def run_timed(self, function: Callable[[], T]) -> T:
         return self.clock.run_write(lambda: self.inner.run_timed(function))
 
+    def start(self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
+        self.inner.start(function, on_done)
+
     async def run_sync(self, function: Callable[[], T]) -> T:
         return await self.inner.run_sync(function)
 
