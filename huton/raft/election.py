@@ -331,4 +331,5 @@ def _must_step_down(state: RaftState, now: int, patience_ns: int) -> bool:
     active[state.id] = True
     pending_since = state.durability.oldest_pending_since()
     stalled = pending_since is not None and now - pending_since >= max(state.config.election_timeout_ns, patience_ns)
+    stalled = stalled and bool(state.other_voters)  # No other member could replace a sole voter.
     return stalled or vote_result(state.quorums, active) is not True

@@ -538,6 +538,16 @@ def test_leader_with_a_stalled_disk_steps_down() -> None:
     assert raft.status().role is Role.FOLLOWER
 
 
+def test_sole_voter_with_a_stalled_disk_keeps_leading() -> None:
+    """An election would need two more syncs, and no reads would be served meanwhile."""
+    raft = make_leader(size=1)
+    raft.step(NOW, propose(b"x"))
+
+    for beat in range(1, 50):
+        raft.step(NOW + beat * HEARTBEAT_NS, Timeout())
+        assert raft.status().role is Role.LEADER
+
+
 def test_leader_with_a_slow_disk_does_not_step_down() -> None:
     """A disk is not stalled if it completes each write within an election timeout, however long its queue is."""
     raft = make_working_leader()

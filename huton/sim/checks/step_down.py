@@ -124,7 +124,8 @@ class LeaderStepsDown(Check):
         if is_quorum(state.configuration, leadership.responders | {state.id}):
             leadership.responders.clear()
             leadership.no_quorum_beats = 0
-        if self._is_overdue(member, leadership.stalled_beats):
+        is_replaceable = not is_quorum(state.configuration, {state.id})
+        if is_replaceable and self._is_overdue(member, leadership.stalled_beats):
             raise self.violation(
                 f"{member.name} remains leader of term {state.current_term} although its disk has stalled"
             )
