@@ -19,7 +19,7 @@ was deleted since the last checkpoint.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -306,13 +306,13 @@ def read_account(reader: StateReader, bucket: bytes) -> LimitedBucket | None:
     return None if record is None else _summarize(bucket, record)
 
 
-def all_fit(reader: StateReader, bucket: bytes, items: dict[bytes, bytes]) -> bool:
+def all_fit(reader: StateReader, bucket: bytes, items: Sequence[tuple[bytes, bytes]]) -> bool:
     """Return whether no key in *items*, with its value, exceeds the size limit of *bucket*."""
     record = reader.get_cached(account_key(bucket))
     if record is None:
         return True
     limit = _summarize(bucket, record)[1]
-    return max([len(key) + len(value) for key, value in items.items()]) + KEY_OVERHEAD_BYTES <= limit
+    return max([len(key) + len(value) for key, value in items]) + KEY_OVERHEAD_BYTES <= limit
 
 
 def limited_buckets(reader: StateReader) -> Iterator[LimitedBucket]:

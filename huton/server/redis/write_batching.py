@@ -11,12 +11,20 @@ from huton.backend.submit import ReadWriteBackend, put, submit
 from huton.errors import InvalidRequest, NoLeader, RequestError
 from huton.kv.commands import RevisionResult, Set, check_key, check_value
 from huton.kv.keyspace import get_record, record_kind, record_length
-from huton.kv.size_limit import all_fit
+from huton.kv.size_limit import account_key, all_fit
 from huton.server.redis.command_spec import CommandKind, LocalCommand, SetCommand, WriteCommand
 from huton.server.redis.resp import OK, Command, Reply
 from huton.server.redis.session import RedisSession
 
-__all__ = ["BATCH_KEYS_MAX", "WriteBatch", "batch_writes", "submit_one", "writes_in_turn"]
+__all__ = [
+    "BATCH_KEYS_MAX",
+    "WriteBatch",
+    "batch_pipeline",
+    "batch_writes",
+    "has_size_limit",
+    "submit_one",
+    "writes_in_turn",
+]
 
 
 async def submit_one(session: RedisSession, action: SetCommand | WriteCommand, command: Command) -> Reply:
@@ -72,15 +80,18 @@ class WriteBatch:
             assert isinstance(action, SetCommand | WriteCommand), "only write commands can be submitted"
             self.reply = await submit_one(session, action, command)
             return
-        # If a key is set twice, the later value wins. No other client can observe the difference.
-        changes = {
-            key: value
+        items = [
+            item
             for action, command in self.commands
             if isinstance(action, SetCommand)
-            for key, value in action.items(command)
-        }
+            for item in action.items(command)
+        ]
+        changes = dict(items)
         try:
-            _check_size_limit(reader or session.backend, session.bucket, changes)
+            if len(changes) < len(items):  # A value that a later one replaces must be valid too.
+                for _, value in items:
+                    check_value(value, session.backend.value_bytes_max)
+            _check_size_limit(reader or session.backend, session.bucket, items)
             await put(session.backend, session.bucket, changes)
             self.reply = OK
         except RequestError as error:
@@ -89,7 +100,7 @@ class WriteBatch:
                 self.validation_error = error
 
 
-def _check_size_limit(backend: ReadWriteBackend, bucket: bytes, changes: dict[bytes, bytes]) -> None:
+def _check_size_limit(backend: ReadWriteBackend, bucket: bytes, items: Sequence[tuple[bytes, bytes]]) -> None:
     """Check a merged write against the bucket's size limit, as far as this node knows the limit.
 
     Raises:
@@ -99,14 +110,35 @@ def _check_size_limit(backend: ReadWriteBackend, bucket: bytes, changes: dict[by
         state = backend.state()
     except NoLeader:
         return  # The node is not in a cluster yet.
-    if not all_fit(state, bucket, changes):
+    if not all_fit(state, bucket, items):
         raise InvalidRequest("a value exceeds the bucket's size limit")
 
 
-def batch_writes(run: Iterable[tuple[CommandKind | LocalCommand, Command]]) -> Sequence[WriteBatch]:
+def batch_pipeline(session: RedisSession, run: Sequence[tuple[CommandKind, Command]]) -> Sequence[WriteBatch]:
+    """Like ``batch_writes``, but keep what a client could observe of separate commands.
+
+    Watches see each value of a key that is set repeatedly, and a size limit evicts keys in the order of their writes.
+    """
+    if len(run) > 1 and has_size_limit(session):
+        return [WriteBatch([part]) for part in run]
+    return batch_writes(run, may_repeat_keys=False)
+
+
+def has_size_limit(session: RedisSession) -> bool:
+    """Return whether the session's bucket has a size limit, as far as this node knows."""
+    try:
+        return session.backend.state().get_cached(account_key(session.bucket)) is not None
+    except NoLeader:
+        return False
+
+
+def batch_writes(
+    run: Iterable[tuple[CommandKind | LocalCommand, Command]], *, may_repeat_keys: bool = True
+) -> Sequence[WriteBatch]:
     """Merge adjacent ``SetCommand`` items into batches, within the size limits. Any other command is its own batch."""
     batches: list[WriteBatch] = []
     current: list[tuple[CommandKind | LocalCommand, Command]] = []
+    seen: set[bytes] = set()
     keys = size = 0
     for action, command in run:
         if not isinstance(action, SetCommand):
@@ -115,11 +147,14 @@ def batch_writes(run: Iterable[tuple[CommandKind | LocalCommand, Command]]) -> S
             continue
         # The arguments after the name are all keys and values.
         more_keys, more_size = len(command) // 2, sum(map(len, command))
-        if not current or keys + more_keys > BATCH_KEYS_MAX or size + more_size > BATCH_BYTES_MAX:
-            current = []
+        is_full = keys + more_keys > BATCH_KEYS_MAX or size + more_size > BATCH_BYTES_MAX
+        names = [] if may_repeat_keys else command[1::2]
+        if not current or is_full or not seen.isdisjoint(names):
+            current, seen = [], set()
             keys = size = 0
             batches.append(WriteBatch(current))
         current.append((action, command))
+        seen.update(names)
         keys += more_keys
         size += more_size
     return batches

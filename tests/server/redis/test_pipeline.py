@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from huton.errors import Overloaded, RequestError
 from huton.kv.commands import VALUE_BYTES_MAX, SetSizeLimit, encode_command, frees_space
+from huton.kv.keyspace import get_entry
 from huton.kv.machine import KeyValueMachine
 from huton.raft.effects import Persist
 from huton.raft.events import Persisted, Timeout
@@ -238,6 +239,35 @@ def test_uniform_runs_have_the_replies_and_records_of_other_runs(seed: int, monk
     monkeypatch.setattr("huton.server.redis.connection._encode_uniform", lambda _: b"")
 
     assert in_bulk == serve()
+
+
+@pytest.mark.parametrize("size_limit", [None, 3_000])
+@pytest.mark.parametrize("seed", range(6))
+def test_pipelined_sets_have_the_effect_of_separate_ones(seed: int, size_limit: int | None) -> None:
+    """The replies, the evicted keys and the number of writes to each key are the same."""
+    random, keys = Random(seed), [b"a", b"b", b"c", b"d", b"e"]
+    sizes = [1, 1_000, 1_000, 1_000, 4_000, 5_001][: 4 + seed % 3]
+    sent = [packed([b"SET", random.choice(keys), bytes(random.choice(sizes))]) for _ in range(12)]
+
+    def serve(parts: list[bytes]) -> tuple[bytes, list[int | None]]:
+        node, connection = connect(DATA_VERSION, BulkNode)
+        bucket = connection.session.bucket
+        if size_limit:
+            run_to_completion(node, node.submit(encode_command(SetSizeLimit(bucket, size_limit))))
+        replies = b"".join(exchange(node, connection, part) for part in parts)
+        entries = [get_entry(node.state(), bucket, key, node.cluster_time) for key in keys]
+        return replies, [entry and entry.version for entry in entries]
+
+    assert serve([b"".join(sent)]) == serve(sent)
+
+
+def test_a_transaction_checks_a_value_that_it_replaces() -> None:
+    node, connection = connect(DATA_VERSION, BulkNode)
+    sent = [[b"MULTI"], [b"SET", b"k", bytes(5_001)], [b"SET", b"k", b"v"], [b"EXEC"], [b"EXISTS", b"k"]]
+
+    *_, result, exists = exchange(node, connection, b"".join(map(packed, sent))).splitlines()
+
+    assert (result[:10], exists) == (b"-EXECABORT", b":0")
 
 
 def test_proxy_of_a_backend_sees_each_command_of_a_uniform_run() -> None:
