@@ -52,7 +52,7 @@ Examples:
 \b
 Exit code 3: the agent is unreachable, the data directory is closed, or --wait timed out.""",
 )
-@click.option("--wait", is_flag=True, help="Wait until the cluster is bootstrapped and has a leader.")
+@click.option("--wait", is_flag=True, help="Wait until the node is ready, as GET /ready reports it.")
 @click.option(
     "--timeout",
     type=DurationType(maximum=1e6),
