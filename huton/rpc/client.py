@@ -126,6 +126,11 @@ class RpcClient(ABC):
         """An object that identifies the current connection; None if there is none. Thread-safe."""
         return self._sender
 
+    def hold_sends(self) -> None:
+        """Send the next call together with those that the other ready tasks make. The node then syncs only once."""
+        if self._sender is not None:
+            self._sender.hold()
+
     def _flush(self) -> None:
         """Send the frames that the pending calls have queued."""
         if self._sender is not None and (data := self.calls.take_outgoing()):

@@ -21,12 +21,16 @@ class SendBuffer:
         fileno = getattr(stream, "fileno", None)
         self._fileno: int | None = None if fileno is None else fileno()
         self._unsent: list[bytes] = []
-        self._sending = False
+        self._sending = self._is_held = False
         self._wakeup = Wakeup()
+
+    def hold(self) -> None:
+        """Leave the next data to ``run``, so that it leaves together with that of the other tasks that are ready."""
+        self._is_held = True
 
     def send(self, data: bytes) -> None:
         """Send *data* immediately if the socket can accept it, and otherwise queue it for ``run``."""
-        if self._fileno is not None and not self._sending and not self._unsent:
+        if self._fileno is not None and not (self._sending or self._is_held or self._unsent):
             sent = 0
             with suppress(OSError):
                 sent = send_nowait(self._fileno, data)
@@ -41,7 +45,7 @@ class SendBuffer:
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             while True:
                 await self._wakeup.wait()
-                self._sending = True
+                self._sending, self._is_held = True, False
                 while self._unsent:
                     data = b"".join(self._unsent)
                     self._unsent.clear()

@@ -51,6 +51,8 @@ class Parameters:
             if (inner := _without_first(self._inner) or self._outer) is None:
                 raise huton.InvalidRequest("a workflow needs a first parameter for its context")
             self._inner = inner
+        parameters = list(self._inner.parameters.values())
+        self._positional: Final = parameters if all(it.kind <= it.POSITIONAL_OR_KEYWORD for it in parameters) else None
 
     @property
     def result_type(self) -> Any:
@@ -112,14 +114,15 @@ class Parameters:
     def _convert(
         self, convert: Callable[..., Any], signature: inspect.Signature, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> _Arguments:
+        positional = self._positional if signature is self._inner and not kwargs else None
+        if positional is not None and len(args) == len(positional):  # The usual call needs no binding.
+            return [self._converter(convert, each)(value) for each, value in zip(positional, args, strict=True)], {}
         try:
             bound = signature.bind(*args, **kwargs)
         except TypeError as error:
             raise huton.InvalidRequest(f"cannot call the task {self._name}: {error}") from None
         for name, value in bound.arguments.items():
-            parameter = signature.parameters[name]
-            kind = self._type(name, parameter.annotation) if name in self._inner.parameters else Any
-            each = partial(convert, f"the argument {name!r} of {self._name}", kind=kind, codec=self._codec)
+            each = self._converter(convert, parameter := signature.parameters[name])
             if parameter.kind is parameter.VAR_POSITIONAL:
                 bound.arguments[name] = tuple(map(each, value))
             elif parameter.kind is parameter.VAR_KEYWORD:
@@ -129,6 +132,11 @@ class Parameters:
         # Keyword arguments keep their names, so that a later version of the function may reorder them.
         named = dict(list(zip(signature.parameters, bound.args, strict=False))[len(args) :])
         return list(bound.args[: len(args)]), {**named, **bound.kwargs}
+
+    def _converter(self, convert: Callable[..., Any], parameter: inspect.Parameter) -> Callable[[Any], Any]:
+        name = parameter.name
+        kind = self._type(name, parameter.annotation) if name in self._inner.parameters else Any
+        return partial(convert, f"the argument {name!r} of {self._name}", kind=kind, codec=self._codec)
 
     def _type(self, name: str, annotation: object) -> Any:
         """Evaluate an annotation on first use, when the classes after the task's declaration exist too."""

@@ -186,7 +186,7 @@ class AttemptExecutor(ThreadPoolExecutor):
                     return
                 future, call = self._calls[attempt].popleft()
             if future.set_running_or_notify_cancel():
-                call_into(future, call if attempt is None else attempt.activity()(call))
+                call_into(future, call if attempt is None else attempt.activity(call))
 
 
 def adopt_running_loop() -> None:
@@ -230,7 +230,7 @@ def start_alone(runtime: AsyncRuntime, attempt: Attempt, function: Callable[[], 
         await running.run(function)
 
     def run() -> None:
-        with attempt.activity():  # Closing the loop waits for the threads that the function has started.
+        with attempt.activity:  # Closing the loop waits for the threads that the function has started.
             _share.set(None)
             runtime.run(main)
 

@@ -118,7 +118,7 @@ class StepTries:
             number += 1
 
     def _start(self, function: Callable[[], Any]) -> Future[Any]:
-        return start_thread(self.attempt.activity()(function))
+        return start_thread(self.attempt.activity(function))
 
     def _result(self, running: Future[Any]) -> Any:
         if not BLOCKING.event_of(running).wait(self.timeout):

@@ -180,7 +180,7 @@ class Supervisor:
         plain = partial(_call_plain, attempt, function.call)
 
         async def call() -> Any:
-            with attempt.activity():
+            with attempt.activity:
                 return await (function.call() if function.is_async else library.offload(plain))
 
         if function.is_async and function.own_loop:
@@ -223,7 +223,7 @@ class Supervisor:
 
 
 def _call_plain(attempt: Attempt, function: Callable[[], Any]) -> Any:
-    with attempt.activity():
+    with attempt.activity:
         return function()
 
 

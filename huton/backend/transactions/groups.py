@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from operator import attrgetter
 from typing import Final, TypeAlias
 
 import attrs
@@ -17,6 +18,7 @@ import trio
 from huton.backend.fencing import JobToken
 from huton.backend.interface import NodeBackend
 from huton.backend.leases.job_ledger import Lease, Reservation
+from huton.backend.remote.backend import RpcBackend
 from huton.backend.submit import submit_transaction
 from huton.errors import (
     CommandFailed,
@@ -140,6 +142,12 @@ class _Lane:
                 self.waiting.popleft().wake()
 
     async def _run(self, scope: trio.CancelScope) -> None:
+        # The callers of a group are likely to come back, and then need not wake the event loop.
+        while await self._serve_group(scope) > 1 and self.gathering is None:
+            scope = self.gathering = trio.CancelScope()
+
+    async def _serve_group(self, scope: trio.CancelScope) -> int:
+        """Gather a group, commit it, and return its size."""
         group: list[Proposal] = []
         try:
             try:
@@ -149,6 +157,8 @@ class _Lane:
                 self.gathering = None
                 group = [self.waiting.popleft() for _ in range(min(len(self.waiting), PROPOSALS_MAX))]
                 self.advance()
+            if not group:
+                return 0
             self._in_flight += 1
             try:
                 await self._commit(_independent([each for each in group if not each.is_withdrawn]))
@@ -159,13 +169,14 @@ class _Lane:
         finally:
             for each in group:
                 each.wake()
+        return len(group)
 
     async def _gather(self, scope: trio.CancelScope) -> None:
         scope.relative_deadline = DELAY_MAX_S
         with scope:
             while self._in_flight:
                 await self._answered.park()
-            count = 0
+            count = -1
             while not self.is_ready and count < len(self.waiting):
                 count = len(self.waiting)
                 await trio.sleep(GATHER_S)
@@ -174,6 +185,8 @@ class _Lane:
         leases = {each: lease for each in proposals if (lease := self._begin_finish(each)) is not None}
         try:
             if any(lease.reservation for lease in leases.values()):
+                if isinstance(self._backend, RpcBackend):
+                    self._backend.connection.client.hold_sends()
                 await trio.lowlevel.checkpoint()  # The take then leaves together with the command.
             for _ in range(ROUNDS_MAX):
                 if not proposals:
@@ -220,9 +233,10 @@ def _independent(proposals: list[Proposal]) -> list[Proposal]:
         return proposals
     accepted: list[Proposal] = []
     written: set[bytes] = set()
+    has_scans = any(map(attrgetter("scanned"), proposals))
     for each in proposals:
         if written.isdisjoint(each.reads) and written.isdisjoint(each.writes) and each.scanned not in written:
-            written.update(each.writes, [key[: key.find(b"/") + 1] for key in each.writes])
+            written.update(each.writes, [key[: key.find(b"/") + 1] for key in each.writes] if has_scans else ())
             accepted.append(each)
     return accepted
 
