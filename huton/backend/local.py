@@ -35,7 +35,7 @@ from huton.config import Address, parse_address
 from huton.errors import NoLeader, Overloaded
 from huton.eventloop.slices import TaskRunner
 from huton.kv.commands import Acquire
-from huton.kv.queries import Query, ReadContext
+from huton.kv.queries import Query, ReadContext, ReadPoint
 from huton.node.admin import MembershipAdmin
 from huton.node.backend import ReactorBackend, TaskBackend
 from huton.node.backups.online import stream_backup
@@ -162,6 +162,11 @@ class LocalBackend(InProcessBackend):
         self.warning_log: Final = RateLimitedLog(log.warning)
         self.connection_stats: Final[dict[str, ConnectionStats]] = {}
         self.try_get = core.direct_reads.try_get  # type: ignore[method-assign]  # a wrapper would add a call
+
+    def try_read_point(self) -> ReadPoint | None:
+        """Return the point of the latest committed state, or None if only the event loop can. For any thread."""
+        grant = self.core.direct_reads.grant
+        return (grant.revision, grant.cluster_time) if grant is not None and grant.is_linearizable else None
 
     def server_context(self, admin: NodeAdmin) -> ServerContext:
         """Return the interface to this node that the Redis and HTTP servers use."""

@@ -7,13 +7,16 @@ import gc
 import sys
 from collections.abc import Callable, Mapping
 from functools import partial
+from operator import call
 from types import FunctionType
-from typing import Any
+from typing import Any, Final
 
 from huton.errors import HutonError
 from huton.system.imports import run_imports
 
 __all__ = ["import_for_annotations", "import_now", "import_on_demand"]
+
+TEST_RUNNERS: Final = ("pytest", "unittest")
 
 
 class _Builtins(dict[str, object]):
@@ -28,12 +31,12 @@ class _Builtins(dict[str, object]):
     def __missing__(self, name: str) -> object:
         return self.load()[name]
 
-    def load(self) -> Mapping[str, object]:
+    def load(self, run: Callable[[Callable[[], Any]], Any] = run_imports) -> Mapping[str, object]:
         # Importing creates many objects and little garbage.
         was_enabled = gc.isenabled()
         gc.disable()
         try:
-            names = self._names = self._names or run_imports(self._import_names)
+            names = self._names = self._names or run(self._import_names)
         except OSError as error:  # For example, the process has no free descriptor.
             raise HutonError(f"cannot import the rest of huton: {error.strerror or error}") from error
         finally:
@@ -72,7 +75,11 @@ def import_for_annotations(namespace: dict[str, Any]) -> None:
 
     Since Python 3.14, ``typing.get_type_hints`` ignores a module's own built-in names. Reading a function's annotations
     must therefore cause the imports.
+
+    Under a test runner, the imports run now. Later ones could bind what a test has mocked, and keep it.
     """
+    if not sys.modules.keys().isdisjoint(TEST_RUNNERS):
+        namespace["__builtins__"].load(call)
     if sys.version_info < (3, 14):
         return
 

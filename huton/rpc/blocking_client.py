@@ -100,6 +100,11 @@ class BlockingClient:
         # The sockets that the requesting thread has opened. An interrupt while connecting must not leave one open.
         self._sockets: list[socket.socket | None] = []
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether another request would have to wait."""
+        return self._lock.locked()
+
     def query(self, query: bytes, since: int | None, min_version: int = 1) -> bytes:
         """Run *query* on the node, and return its result.
 

@@ -5,6 +5,9 @@ A child is a new interpreter, because forking is unsafe in a process with thread
     parent                          child
     the application's loader        None when it is ready, or the reason why it cannot start
     a ``Delivery``                  the time limit when the function starts, and infinity when it ends; an ``Outcome``
+
+Before the outcome, a child can send the ``Proposal`` that ends its job. The parent commits that together with those of
+other children, takes the next jobs beside it, and replies.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from typing import Any, Final
 
 import huton
 import huton.sync
+from huton.bridge.guesses import Proposal, commit_proposal
 from huton.runs.records import describe_error
 from huton.system.forks import register_at_fork
 from huton.system.lifeline import ChildProcess, describe_exit, end_with_parent, inherit_connection
@@ -85,7 +89,7 @@ class ProcessPool:
             return Outcome("release")
         delivery = Delivery.of(job)
         try:
-            outcome = child.execute(delivery, job.check)
+            outcome = child.execute(delivery, job.check, self._application.connection.node())
         except (TaskError, huton.LeaseLost) as error:
             self._remove(child)
             if self._is_closed:
@@ -154,13 +158,22 @@ class _Child:
         if (problem := self._receive(START_S, check)) is not None:
             raise TaskError(problem)
 
-    def execute(self, delivery: Delivery, check: Callable[[], None]) -> Outcome:
+    def execute(self, delivery: Delivery, check: Callable[[], None], node: huton.sync.Node) -> Outcome:
         """Return the outcome of *delivery*, or raise ``TaskTimeout`` or ``WorkerLost``."""
         self.jobs += 1
         self._send(delivery)
-        message: Outcome | float = inf
-        while not isinstance(message, Outcome):
-            message = self._receive(message, check)
+        timeout = inf
+        while not isinstance(message := self._receive(timeout, check), Outcome):
+            if not isinstance(message, Proposal):
+                timeout = message
+                continue
+            try:
+                commit_proposal(node, message)
+            except huton.HutonError as error:
+                message.error = error
+            self._send((message.is_committed, message.error))
+            if message.is_committed:
+                check = _ignore_end_of_lease
         return message
 
     def _send(self, message: object) -> None:
@@ -183,6 +196,10 @@ class _Child:
         raise WorkerLost(f"the process {self.process.pid} {describe_exit(self.process.returncode)}")
 
 
+def _ignore_end_of_lease() -> None:
+    """Let a child conclude the run whose job it has ended."""
+
+
 # ---------------------------------------------------------------------- in the child
 
 
@@ -199,6 +216,12 @@ def _serve(handle: int) -> None:
     except huton.HutonError as error:
         pipe.send(str(error))
         return
+
+    def commit_in_parent(proposal: Proposal) -> Any:
+        pipe.send(proposal)
+        return pipe.recv()
+
+    application.connection.lease_holder = commit_in_parent
     outcome, supervisor = None, Supervisor(application.library, report_limit=pipe.send)
     with ExitStack() as stack, suppress(EOFError, ConnectionError):
         try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from contextvars import ContextVar
 from functools import partial
@@ -11,7 +11,7 @@ from math import inf
 from typing import Any, Final, Generic, TypeVar
 
 from huton.runs import trees
-from huton.runs.records import RUN_ID, Exact, RunInfo, State, Step, describe_error, keys_of, run_info
+from huton.runs.records import RUN_ID, Exact, RunInfo, State, Step, debounce_key, describe_error, keys_of, run_info
 from huton.runs.store import RunStore
 from huton.tasks.attempt import current_attempt
 from huton.tasks.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection
@@ -23,6 +23,7 @@ from huton.tasks.values import dump
 
 __all__ = ["DEAD_CHECK_S", "Run", "dead_check_interval", "why_lost"]
 
+T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
 
 DEAD_CHECK_S: Final = 5.0
@@ -44,10 +45,13 @@ class Run(Generic[R_co]):
         id: identifies the run. Store it to get the handle again in any process.
     """
 
-    def __init__(self, connection: Connection, id: object, load: Callable[[State], R_co]) -> None:
+    def __init__(
+        self, connection: Connection, id: object, load: Callable[[State], R_co], *, by_key: bool = False
+    ) -> None:
         if not isinstance(id, str) or not RUN_ID.fullmatch(id):
             raise UnknownRun(f"expected a run's id of 32 hexadecimal digits, got {id!r:.50}")
-        self.id: Final[str] = id
+        self.id: str = id
+        self._by_key = by_key
         self._connection: Final = connection
         self._load: Final = load
 
@@ -100,32 +104,48 @@ class Run(Generic[R_co]):
         Once this has returned, none of them starts or saves a result. A step that is running is still saved if it
         succeeds. If the call is interrupted after it has cancelled the run, workers cancel the remaining descendants.
         """
-        return bool(complete(trees.cancel(self._connection.access(BLOCKING), [self.id])))
+        return complete(self._change(BLOCKING, trees.cancel))
 
     async def acancel(self) -> bool:
         """See ``cancel``."""
-        return bool(await trees.cancel(self._connection.access(current_runtime()), [self.id]))
+        return await self._change(current_runtime(), trees.cancel)
 
     def retry(self) -> bool:
         """Resume a failed or cancelled run after its saved steps, with all its tries. Return False for any other."""
-        return bool(complete(trees.retry(self._connection.access(BLOCKING), [self.id])))
+        return complete(self._change(BLOCKING, trees.retry))
 
     async def aretry(self) -> bool:
         """See ``retry``."""
-        return bool(await trees.retry(self._connection.access(current_runtime()), [self.id]))
+        return await self._change(current_runtime(), trees.retry)
 
     def delete(self) -> bool:
         """Delete a finished run before its retention ends, even on a full store. Return False for any other run."""
-        return bool(complete(trees.delete(self._connection.access(BLOCKING), [self.id])))
+        return complete(self._change(BLOCKING, trees.delete))
 
     async def adelete(self) -> bool:
         """See ``delete``."""
-        return bool(await trees.delete(self._connection.access(current_runtime()), [self.id]))
+        return await self._change(current_runtime(), trees.delete)
 
     def _unknown(self) -> UnknownRun:
         return UnknownRun(f"there is no run {self.id} in the bucket {self._connection.bucket!r}; it may have expired")
 
+    async def _find(self, runtime: Runtime) -> None:
+        """If the handle's key has no run of its own, switch to the latest one that was debounced with that key."""
+        if self._by_key:
+            bucket = (await self._connection.node_for(runtime)).bucket(self._connection.bucket)
+            own, debounced = await runtime.call(bucket.get_many, [keys_of(self.id)[1], debounce_key(self.id)])
+            if own is None and debounced is not None:
+                self.id = debounced.value.decode()
+            self._by_key = own is None and debounced is None
+
+    async def _change(
+        self, runtime: Runtime, change: Callable[[trees.Access, list[str]], Awaitable[list[str]]]
+    ) -> bool:
+        await self._find(runtime)
+        return bool(await change(self._connection.access(runtime), [self.id]))
+
     async def _info(self, runtime: Runtime) -> RunInfo:
+        await self._find(runtime)
         if (info := run_info(self.id, await self._connection.records(runtime, self.id))) is None:
             raise self._unknown()
         return info
@@ -134,19 +154,23 @@ class Run(Generic[R_co]):
         name = check_name("event", event)
         data, patch = Exact.split(dump(f"the event {name!r}", value, type(value), mode="json"))
         step = Step(kind="event", name=name, at=time.time(), value=data, exact=patch)
+        await self._find(runtime)
         if (is_saved := await self._connection.transact(runtime, lambda store: store.deliver(self.id, step))) is None:
             raise self._unknown()
         return is_saved
 
     async def _result(self, runtime: Runtime, timeout: Seconds | None) -> R_co:
         deadline = inf if timeout is None else time.monotonic() + to_seconds("timeout", timeout)
+        if self._by_key:
+            await self._persist(runtime, deadline, partial(self._find, runtime))
+        wait = partial(self._wait, runtime, deadline)
         if (attempt := current_attempt.get()) is None or attempt.is_over:
-            return self._result_in(await self._outlast_outages(runtime, deadline, None))
+            return self._result_in(await self._persist(runtime, deadline, wait))
         may_deadlock = timeout is None and attempt.connection is self._connection
         deadlock = DeadlockCheck(attempt, runtime, self.id) if may_deadlock else None
         attempt.awaits_run = runtime is BLOCKING
         try:
-            return self._result_in(await self._outlast_outages(runtime, deadline, deadlock))
+            return self._result_in(await self._persist(runtime, deadline, partial(wait, deadlock)))
         except TaskFailed as error:
             if self.id in attempt.enqueued:
                 attempt.failed_runs.append((error, self.id))
@@ -156,10 +180,10 @@ class Run(Generic[R_co]):
             if deadlock is not None:
                 deadlock.end()
 
-    async def _outlast_outages(self, runtime: Runtime, deadline: float, deadlock: DeadlockCheck | None) -> State:
+    async def _persist(self, runtime: Runtime, deadline: float, request: Callable[[], Awaitable[T]]) -> T:
         while True:
             try:
-                return await self._wait(runtime, deadline, deadlock)
+                return await request()
             except TEMPORARY_ERRORS as error:
                 if (left := deadline - time.monotonic()) <= 0:
                     raise TimeoutError(f"cannot read the run {self.id}: {error}") from error
@@ -178,7 +202,7 @@ class Run(Generic[R_co]):
             hint = f" for {state.waiting[1]}"
         raise TimeoutError(f"{subject} is still {state.status.lower()}{hint}")
 
-    async def _wait(self, runtime: Runtime, deadline: float, deadlock: DeadlockCheck | None) -> State:
+    async def _wait(self, runtime: Runtime, deadline: float, deadlock: DeadlockCheck | None = None) -> State:
         """Return the run's final state, or its state at *deadline*."""
         node = await self._connection.node_for(runtime)
         bucket, key = node.bucket(self._connection.bucket), keys_of(self.id)[1].encode()

@@ -253,6 +253,18 @@ def test_annotations_and_attributes_need_no_earlier_import(unopened: Path) -> No
     assert run_script(code, unopened) == "NodeStatus\n(<class 'int'>, <class 'bytes'>)\nClosed False\n"
 
 
+@pytest.mark.slow
+def test_under_a_test_runner_a_mock_does_not_outlast_the_first_write(path: Path) -> None:
+    code = """
+import sys, time, unittest.mock, huton.sync
+with unittest.mock.patch("time.monotonic", wraps=time.monotonic) as fake, huton.sync.open(sys.argv[1]) as node:
+    node.bucket("b").set("k", b"")
+print([name for name, module in list(sys.modules.items()) if any(it is fake for it in vars(module).values())])
+"""
+
+    assert run_script(code, path) == "['__main__']\n"
+
+
 DURING_IMPORT = """
 import logging, os, signal, sys, threading, warnings, huton.sync
 warnings.simplefilter("ignore")

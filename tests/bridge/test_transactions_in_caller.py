@@ -1,4 +1,4 @@
-"""In a shared directory, a transaction and the wait for a quick task need no task in the event loop."""
+"""A transaction, and in a shared directory the wait for a quick task, need no task in the event loop."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import pytest
 
 import huton
 from huton.backend.remote.connection import RpcConnection
+from huton.backend.transactions.transaction_buffer import TransactionBuffer
 from huton.bridge.trio_thread import TrioLoop
 from huton.rpc import thread_writes
 from huton.tasks import Tasks, connection
@@ -41,6 +42,33 @@ def test_transact_needs_no_event_loop_and_no_query(node, monkeypatch):
         return not calls
 
     wait_until(is_direct)
+
+
+def test_an_embedded_transaction_needs_no_task(tmp_path, monkeypatch):
+    with huton.sync.open(tmp_path, shared=False, request_timeout=DEADLINE_S) as node:
+        check_that_no_task_begins(node, monkeypatch)
+
+
+def test_a_remote_transaction_needs_no_task_to_begin(tmp_path, monkeypatch):
+    with (
+        huton.sync.open(tmp_path, shared=False, bind="127.0.0.1:0", request_timeout=DEADLINE_S) as node,
+        huton.sync.connect(node.address, request_timeout=DEADLINE_S) as client,
+    ):
+        check_that_no_task_begins(client, monkeypatch)
+
+
+def check_that_no_task_begins(node, monkeypatch):
+    calls, begin = [], TransactionBuffer.begin
+    monkeypatch.setattr(TransactionBuffer, "begin", lambda self: calls.append(None) or begin(self))
+
+    def is_direct():
+        calls.clear()
+        written = node.bucket("counts").increment("n")
+        assert node.transact(increment) == written + 1
+        return not calls
+
+    wait_until(is_direct)
+    test_a_direct_read_conflicts_and_sees_one_state(node)
 
 
 def test_a_direct_read_conflicts_and_sees_one_state(node):

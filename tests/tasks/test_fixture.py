@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import time
 from datetime import UTC, datetime, timedelta
 
@@ -12,6 +13,7 @@ import trio
 import huton.testing
 from huton.tasks import EventTimeout, StepFailed, TaskFailed, Tasks
 from huton.testing import simulated_tasks
+from huton.testing.simulation import Simulation
 
 DAY = 86_400
 
@@ -62,10 +64,18 @@ def test_every_slot_runs_on_time(huton_tasks, tasks):
     assert slots == ["01 09:30:00", "02 09:30:00", "03 09:30:00"]
 
 
+@pytest.fixture
+def steps(monkeypatch):
+    """Count the events of the simulation. Simulating an hour takes more than 20,000."""
+    count, step = itertools.count(), Simulation._step
+    monkeypatch.setattr(Simulation, "_step", lambda self: (next(count), step(self)))
+    return count
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("library", [asyncio, trio])
-def test_time_limit_ends_an_async_task(huton_tasks, tasks, library):
-    @tasks.task(timeout=60, tries=1)
+def test_time_limit_ends_an_async_task(huton_tasks, tasks, library, steps):
+    @tasks.task(timeout=3600, tries=1)
     async def hang():
         await library.sleep(DAY)
 
@@ -75,6 +85,54 @@ def test_time_limit_ends_an_async_task(huton_tasks, tasks, library):
     huton_tasks.start(tasks, loop=library.__name__)
     with pytest.raises(TaskFailed, match="TaskTimeout"):
         asyncio.run(main())
+    assert time.monotonic() == pytest.approx(3600, abs=5)
+    assert next(steps) < 2_000
+
+
+@pytest.mark.slow
+def test_clock_skips_to_the_timers_of_a_running_function(huton_tasks, tasks, steps):
+    calls = []
+
+    def flaky():
+        calls.append(round(time.monotonic() / 3600))
+        time.sleep(3600)  # virtual
+        return 1 // (len(calls) - 1)
+
+    @tasks.workflow(timeout=DAY, tries=1)
+    def flow(context):
+        for _ in range(5):
+            time.sleep(0.1)  # virtual
+        context.using(tries=2, backoff=(3000, 3000), timeout=4000).step("flaky", flaky)
+        time.sleep(200 * DAY)  # virtual
+
+    other = tasks.task(lambda: time.sleep(200 * DAY) or 7, name="other", tries=1)  # virtual
+    huton_tasks.start(tasks)
+    run, longer = flow.enqueue(), other.enqueue()
+
+    with pytest.raises(TaskFailed, match="TaskTimeout"):
+        run.result()
+    assert (calls, round(time.monotonic() / 3600)) == ([0, 2], 24)
+    assert longer.result() == 7
+    assert next(steps) < 5_000
+
+
+@pytest.mark.slow
+def test_clock_does_not_skip_a_cancellation(huton_tasks, tasks):
+    ends = []
+
+    @tasks.task
+    async def nap():
+        try:
+            await asyncio.sleep(3600)
+        finally:
+            ends.append(time.monotonic())
+
+    huton_tasks.start(tasks)
+    run = nap.enqueue()
+    huton_tasks.sleep(100)
+    run.cancel()
+    huton_tasks.sleep(DAY)
+    assert 100 < ends[0] < 115
 
 
 @pytest.mark.slow

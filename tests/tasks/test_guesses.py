@@ -13,9 +13,11 @@ import pytest
 import trio
 
 import huton
+from huton.backend.leases.job_ledger import Ledger
 from huton.backend.transactions import groups
 from huton.backend.transactions.transaction_buffer import TransactionBuffer
 from huton.bridge.guesses import BYTES_MAX, Guess, Known
+from huton.runs.records import Step
 from huton.tasks import Tasks
 from tests.tasks.simulated import simulated, start_worker
 
@@ -79,6 +81,34 @@ def test_a_lone_task_needs_one_entry_each_to_be_enqueued_taken_started_and_finis
 
     assert entries_of(tasks, lambda: (task.enqueue().result(), time.sleep(0.1))) <= 4
     assert tasks.node.queue("tasks/default").counts().leased == 0
+
+
+@pytest.mark.parametrize("ending", ["retry", "fail", "parent"])
+@simulated
+def test_a_failure_and_a_parent_end_their_job_in_their_last_commit(tasks, ending, monkeypatch):
+    sent, send = [], Ledger.send
+    monkeypatch.setattr(Ledger, "send", lambda *args: (sent.append(args[2]), send(*args)))
+    child = tasks.task(lambda: None, name="child", queue="other")
+    flow = tasks.workflow(
+        lambda context: context.start("a", child).id if ending == "parent" else 1 / 0,
+        tries=1 + (ending == "retry"),
+        backoff=100,
+    )
+    run = flow.enqueue()
+
+    tasks.work(queues=["default"], burst=True)
+
+    counts = tasks.node.queue("tasks/default").counts()
+    assert run.info().status == {"retry": "ready", "fail": "failed", "parent": "successful"}[ending]
+    assert (sent, counts.delayed, counts.ready + counts.leased + counts.dead) == ([], ending == "retry", 0)
+    assert not tasks.node.bucket("tasks").scan("pending/")
+
+
+@pytest.mark.parametrize("value", [float("nan"), -inf, "\ud800", "\udc80", 2**70, 0.1 + 0.2, -0.0])
+def test_a_record_restores_what_only_the_json_of_python_can_store(value):
+    step = Step(kind="step", name="a", at=0, value=[value])
+
+    assert repr(Step.decode(step.encode())) == repr(step)
 
 
 @pytest.mark.parametrize(

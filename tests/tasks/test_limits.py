@@ -14,7 +14,7 @@ import pytest
 
 import huton
 from huton.runs.store import RunStore
-from huton.tasks import TaskFailed, Tasks
+from huton.tasks import TaskFailed, Tasks, UnknownRun
 from tests.tasks.simulated import WORKERS, simulated, start_worker, start_worker_on
 
 pytestmark = pytest.mark.slow
@@ -321,6 +321,22 @@ def test_debouncing_runs_the_last_call_and_loses_none_that_comes_during_a_run(ta
     assert calls == [(2, 4), (4, 7)]
     assert [run.id for run in runs] == [runs[0].id] * 3 + [runs[3].id] * 2
     assert runs[0].id != runs[3].id
+
+
+@simulated
+def test_a_key_finds_its_own_run_or_else_the_latest_debounced_one(tasks):
+    echo = tasks.task(lambda value: value, name="echo")
+    early = echo.run(key="k")
+    with pytest.raises(UnknownRun):
+        early.info()
+    echo.using(debounce=0, key="k").enqueue("first")
+    tasks.work(burst=True)
+    assert early.result() == "first"
+
+    latest = echo.using(debounce=9, key="k").enqueue("second")
+    assert (echo.run(key="k").cancel(), latest.info().status, early.result()) == (True, "cancelled", "first")
+    own = echo.using(key="k").enqueue("own")
+    assert echo.run(key="k").info().id == own.id
 
 
 @simulated

@@ -7,6 +7,9 @@ from contextlib import closing
 
 import pytest
 
+from huton.backend.leases.job_ledger import Ledger
+from huton.tasks.command import WorkerCommand
+from huton.tasks.registered import RegisteredTasks
 from tests.support.waiting import DEADLINE_S
 from tests.tasks.pool_suite import Command, PoolSuite
 
@@ -41,3 +44,29 @@ class TestPools(PoolSuite):
 
     def test_hooks_run_in_the_process_of_the_task(self, enqueue):
         assert enqueue("check_hooks").result(DEADLINE_S) == [1, True]
+
+
+def load_application():
+    from tests.tasks.pool_jobs import tasks
+
+    return RegisteredTasks(tasks._connection, tasks.registered)
+
+
+def test_a_child_ends_its_job_in_a_commit_of_its_parent(tmp_path, monkeypatch):
+    sent, send = [], Ledger.send
+    monkeypatch.setattr(Ledger, "send", lambda *args: (sent.append(args[2].action), send(*args)))
+    monkeypatch.setenv("POOL_DATA", str(tmp_path))
+    jobs = runpy.run_module("tests.tasks.pool_jobs")
+    tasks = jobs["tasks"]
+    application = RegisteredTasks(tasks._connection, tasks.registered)
+    command = WorkerCommand(
+        pool="processes", concurrency=1, max_jobs=None, grace=DEADLINE_S, burst=True, reload=False, owns_process=False
+    )
+
+    with tasks.node:
+        runs = jobs["check_hooks"].enqueue_many([("",)] * 3)
+        command.run(application, load_application, ["default"], "worker", "here")
+        counts = tasks.node.queue("tasks/default").counts()
+        assert [run.result(0) for run in runs] == [[1, True]] * 3
+
+    assert (counts.ready + counts.leased, sent.count("ack")) == (0, 0)

@@ -62,8 +62,8 @@ class Proposal:
 
     Attributes:
         token: the lease among *conditions*, if any.
-        finishes: whether to acknowledge that job too, provided that this process holds it. Its slot then takes
-            the next job at the same time, so it must have nothing else to do.
+        ending: also end that job in this way, provided that this process holds it. Its slot then takes the next job
+            at the same time, so it must have little else to do.
         reads: the keys that *conditions* concern, with their values.
         scanned: the prefix that they concern, if any. Its only slash is its last byte.
         writes: the new value of each key with its TTL in nanoseconds, or None to delete it.
@@ -74,13 +74,13 @@ class Proposal:
 
     bucket: bytes
     token: JobToken | None
-    finishes: bool
+    ending: Settlement | None = None
     conditions: list[Condition] = attrs.Factory(list)
     reads: dict[bytes, bytes | None] = attrs.Factory(dict)
     scanned: bytes | None = None
     writes: dict[bytes, tuple[bytes, int | None] | None] = attrs.Factory(dict)
     jobs: list[tuple[JobOptions, bytes]] = attrs.Factory(list)
-    wake: Callable[[], object] = lambda: None
+    wake: Callable[[], object] = tuple  # Unlike a lambda, this can be pickled.
     is_withdrawn: bool = False
     is_committed: bool = False
     error: Exception | None = None
@@ -107,7 +107,7 @@ async def propose_and_wait(backend: NodeBackend, proposal: Proposal) -> None:
 
 
 class _Lane:
-    """Forms the groups of one kind of proposal. Each group has a task, which gathers it and then commits it.
+    """Forms the groups of one kind of proposal. A task gathers a group, and then commits it.
 
     Attributes:
         waiting: the proposals that are in no group yet. Each has a blocked caller, which bounds their number.
@@ -207,13 +207,13 @@ class _Lane:
                 raise
         finally:
             for each, lease in leases.items():
-                lease.end_commit(committed=each.is_committed)
+                lease.end_commit(committed=each.is_committed, ending=each.ending)
                 if not each.is_committed and lease.reservation is not None:
                     lease.reservation.cancel()
 
     def _begin_finish(self, proposal: Proposal) -> Lease | None:
-        """Return the lease that *proposal* acknowledges, if any. The caller must call its ``end_commit``."""
-        token = proposal.token if proposal.finishes else None
+        """Return the lease that *proposal* ends, if any. The caller must call its ``end_commit``."""
+        token = None if proposal.ending is None else proposal.token
         if token is None or (consumer := self._backend.held_leases.consumers.get(token.name)) is None:
             return None
         if (lease := consumer.ledger.by_token.get((token.id, token.fence))) is not None:
@@ -244,14 +244,14 @@ def _independent(proposals: list[Proposal]) -> list[Proposal]:
 def _merge(proposals: list[Proposal], leases: dict[Proposal, Lease]) -> TransactionCommand:
     bucket = proposals[0].bucket
     conditions: list[Condition] = []
-    acknowledged: dict[bytes, list[Settlement]] = {}
+    endings: dict[bytes, list[Settlement]] = {}
     deleted: list[bytes] = []
     items: dict[int | None, list[tuple[bytes, bytes]]] = {}
     jobs: dict[JobOptions, list[bytes]] = {}
     for each in proposals:
         conditions += each.conditions
-        if (lease := leases.get(each)) is not None:
-            acknowledged.setdefault(lease.ledger.name, []).append(Settlement(lease.delivery.id, lease.delivery.fence))
+        if each.ending is not None and each in leases:
+            endings.setdefault(leases[each].ledger.name, []).append(each.ending)
         for key, write in each.writes.items():
             if write is None:
                 deleted.append(key)
@@ -260,7 +260,7 @@ def _merge(proposals: list[Proposal], leases: dict[Proposal, Lease]) -> Transact
         for options, value in each.jobs:
             jobs.setdefault(options, []).append(value)
     operations = (
-        *[SettleJobs(name, tuple(settlements)) for name, settlements in acknowledged.items()],
+        *[SettleJobs(name, tuple(settlements)) for name, settlements in endings.items()],
         *([Delete(bucket, tuple(deleted))] if deleted else ()),
         *[SetWithOptions(bucket, tuple(pairs), ttl) for ttl, pairs in items.items()],
         *[PutJobs(options[0], tuple(values), *options[1:]) for options, values in jobs.items()],

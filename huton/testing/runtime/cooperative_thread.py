@@ -12,6 +12,7 @@ import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from types import FrameType
 from typing import Final, Protocol
 
 from huton.base.public import public
@@ -141,6 +142,11 @@ class CooperativeThread:
         """Whether the thread is ready to run."""
         return not self.done and (self.wake_at <= self._now() or (self._wake_on_callback and bool(self.callbacks)))
 
+    @property
+    def frame(self) -> FrameType | None:
+        """The innermost frame of the thread, if it is running or waiting."""
+        return None if self._os_thread is None else sys._current_frames().get(self._os_thread.ident or 0)
+
     def resume(self) -> None:
         """Run the thread until it waits or finishes.
 
@@ -154,8 +160,7 @@ class CooperativeThread:
         if not self._yield_lock.acquire(timeout=STUCK_TIMEOUT_S):
             # A running thread cannot be stopped, so abandon it.
             self.done = True
-            frame = sys._current_frames().get(self._os_thread.ident or 0)
-            stack = "".join(traceback.format_stack(frame)[-3:]) if frame is not None else ""
+            stack = "".join(traceback.format_stack(frame)[-3:]) if (frame := self.frame) is not None else ""
             raise StuckProgram(
                 f"{self.name} has not yielded for {STUCK_TIMEOUT_S:g} real seconds; it is computing or "
                 f"blocked in a real call, such as on a lock that was created outside the simulation, at\n{stack}"
