@@ -58,6 +58,8 @@ class _WorkflowDecorator(Protocol):
 class Tasks:
     """An application's tasks, and where their runs are stored. The node opens on first use, once in each process.
 
+    On trio, each method of this package that waits occupies a thread.
+
     Args:
         location: a data directory, addresses such as "h1:7420,h2:7420", a ``huton.sync.Node``, or a function that
             returns one.
@@ -107,6 +109,9 @@ class Tasks:
     def task(self, function: Any = None, /, **options: Unpack[TaskOptions]) -> Any:
         """Register a plain or async function. Write ``@tasks.task``, or ``@tasks.task(...)`` with ``TaskOptions``.
 
+        The function can have other decorators below this one. They may add or remove arguments, so ``enqueue`` accepts
+        a call that only the wrapper's signature fits.
+
         Raises:
             InvalidRequest: an option is invalid, or another function has the same name.
         """
@@ -153,14 +158,17 @@ class Tasks:
     def on_start(self, hook: F) -> F:
         """Call ``hook()`` in each process that runs tasks, before its first one. An error stops the worker.
 
-        An async hook runs in the event loop that the async tasks share.
+        With ``--pool processes``, that is each child. An async hook runs in the event loop that the async tasks share.
         """
         check_hook("on_start", hook)
         self._connection.hooks.on_start.append(hook)
         return hook
 
     def on_stop(self, hook: F) -> F:
-        """Like ``on_start``, when that process stops taking tasks. The last hook comes first. Errors are logged."""
+        """Like ``on_start``, when that process stops taking tasks. The last hook comes first. Errors are logged.
+
+        A killed process calls no hook.
+        """
         check_hook("on_stop", hook)
         self._connection.hooks.on_stop.append(hook)
         return hook
@@ -169,14 +177,19 @@ class Tasks:
         """Run the generator ``hook(run)`` around each try, in its thread or event loop. *run* is a ``CurrentRun``.
 
         Its ``yield`` raises the error of the try. The hook can replace that error, but cannot suppress it. A workflow's
-        wait ends the ``yield`` without an error. An async generator surrounds only async tasks.
+        wait ends the ``yield`` without an error. An async generator surrounds only async tasks. The hook also surrounds
+        each replay and the hooks of ``on_failure``. Its own error fails the try.
         """
         check_hook("around", hook, "run")
         self._connection.hooks.around.append(hook)
         return hook
 
     def on_enqueue(self, hook: F) -> F:
-        """Call ``hook(task, headers)`` before a run is stored, with its task's name and a dict of strings to change."""
+        """Call ``hook(task, headers)`` before a run is stored, with its task's name and a dict of strings to change.
+
+        The hook runs in the caller, also for children and schedules. If it raises an error, nothing is enqueued. A run
+        inherits the headers of the task that enqueues it.
+        """
         check_hook("on_enqueue", hook, "task", "headers")
         self._connection.hooks.on_enqueue.append(hook)
         return hook
@@ -254,7 +267,26 @@ class Tasks:
         grace: Seconds = 30.0,
         burst: bool = False,
     ) -> None:
-        """Run the tasks of *queues*, by default all, in threads. The other arguments are those of ``Queue.work``."""
+        """Run the tasks of *queues*, by default all, in threads. The other arguments are those of ``Queue.work``.
+
+        *concurrency* applies to each queue, so a busy queue does not delay the others. Each try starts with its own
+        copy of the worker's context variables. A worker notices a cancellation when it renews the run's lease.
+
+        ``huton worker`` behaves in the same way. After a signal, it exits with code 1 if a task still blocks the event
+        loop 20 s after *grace*, and a second signal ends it at once. With ``--pool processes``:
+
+        - The parent holds the leases. If a task crashes its child, only that try fails, with ``WorkerLost``.
+        - Children start on demand, and one that cannot start uses no tries. Each imports the module and opens the node
+          itself, so a data directory must not have ``shared=False``.
+        - When a child ends, the rest of its process group is killed, including the programs that its tasks have
+          started. Children end with their parent, even after ``kill -9``.
+        - Children ignore SIGTERM and SIGINT, so systemd's default ``KillMode`` works.
+
+        Raises:
+            TaskError: the worker needs a new process. More than 16 functions, and more than *concurrency*, have
+                outlived their try, or one still blocks the event loop 20 s after its time limit. ``huton worker`` then
+                exits with code 1.
+        """
         application = RegisteredTasks(self._connection, self._registered)
         work(application, queues=self._choose(queues), concurrency=concurrency, stop=stop, grace=grace, burst=burst)
 
@@ -274,7 +306,10 @@ class Tasks:
         )
 
     def pause(self, queue: str = "default") -> None:
-        """Start no further try in *queue*, in any worker, until ``resume``. Running tries and ``enqueue`` continue."""
+        """Start no further try in *queue*, in any worker, until ``resume``. Running tries and ``enqueue`` continue.
+
+        A burst skips a queue that is paused when it begins, and otherwise waits until the queue is resumed.
+        """
         complete(self._set_paused(BLOCKING, queue, True))
 
     async def apause(self, queue: str = "default") -> None:

@@ -84,4 +84,8 @@ class TaskTimeout(TaskError):
 
 
 class WorkerLost(TaskError):
-    """The stored error of a try whose worker died or hung, or whose job was deleted."""
+    """The stored error of a try whose worker died or hung, or whose job was deleted.
+
+    If a worker dies in a run's last try, waiting callers and other workers fail the run about 10 seconds after its
+    lease has expired. A purge of its queue also fails a run with this error, and you can retry it.
+    """

@@ -43,25 +43,51 @@ DURATION_MAX_S: Final = 36_500 * DAY_S
 class TaskOptions(TypedDict, total=False):
     """The keyword arguments of ``Tasks.task`` and ``Tasks.workflow``. Durations are seconds or a ``timedelta``.
 
+    If you change an option, stored runs get the new *timeout*, *retry_if*, *rate*, *own_loop* and *codec*, so keep the
+    codec. Their other options stay as they were at ``enqueue``. Workers move ready runs to a changed *queue* once no
+    task uses the old one. A schedule continues in the new queue, and each slot runs once, also while old and new
+    workers overlap.
+
+    With a *limit*, runs get their slots in the order of enqueueing, whatever their priority. A delayed run joins the
+    line when it is due, and a failed one after ``Run.retry``. Each key gets a changed *limit* with its next run. A
+    child with the task and key of an ancestor is refused, because it could wait forever. A thread that outlives its
+    time limit or ``Run.cancel`` keeps the slot until it ends or its worker dies. A worker that is cut off from the
+    cluster cannot stop its threads, so fence their writes with ``CurrentRun.token``.
+
+    A *rate* spaces the starts evenly, in the cluster's time, and also counts retries and a workflow's replays. Up to a
+    tenth of the starts can come at once, and the average is lower by that share. Busy workers do not make up for the
+    starts that they miss. Each function begins one commit later, so leave a margin below a strict limit of another
+    service. Waiting runs start in the order of enqueueing. A changed rate reaches them within a twentieth of the old
+    period, or within 10 s if that is longer.
+
     Attributes:
-        name: identifies the task in stored runs. The default is the function's name, within its module.
+        name: identifies the task in stored runs. The default is the function's name, within its module. A worker
+            postpones the runs of a task that it does not know, for 1 to 60 seconds at a time.
         queue: the queue of its runs; "default" by default.
         priority: from -1,000 to 1,000; 0 by default. Workers take the highest first.
-        tries: after how many failed tries a run has failed; 3 by default.
+        tries: after how many failed tries a run has failed; 3 by default. A workflow counts again after each wait and
+            each saved step. Outages and refusals by huton follow the rules of ``Job``, even beyond the time limit.
         backoff: the delay between tries, or the first delay and the limit up to which it doubles; (1, 600) by default.
-        retry_if: the exceptions after which a run is tried again, as classes or a predicate; all by default.
-        timeout: the time limit of one try; none by default.
+            Jitter adds up to 25 %.
+        retry_if: the exceptions after which a run is tried again, as classes or a predicate; all by default. It does
+            not apply to ``Retry``, an exceeded time limit or a lost worker.
+        timeout: the time limit of one try; none by default. A workflow's sleeps and waits do not count, and neither
+            does the time for which other tasks block the event loop.
         lease: how long a run stays with a worker that has died; 30 seconds by default.
         retention: how long a finished run is kept; 7 days by default, and None for no limit.
-        codec: "json" by default, which follows the annotations. "pickle" lets anyone who can write run code in workers.
-        limit: how many runs may be under way at once, in all workers, up to 10,000. The others wait in order.
+        codec: "json" by default, which follows the annotations. "pickle" accepts any picklable value, but lets anyone
+            who can write to the bucket run code in its workers and callers.
+        limit: how many runs may be under way at once, in all workers, up to 10,000. Any number can wait.
         rate: how many tries may start, in all workers, within which duration, such as (10, 1).
-        limit_by: applies *limit* and *rate* to each key: the name of a parameter, or a function of the arguments.
+        limit_by: applies *limit* and *rate* to each key: the name of a parameter, or a function of the arguments. A key
+            is a ``str``, ``int``, ``UUID``, enum, None or a tuple of those.
         every: enqueue the task at this interval; see ``Queue.periodic``.
         cron: enqueue the task at the times of this cron expression.
         timezone: the time zone of *cron*; UTC by default.
-        overlap: False skips a slot of the schedule while its previous run is unfinished.
-        own_loop: run an async function in an event loop of its own, because it blocks. By default, tasks share one.
+        overlap: False skips a slot of the schedule while its previous run is unfinished. By default, every slot gets a
+            run, and workers warn of a backlog.
+        own_loop: run an async function in an event loop of its own, because it blocks. By default, tasks share one, and
+            the worker logs a warning about a task that blocks it.
     """
 
     name: str

@@ -61,11 +61,14 @@ class Run(Generic[R_co]):
     def result(self, timeout: Seconds | None = None) -> R_co:
         """Wait until the run has finished, also through outages, and return what the task returned.
 
+        A task that calls this holds its worker meanwhile, unlike a workflow in ``Context.result``.
+
         Raises:
             TaskFailed: its last try raised an exception, exceeded the time limit or lost its worker.
             TaskCancelled: it was cancelled.
             UnknownRun: it does not exist.
             InvalidRequest: the caller is a task, and every worker that could run this run is waiting in the same way.
+                This takes about 10 seconds to detect.
             TimeoutError: it has not finished within *timeout*, and continues. In an outage, the call can take the
                 node's ``request_timeout`` longer.
         """
@@ -111,7 +114,10 @@ class Run(Generic[R_co]):
         return await self._change(current_runtime(), trees.cancel)
 
     def retry(self) -> bool:
-        """Resume a failed or cancelled run after its saved steps, with all its tries. Return False for any other."""
+        """Resume a failed or cancelled run after its saved steps, with all its tries. Return False for any other.
+
+        This repeats the step that has failed the run, and resumes the children whose results it lacks.
+        """
         return complete(self._change(BLOCKING, trees.retry))
 
     async def aretry(self) -> bool:
@@ -119,7 +125,10 @@ class Run(Generic[R_co]):
         return await self._change(current_runtime(), trees.retry)
 
     def delete(self) -> bool:
-        """Delete a finished run before its retention ends, even on a full store. Return False for any other run."""
+        """Delete a finished run before its retention ends, even on a full store. Return False for any other run.
+
+        A child stays if a retry of its parent would need it.
+        """
         return complete(self._change(BLOCKING, trees.delete))
 
     async def adelete(self) -> bool:
