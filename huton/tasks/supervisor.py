@@ -25,7 +25,7 @@ from huton.runs.records import State, busy_key
 from huton.tasks.attempt import Attempt, current_attempt, leaves
 from huton.tasks.errors import TaskTimeout
 from huton.tasks.loops import Loop, Running, shared_loop, start_alone
-from huton.tasks.runtimes import BLOCKING, WAIT_MIN_S, AsyncRuntime, Runtime, call_into, start_thread
+from huton.tasks.runtimes import BLOCKING, WAIT_MIN_S, AsyncRuntime, Runtime, start_thread
 
 __all__ = ["POLL_S", "STRAYS_MIN", "Function", "Supervisor", "has_lost_lease"]
 
@@ -45,6 +45,8 @@ BLOCKED_MAX_S: Final = 20.0
 """It also gives up if a task still blocks the shared event loop this long after its time limit."""
 
 # Any, throughout this module: the results of tasks.
+
+_Ending = tuple[Any, BaseException | None]
 
 
 @attrs.frozen
@@ -98,8 +100,8 @@ class Supervisor:
         """Return whether the function of an earlier try is still running in this worker."""
         return (watched := self._watched.get(run_id)) is not None and watched.attempt.is_active
 
-    async def call(self, runtime: Runtime, attempt: Attempt, state: State, function: Function) -> Future[Any]:
-        """Return the outcome of *function*, which may be ``TaskTimeout``. Call ``dismiss`` once it is stored."""
+    async def call(self, runtime: Runtime, attempt: Attempt, state: State, function: Function) -> _Ending:
+        """Return the result of *function*, or its error, such as ``TaskTimeout``. Call ``dismiss`` after storing it."""
         watched, timeout = (
             _Watched(attempt, state, attempt.connection.node()),
             inf if state.timeout is None else state.timeout,
@@ -139,11 +141,13 @@ class Supervisor:
                     watched.node.transact(partial(_clear_busy, attempt))
                 self._forget(watched)
 
-    async def _call(self, runtime: Runtime, watched: _Watched, function: Function, timeout: float) -> Future[Any]:
+    async def _call(self, runtime: Runtime, watched: _Watched, function: Function, timeout: float) -> _Ending:
         attempt = watched.attempt
         if not function.is_async and self.loop is None and timeout == inf:
-            call_into(inline := Future[Any](), partial(_call_plain, attempt, function.call))
-            return inline
+            try:
+                return _call_plain(attempt, function.call), None
+            except BaseException as error:
+                return None, error
         deadline = time.monotonic() + timeout
         running, blocked_s = self._start(watched, function)
         done = runtime.event_of(running.future)
@@ -169,10 +173,12 @@ class Supervisor:
             attempt.is_over = True
             running.cancel()
             await runtime.wait(done, CANCELLATION_S if function.is_async else 0)
-            return _timed_out(running.future, timeout)
+            return None, _timed_out(running.future, timeout)
         if running.future.cancelled() or _is_interrupted(attempt, running.future.exception()):
             attempt.is_lost = True
-        return running.future
+            return None, None
+        failure = running.future.exception()
+        return running.future.result() if failure is None else None, failure
 
     def _start(self, watched: _Watched, function: Function) -> tuple[Running, Callable[[], float]]:
         """Start *function*. See ``Loop.start`` for the result."""
@@ -247,9 +253,8 @@ def _is_interrupted(attempt: Attempt, error: BaseException | None) -> bool:
     return any(isinstance(each, trio.Cancelled) for each in errors)
 
 
-def _timed_out(cancelled: Future[Any], timeout: float) -> Future[Any]:
-    error, outcome = TaskTimeout(f"the task exceeded its time limit of {timeout:g} s"), Future[Any]()
+def _timed_out(cancelled: Future[Any], timeout: float) -> TaskTimeout:
+    error = TaskTimeout(f"the task exceeded its time limit of {timeout:g} s")
     if cancelled.done() and not cancelled.cancelled():
         error.__cause__ = cancelled.exception()  # This shows where the function was.
-    outcome.set_exception(error)
-    return outcome
+    return error

@@ -52,6 +52,7 @@ def load_application():
     return RegisteredTasks(tasks._connection, tasks.registered)
 
 
+@pytest.mark.long
 def test_a_child_ends_its_job_in_a_commit_of_its_parent(tmp_path, monkeypatch):
     sent, send = [], Ledger.send
     monkeypatch.setattr(Ledger, "send", lambda *args: (sent.append(args[2].action), send(*args)))
