@@ -95,13 +95,16 @@ def _run_thread(loop: Loop, worker: Worker, function: Handler) -> None:
                 loop.call_soon(slot.end_job)
                 return
             waiter.acquire()
-            if (job := slot.job) is None:
+            if slot.job is None:
                 return
-            if slot.start(job, _ignore_loss):
-                _call_in_thread(loop, worker, slot, job, function)
+            while _call_in_thread(loop, worker, slot, slot.job, function) and slot.skip_ahead():
+                pass
 
 
-def _call_in_thread(loop: Loop, worker: Worker, slot: Slot, job: Job[Any], function: Handler) -> None:
+def _call_in_thread(loop: Loop, worker: Worker, slot: Slot, job: Job[Any], function: Handler) -> bool:
+    """Run *job* unless it must not start. Return False if the worker cannot continue."""
+    if not slot.start(job, _ignore_loss):
+        return True
     try:
         if worker.check_result(function(job)):
             slot.finish(job, None)
@@ -113,6 +116,8 @@ def _call_in_thread(loop: Loop, worker: Worker, slot: Slot, job: Job[Any], funct
         if not is_survivable(error):
             loop.call_soon(slot.end_job)
             loop.call_soon(partial(worker.abort, error))
+            return False
+    return True
 
 
 def _ignore_loss() -> None:

@@ -183,10 +183,12 @@ class _Lane:
 
     async def _commit(self, proposals: list[Proposal]) -> None:
         leases = {each: lease for each in proposals if (lease := self._begin_finish(each)) is not None}
+        takes_jobs = any(lease.reservation for lease in leases.values())
+        connection = self._backend.connection if isinstance(self._backend, RpcBackend) else None
         try:
-            if any(lease.reservation for lease in leases.values()):
-                if isinstance(self._backend, RpcBackend):
-                    self._backend.connection.client.hold_sends()
+            if takes_jobs:
+                if connection is not None:
+                    connection.client.hold_sends()
                 await trio.lowlevel.checkpoint()  # The take then leaves together with the command.
             for _ in range(ROUNDS_MAX):
                 if not proposals:
@@ -196,6 +198,8 @@ class _Lane:
                         each.is_committed = True
                     break
                 proposals.remove([each for each in proposals for _ in each.conditions][unmet])
+            if takes_jobs and connection is not None and connection.mapped_reader is not None:
+                connection.mapped_reader.prefetch()  # Otherwise the threads would compete for it with their next jobs.
         except REFUSALS:
             pass
         except BaseException as error:
@@ -223,7 +227,7 @@ class _Lane:
                 return None  # The cluster decides whether the lease has expired.
             # A waiting suspect may need an idle worker.
             if lease.is_running and lease.ledger.has_turn and not lease.ledger.waiting and lease.reservation is None:
-                lease.reservation = Reservation(lease.ledger)
+                lease.reservation = Reservation(lease)
         return lease
 
 
