@@ -13,6 +13,7 @@ import pytest
 import trio
 
 import huton
+from huton.api.queues.worker import Slot
 from huton.backend.leases.job_ledger import Ledger
 from huton.backend.transactions import groups
 from huton.backend.transactions.transaction_buffer import TransactionBuffer
@@ -220,6 +221,18 @@ def test_a_stopping_worker_releases_the_job_that_it_took_while_finishing(tasks):
     assert (counts.ready, counts.leased) == (2, 0)
     tasks.work(burst=True)
     assert [run.info().status for run in runs] == ["successful"] * 3
+
+
+@simulated
+def test_a_thread_continues_with_its_reserved_job_without_the_event_loop(tasks, monkeypatch):
+    visits, advance = [], Slot.advance
+    monkeypatch.setattr(Slot, "advance", lambda slot: (visits.append(None), advance(slot)))
+    runs = tasks.task(lambda: None).enqueue_many([()] * 10)
+
+    tasks.work(burst=True)
+
+    assert [run.info().status for run in runs] == ["successful"] * 10
+    assert len(visits) <= 3
 
 
 @simulated
