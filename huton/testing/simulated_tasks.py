@@ -1,8 +1,8 @@
 """The fixture ``huton_tasks``: a test and its workers on one simulated node, whose clock skips idle time.
 
 The test stays in pytest's thread, and drives the simulation whenever it waits. Simulating every timer of an idle day
-would take minutes, so the node and its programs are paused until the next job, slot or timer is due. The
-workers' own polls do not count as timers. They catch up after each skip, and leases are long enough to outlast one.
+would take minutes, so the node and its programs are paused until the next job, slot or timer is due. The workers'
+own polls do not count as timers. They catch up after each skip, and leases are long enough to outlast one.
 """
 
 from __future__ import annotations
@@ -136,7 +136,8 @@ class _SkippingSimulation(Simulation):
 
     def _skip(self, until: int) -> None:
         if until > self.world.now + QUIET_NS:
-            self._skips += not self._timers  # A running task may sleep as often as it likes.
+            # A running task may sleep as often as it likes.
+            self._skips += until != self._renewed_by and until + QUIET_NS not in self._timers
             if self._skips > SKIPS_MAX:
                 raise TestFailed(
                     f"the clock has skipped {SKIPS_MAX:,} times: does a run need an event or a worker? If a "
