@@ -25,12 +25,12 @@ from typing import Any, Final
 
 import huton
 import huton.sync
-from huton.bridge.guesses import Proposal, commit_proposal
 from huton.runs.records import describe_error
 from huton.system.forks import register_at_fork
 from huton.system.lifeline import ChildProcess, describe_exit, end_with_parent, inherit_connection
 from huton.system.signals import STOP_SIGNALS, block_signals, unblock_signals
 from huton.tasks.application import Application, Delivery, Outcome
+from huton.tasks.connection import Proposal, commit_proposal
 from huton.tasks.errors import TaskError, TaskTimeout, WorkerLost
 from huton.tasks.execution import abandon, execute
 from huton.tasks.supervisor import POLL_S, Supervisor
