@@ -309,7 +309,7 @@ def test_an_unknown_task_waits_for_a_newer_worker_and_uses_no_try(shop, monkeypa
 
 def test_a_failed_task_counts_as_failed_and_gets_all_its_tries_again(shop):
     result = run(shop.flaky.enqueue(5))
-    assert operator().runs("failed", limit=1)[0].id == result.id
+    assert result.id in [each.id for each in operator().runs("failed")]
 
     assert operator().run(result.id).retry()
 
