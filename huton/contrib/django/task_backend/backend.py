@@ -46,6 +46,18 @@ class HutonTaskBackend(BaseTaskBackend):
 
     Calls raise the errors of ``Node.transaction``, such as ``NoLeader`` without a quorum. After ``OutcomeUnknown``, the
     task may have been enqueued.
+
+    A task that no worker can import is postponed by 1 to 60 seconds at a time, without using a try; ``get_result``
+    still works for it. A task that has lost ``tries`` workers is marked as failed within about 10 seconds. After an
+    outage, a worker waits up to 5 seconds, and at most one lease, for a task's previous worker to release it. If
+    results fill the store, workers wait until some expire.
+
+    A traceback is shortened to 8,000 characters, and only a task's last five errors keep more than their last 200.
+    ``run_after`` is at most 100 years ahead, and includes the time for which the node was not running.
+
+    A periodic task gets its queue and priority from its decorator. A worker with an invalid cron expression does not
+    start. The worker logs the exceptions of signal receivers. It logs to standard error if ``LOGGING`` has no handler
+    for ``huton.contrib.django.worker``, and only warnings and errors with ``--verbosity 0``.
     """
 
     supports_defer = True
