@@ -197,7 +197,8 @@ class Tasks:
     def on_failure(self, hook: F) -> F:
         """Call ``hook(run)`` with a ``FailedRun`` after a run has failed for good, also if its worker was lost.
 
-        The hook is a task with 10 tries. The transaction that fails the run enqueues it, in that run's queue.
+        The hook is a task with 10 tries, and has the run's headers. The transaction that fails the run enqueues it, in
+        that run's queue.
         """
         check_hook("on_failure", hook, "run")
         name, hooks = f"on_failure:{getattr(hook, '__name__', type(hook).__name__)}", self._connection.hooks.on_failure
@@ -308,6 +309,7 @@ class Tasks:
     def pause(self, queue: str = "default") -> None:
         """Start no further try in *queue*, in any worker, until ``resume``. Running tries and ``enqueue`` continue.
 
+        Any name is accepted, because a queue may be paused before its first use.
         A burst skips a queue that is paused when it begins, and otherwise waits until the queue is resumed.
         """
         complete(self._set_paused(BLOCKING, queue, True))

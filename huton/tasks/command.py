@@ -22,7 +22,7 @@ from huton.system.lifeline import end_with_parent
 from huton.system.signals import STOP_SIGNALS
 from huton.tasks.application import Application
 from huton.tasks.errors import TaskError
-from huton.tasks.loops import adopt_running_loop
+from huton.tasks.loops import adopt_running_loop, handles_signals
 from huton.tasks.options import check_integer, to_seconds
 from huton.tasks.processes import ProcessPool, flush_output
 from huton.tasks.reloader import restart_on_changes
@@ -162,9 +162,11 @@ def _stopping_on_signals(then: Callable[[str], None], *, is_supervised: bool = F
         threading.Thread(target=begin_to_stop, args=(number,), daemon=True).start()
 
     previous = [signal.signal(number, on_signal) for number in STOP_SIGNALS]
+    handles_signals.set()
     try:
         yield stop
     finally:
+        handles_signals.clear()
         for number, handler in zip(STOP_SIGNALS, previous, strict=True):
             signal.signal(number, handler)
 

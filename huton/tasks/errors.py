@@ -24,11 +24,17 @@ class TaskError(HutonError):
 
 
 class Fail(TaskError):
-    """Raise this in a task or a step to fail the run without further tries."""
+    """Raise this in a task or a step to fail the run without further tries.
+
+    A workflow sees a step's error as ``StepFailed``. If the workflow catches that, the run continues.
+    """
 
 
 class Retry(TaskError):
     """Raise this in a task or a step to end the try, and to get another one whatever ``retry_if`` says.
+
+    A step with its own tries (see ``Context.using``) is tried again in place. Otherwise the workflow sees
+    ``StepFailed``, and gets another try only if it lets that error pass.
 
     Args:
         after: the delay before the next try; the backoff by default.

@@ -21,7 +21,16 @@ import huton
 from huton.tasks.attempt import Attempt, current_attempt
 from huton.tasks.runtimes import ASYNCIO, AsyncRuntime, Spawn, call_into, current_runtime, start_thread
 
-__all__ = ["AttemptExecutor", "Loop", "Running", "adopt_running_loop", "is_adopted", "shared_loop", "start_alone"]
+__all__ = [
+    "AttemptExecutor",
+    "Loop",
+    "Running",
+    "adopt_running_loop",
+    "handles_signals",
+    "is_adopted",
+    "shared_loop",
+    "start_alone",
+]
 
 BLOCKED_S: Final = 0.05
 """A task that keeps the loop for longer than this has blocked it."""
@@ -30,6 +39,9 @@ WARNING_S: Final = 1.0
 
 THREADS_MAX: Final = 32
 """How many threads ``asyncio.to_thread`` gives one task."""
+
+handles_signals: Final = threading.Event()
+"""Set while the worker command handles Ctrl-C. A ``KeyboardInterrupt`` is then the error of the task that raises it."""
 
 # Any, throughout this module: the arguments and results of tasks, and what coroutines yield.
 
@@ -61,8 +73,8 @@ class Running:
                 self.future.set_result(await _metered(function()))
             except BaseException as error:
                 self.future.set_exception(error)
-                is_main = threading.current_thread() is threading.main_thread()
-                if isinstance(error, GeneratorExit) or (is_main and isinstance(error, KeyboardInterrupt)):
+                gets_ctrl_c = threading.current_thread() is threading.main_thread() and not handles_signals.is_set()
+                if isinstance(error, GeneratorExit) or (gets_ctrl_c and isinstance(error, KeyboardInterrupt)):
                     raise
 
 

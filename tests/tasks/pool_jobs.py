@@ -41,6 +41,10 @@ else:
     def check_hooks(_directory):
         return [hooked.count("start"), hooked[-1] == tasks.current().id]
 
+    @tasks.task(tries=1)
+    async def interrupt(_directory):
+        raise KeyboardInterrupt
+
 
 tenant, loops = ContextVar("tenant", default=None), []
 

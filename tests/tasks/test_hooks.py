@@ -12,6 +12,7 @@ import pytest
 import trio
 
 import huton
+from huton.kv.queues.state import LEASE_EXPIRED
 from huton.tasks import Fail, TaskFailed, Tasks
 from huton.tasks.runtimes import current_runtime
 from tests.tasks.simulated import WORKERS, simulated, start_async, start_worker, start_worker_on
@@ -154,6 +155,33 @@ def test_headers_reach_children_and_each_enqueue_calls_the_hook_once(tasks):
         tenant.set(tenant_id)
         with pytest.raises(huton.InvalidRequest, match="header"):
             leaf.enqueue()
+
+
+@simulated
+def test_the_hook_of_a_failure_has_the_headers_of_the_run(tasks):
+    seen = []
+    tasks.on_enqueue(lambda _, headers: headers.update(tenant="acme"))
+    tasks.on_failure(lambda _: seen.append(dict(tasks.current().headers)))
+
+    tasks.task(lambda: 1 / 0, name="divide", tries=1).enqueue()
+    tasks.work(burst=True)
+
+    assert seen == [{"tenant": "acme"}]
+
+
+@pytest.mark.parametrize(("losses", "status"), [(1, "successful"), (2, "failed")])
+@simulated
+def test_a_run_keeps_its_last_try_once_if_its_worker_is_lost_before_the_start(tasks, losses, status):
+    run = tasks.task(lambda: None, name="once", tries=1).enqueue()
+
+    for _ in range(losses):
+        tasks.node.queue("tasks/default").take(timeout=0).fail(LEASE_EXPIRED)
+        tasks.pause()
+        tasks.work(burst=True)
+        tasks.resume()
+    tasks.work(burst=True)
+
+    assert run.info().status == status
 
 
 @simulated

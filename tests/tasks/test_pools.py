@@ -10,7 +10,7 @@ import pytest
 from huton.backend.leases.job_ledger import Ledger
 from huton.tasks.command import WorkerCommand
 from huton.tasks.registered import RegisteredTasks
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_until
 from tests.tasks.pool_suite import Command, PoolSuite
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -44,6 +44,13 @@ class TestPools(PoolSuite):
 
     def test_hooks_run_in_the_process_of_the_task(self, enqueue):
         assert enqueue("check_hooks").result(DEADLINE_S) == [1, True]
+
+    def test_a_keyboard_interrupt_of_a_task_fails_only_its_run(self, enqueue, worker):
+        run = enqueue("interrupt")
+
+        wait_until(lambda: run.info().finished_at or worker.poll() is not None)
+
+        assert (run.info().status, worker.poll()) == ("failed", None)
 
 
 def load_application():
