@@ -15,12 +15,15 @@ from typing import Final
 
 from huton.sim.mutation.mutants import PACKAGE_DIR, Mutant, mutated_sources
 
-__all__ = ["TRIGGERED", "probed_sources"]
+__all__ = ["FUNCTIONS", "TRIGGERED", "is_pure", "probed_sources"]
 
 TRIGGERED: Final = "_triggered_mutants"
 """The name of the builtin to which the probes report: a dict whose keys are the names of mutants."""
 
-PURE_CALLS: Final = ("all", "any", "bool", "get", "isinstance", "len", "max", "min", "sum", "term_at", "type")
+PURE_CALLS: Final = (
+    *("abs", "all", "any", "bool", "isinstance", "len", "max", "min", "sum", "type"),
+    *("endswith", "get", "items", "startswith", "term_at", "values"),
+)
 """Functions without side effects, which a probe may call a second time. So may those named ``is_…`` or ``has_…``."""
 
 FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
@@ -94,7 +97,7 @@ def _compare_statements(real: ast.stmt, mutated: ast.stmt, block: list[ast.stmt]
     if _header(real) != _header(mutated):
         field, template = ("test", "bool({}) != bool({})") if isinstance(real, ast.If) else ("value", "({}) != ({})")
         values = [getattr(statement, field, None) for statement in (real, mutated)]
-        expressions = [value for value in values if isinstance(value, ast.expr) and _is_pure(value)]
+        expressions = [value for value in values if isinstance(value, ast.expr) and is_pure(value)]
         if len(expressions) < 2 or _header(real, field) != _header(mutated, field):
             yield block, position, "True"
             return
@@ -105,7 +108,7 @@ def _compare_statements(real: ast.stmt, mutated: ast.stmt, block: list[ast.stmt]
 
 def _takes_effect(statement: ast.stmt) -> str:
     """Return the condition under which it matters whether *statement* is present."""
-    if isinstance(statement, ast.If) and not statement.orelse and _is_pure(statement.test):
+    if isinstance(statement, ast.If) and not statement.orelse and is_pure(statement.test):
         return f"({ast.unparse(statement.test)})"
     return "True"
 
@@ -117,7 +120,7 @@ def _header(statement: ast.stmt, *ignored: str) -> str:
     return repr([type(statement), *(ast.dump(part) if isinstance(part, ast.AST) else part for part in parts)])
 
 
-def _is_pure(expression: ast.expr) -> bool:
+def is_pure(expression: ast.expr) -> bool:
     """Return whether *expression* can be evaluated an extra time without changing the run."""
     for node in ast.walk(expression):
         if isinstance(node, ast.NamedExpr | ast.Await | ast.Yield | ast.YieldFrom):

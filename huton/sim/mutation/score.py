@@ -31,6 +31,7 @@ from huton.system.boot_clock import process_time
 
 __all__ = [
     "BUDGET_S",
+    "CopyFailed",
     "MutantResult",
     "MutationResults",
     "cpu_seconds",
@@ -57,6 +58,15 @@ MIX_RUNS_PER_ROUND: Final = 8
 """How many runs of the default mix, which are mostly short, precede each pair of a saved and a long run."""
 
 SAVED_SCHEDULES_DIR: Final = PACKAGE_DIR.parent / "sim" / "schedules"
+
+
+class CopyFailed(RuntimeError):
+    """A process that ran a copy of the package ended with *exit_code*, after it had written *output*."""
+
+    def __init__(self, process: subprocess.CompletedProcess[str]) -> None:
+        super().__init__(f"cannot run the mutated copy of huton:\n{process.stderr}")
+        self.exit_code = process.returncode
+        self.output = process.stdout
 
 
 @attrs.frozen
@@ -170,7 +180,7 @@ def run_in_copy(directory: Path, *arguments: str, stdin: str = "") -> str:
     """Run Python with *arguments* on the copy of the package in *directory*, and return its output.
 
     Raises:
-        RuntimeError: the process failed.
+        CopyFailed: the process failed.
     """
     # Disable coverage: it would measure only the copy, and would double the run time.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}
@@ -185,7 +195,7 @@ def run_in_copy(directory: Path, *arguments: str, stdin: str = "") -> str:
         check=False,
     )
     if process.returncode:
-        raise RuntimeError(f"cannot run the mutated copy of huton:\n{process.stderr}")
+        raise CopyFailed(process)
     return process.stdout
 
 
