@@ -26,8 +26,8 @@ from huton.raft.messages import (
     TimeoutNow,
 )
 from huton.raft.types import Configuration, EntryKind, NodeId, Role
-from huton.sim.checks.reference_quorum import voter_sets
 from huton.sim.recorder import CoreState, SoleCommit, StepRecord
+from huton.sim.reference_quorum import voter_sets
 
 __all__ = ["SpecStep", "SpecTrace", "Value", "make_trace"]
 

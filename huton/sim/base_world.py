@@ -14,22 +14,22 @@ from typing import Final, TypeVar
 from huton.raft.state import RaftState
 from huton.raft.types import NodeId, Role
 from huton.replica import Effect, Event
-from huton.sim.checks.engine import CheckEngine
-from huton.sim.checks.reference_quorum import is_quorum
 from huton.sim.digest import TraceDigest
 from huton.sim.events import EVENTS
-from huton.sim.faults.kinds import COMPARISON_FAULTS, FAULTS, Fault
-from huton.sim.faults.triggers import Triggers
+from huton.sim.fault_kinds import COMPARISON_FAULTS, FAULTS, Fault
 from huton.sim.model.bootstrap import InitialState
 from huton.sim.model.links import Links
 from huton.sim.model.member import SimMember
 from huton.sim.model.network import SimNetwork
+from huton.sim.observation.engine import CheckEngine
 from huton.sim.options import SECOND, Options
 from huton.sim.pairwise import FREQUENT_EVENTS, PairwiseCoverage
+from huton.sim.reference_quorum import is_quorum
 from huton.sim.rng import KeyedRandom
 from huton.sim.schedule import Schedule
 from huton.sim.scripted_events import ClientScript
 from huton.sim.trace import Trace
+from huton.sim.triggers import Triggers
 from huton.sim.violation import Violation
 
 __all__ = ["TIEBREAK_MASK", "BaseWorld"]

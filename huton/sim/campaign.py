@@ -15,8 +15,8 @@ import attrs
 import msgspec
 
 from huton.sim.events import EVENTS, SITUATIONS
+from huton.sim.fault_kinds import COMPARISON_FAULTS, FAULTS, TIER_BY_FAULT
 from huton.sim.faults.generator import draw_schedule
-from huton.sim.faults.kinds import COMPARISON_FAULTS, FAULTS, TIER_BY_FAULT
 from huton.sim.mix import DEFAULT_PROFILES, fresh_schedule
 from huton.sim.options import SECOND
 from huton.sim.pairwise import CampaignCoverage

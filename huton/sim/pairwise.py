@@ -13,7 +13,7 @@ from typing import Final
 import attrs
 
 from huton.sim.events import EVENTS, SITUATIONS
-from huton.sim.faults.kinds import FAULTS
+from huton.sim.fault_kinds import FAULTS
 from huton.sim.options import MS, SECOND, Options
 
 __all__ = ["FACTORS", "FEATURES", "FREQUENT_EVENTS", "RARE_EVENTS", "CampaignCoverage", "PairwiseCoverage"]

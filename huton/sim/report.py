@@ -9,7 +9,7 @@ import attrs
 
 from huton.errors import SafetyViolation
 from huton.sim.checks import LINEARIZABILITY_UNKNOWN, Violation
-from huton.sim.checks.liveness import LIVENESS_CHECKS
+from huton.sim.liveness import LIVENESS_CHECKS
 from huton.sim.options import SECOND
 
 __all__ = ["FailureKind", "RunReport", "describe_failure"]

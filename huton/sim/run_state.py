@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeVar
 
 import attr
 import attrs
@@ -12,11 +12,12 @@ from huton.kv.keyspace import KeyValue, scan
 from huton.raft.state import RaftState
 from huton.raft.types import Configuration, Entry, Index, NodeId, Role, Term
 from huton.replica import Effect, Event, Send
-from huton.sim.app.history import AppHistory
 from huton.storage.memory import MemoryState
 from huton.wire import PeerMessage
 
 __all__ = ["UNLIMITED_BYTES", "ObservedRaftState", "RunState"]
+
+T = TypeVar("T")
 
 UNLIMITED_BYTES: Final = 1 << 62
 """A byte limit that is never reached."""
@@ -52,7 +53,6 @@ class RunState:
         index_of: the index of the entry in which each command was applied.
         revision_of: the revision of each command.
         acknowledged_index: the highest index of a write that was acknowledged to its client.
-        app_history: the reference model of the app workload.
         predictions: the cluster time, command and result of each renewal that a member could answer early.
         queue_commands: how often clients have submitted each command that involves a work queue.
         ended_session_used_at: when a command of an ended session was last applied, by the reference model.
@@ -75,7 +75,6 @@ class RunState:
     index_of: dict[bytes, int] = attrs.Factory(dict)
     revision_of: dict[bytes, int] = attrs.Factory(dict)
     acknowledged_index: int = 0
-    app_history: AppHistory = attrs.Factory(AppHistory)
     queue_commands: dict[bytes, int] = attrs.Factory(dict)
     predictions: dict[tuple[int, bytes, bytes], None] = attrs.Factory(dict)
     ended_session_used_at: int = -1
@@ -84,6 +83,14 @@ class RunState:
     previous: ObservedRaftState | None = None
     event: Event | None = None
     effects: Sequence[Effect] = ()
+    _shared: dict[object, Any] = attrs.Factory(dict)
+
+    def shared(self, kind: Callable[[], T]) -> T:
+        """Return the run's only instance of the class *kind*, through which clients and checks share their facts."""
+        if kind not in self._shared:
+            self._shared[kind] = kind()
+        instance: T = self._shared[kind]
+        return instance
 
     def count_exemption(self, name: str, uses: int = 1) -> None:
         """Record that a check accepts what it would otherwise report, because it has observed the cause *name*."""

@@ -13,8 +13,8 @@ from typing import Final
 
 from huton.errors import SafetyViolation
 from huton.sim.checks import CHECKS, Check, Violation
-from huton.sim.checks.liveness import format_pending_work
 from huton.sim.limits import lowered_limits
+from huton.sim.liveness import format_pending_work
 from huton.sim.report import FailureKind, RunReport, describe_failure
 from huton.sim.schedule import Schedule
 from huton.sim.trace import Trace

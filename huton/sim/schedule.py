@@ -29,7 +29,7 @@ from typing import Any, Final
 
 import attrs
 
-from huton.sim.faults.kinds import (
+from huton.sim.fault_kinds import (
     ALL_NODES,
     FAULTS,
     FOLLOWER,

@@ -13,7 +13,7 @@ from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply,
 from huton.raft.state import RaftState
 from huton.raft.types import NodeId, RequestId
 from huton.replica import Answer, Effect, Event, Receive, Send
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.options import SECOND, format_duration
 from huton.sim.violation import Violation
 from huton.wire import PeerMessage

@@ -13,16 +13,15 @@ from huton.replica import Receive
 from huton.sim.base_world import TIEBREAK_MASK, BaseWorld
 from huton.sim.checks import CHECKS, Check, CheckEngine, RunState, Violation
 from huton.sim.checks.exemptions import FailureCauses
-from huton.sim.checks.liveness import (
+from huton.sim.consistency.history import Operation
+from huton.sim.faults.scheduler import FaultScheduler
+from huton.sim.limits import lowered_limits
+from huton.sim.liveness import (
     choose_healthy_quorum,
     convergence_violation,
     format_pending_work,
     isolate_removed_from_leader,
 )
-from huton.sim.checks.long_commands import LongCommandsCheck
-from huton.sim.consistency.history import Operation
-from huton.sim.faults.scheduler import FaultScheduler
-from huton.sim.limits import lowered_limits
 from huton.sim.model.bootstrap import InitialState, bootstrap_cluster
 from huton.sim.model.clock import SimClock
 from huton.sim.model.links import Links
@@ -33,11 +32,12 @@ from huton.sim.schedule import Schedule
 from huton.sim.scripted_events import SCRIPTABLE_CLIENTS, ClientScript, Deliveries, ScriptedClient
 from huton.sim.tcp.links import TcpLinks
 from huton.sim.tcp.member import TcpNetwork
-from huton.sim.tcp.redis_client import RedisClient
-from huton.sim.tcp.rpc import SimRpcClient
 from huton.sim.trace import Trace
+from huton.sim.workload_table import WORKLOADS, applicable_checks
 from huton.sim.workloads.kv import KeyValueClient
-from huton.sim.workloads.table import WORKLOADS, applicable_checks
+from huton.sim.workloads.long_commands_check import LongCommandsCheck
+from huton.sim.workloads.remote.redis_client import RedisClient
+from huton.sim.workloads.remote.rpc import SimRpcClient
 from huton.wire import PeerMessage
 
 __all__ = ["World", "collect_history"]

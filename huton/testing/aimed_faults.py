@@ -14,8 +14,8 @@ from typing import Final, Literal
 
 import attrs
 
+from huton.sim.fault_kinds import ALL_NODES, NODE, OTHER, REST, Fault
 from huton.sim.faults import inject
-from huton.sim.faults.kinds import ALL_NODES, NODE, OTHER, REST, Fault
 from huton.sim.options import MS, SECOND
 from huton.sim.rng import KeyedRandom
 from huton.sim.world import World

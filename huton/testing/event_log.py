@@ -11,7 +11,7 @@ from huton.raft.state import RaftState
 from huton.raft.types import RequestId
 from huton.replica import Effect, Event, Send, Submit
 from huton.sim.explain import Recording
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.trace import Trace
 from huton.testing.calls import Call
 from huton.wire import ForwardWrites, WriteOutcome

@@ -10,9 +10,9 @@ from typing import Final
 import attrs
 
 from huton.raft.types import DATA_VERSION
+from huton.sim.fault_kinds import Fault
 from huton.sim.faults import inject
 from huton.sim.faults.generator import draw_faults
-from huton.sim.faults.kinds import Fault
 from huton.sim.faults.scheduler import FaultScheduler
 from huton.sim.options import MS, SECOND, ClockOptions, DiskOptions, NetworkOptions, Options, WorkloadOptions
 from huton.sim.profile import Profile, load_profile

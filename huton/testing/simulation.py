@@ -23,7 +23,7 @@ from huton.config import Config, DirectoryConfig
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 from huton.raft.types import RecoveredState
 from huton.sim.checks import Check
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.model.member import SimMember
 from huton.sim.options import SECOND
 from huton.sim.world import World

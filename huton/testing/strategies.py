@@ -18,7 +18,7 @@ import attrs
 from hypothesis import strategies as st
 
 from huton.base.durations import Seconds, to_seconds
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.testing.faults import generate_faults, parse_fault_kinds
 from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.search.seed_search import SeedSearch

@@ -17,8 +17,8 @@ from typing import Any, Final
 import click
 
 from huton.config import Address
-from huton.sim.datatypes.generator import KEYS, UNIX_TIME_NS, CommandGenerator
-from huton.sim.datatypes.invalid import REFUSED_COMMANDS
+from huton.sim.workloads.datatypes.generator import KEYS, UNIX_TIME_NS, CommandGenerator
+from huton.sim.workloads.datatypes.invalid import REFUSED_COMMANDS
 from tests.conformance.servers import open_agent, open_redis
 from tests.support.waiting import DEADLINE_S
 

@@ -13,8 +13,8 @@ from huton.kv.queues.commands import JobSettings, PutJobs, ReviveDeadJobs, Settl
 from huton.kv.queues.fields import FAIR_TRIES_SINCE
 from huton.kv.queues.state import LEASE_EXPIRED, WORKER_BLOCKED
 from huton.sim.limits import LimitOptions
-from huton.sim.queues.model import QueuesModel
-from huton.sim.queues.stored import stored_queues
+from huton.sim.workloads.queues.model import QueuesModel
+from huton.sim.workloads.queues.stored import stored_queues
 from tests.kv.call_harness import CallHarness
 
 Q = b"q"

@@ -10,12 +10,12 @@ from huton.errors import CommandFailed
 from huton.kv.commands import Clear, Command, decode_command
 from huton.kv.redis.command_table import TABLE
 from huton.kv.trees.audit import audit_collections
-from huton.sim.datatypes.actions import GROUPS, Actor
-from huton.sim.datatypes.generator import BUCKETS, SYNTAX, CommandGenerator, command_names
-from huton.sim.datatypes.observer import ModelObserver
-from huton.sim.datatypes.store import MODELS
 from huton.sim.limits import LimitOptions, lowered_limits
 from huton.sim.option_types import MS
+from huton.sim.workloads.datatypes.actions import GROUPS, Actor
+from huton.sim.workloads.datatypes.generator import BUCKETS, SYNTAX, CommandGenerator, command_names
+from huton.sim.workloads.datatypes.observer import ModelObserver
+from huton.sim.workloads.datatypes.store import MODELS
 from huton.statemachine import ApplyContext
 from tests.kv.call_harness import CallHarness
 

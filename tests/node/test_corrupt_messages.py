@@ -37,7 +37,7 @@ from huton.raft.types import (
     Term,
 )
 from huton.replica.sessions.encoding import encode_batch
-from huton.sim.faults.corrupt_messages import find_int_fields
+from huton.sim.model.corrupt_messages import find_int_fields
 from huton.storage.interface import ClusterInfo, Identity
 from huton.wire import (
     Addresses,

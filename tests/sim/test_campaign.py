@@ -19,8 +19,8 @@ from huton.sim.campaign import (
     run_seeds,
 )
 from huton.sim.events import EVENTS, SITUATIONS
+from huton.sim.fault_kinds import COMPARISON_FAULTS
 from huton.sim.faults.generator import draw_schedule
-from huton.sim.faults.kinds import COMPARISON_FAULTS
 from huton.sim.options import TIERS
 from huton.sim.runner import RunReport, simulate
 from huton.sim.schedule import FAULTS, SECOND, TIER_BY_FAULT

@@ -20,7 +20,7 @@ QUEUE_METHODS_ON_TRIO: Final = ("take", "jobs", "work", "periodic")
 
 @pytest.mark.slow
 def test_job_clients_call_every_method_of_queues_and_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new method needs a call in huton/sim/queues/api.py, unless it needs trio."""
+    """A new method needs a call in huton/sim/workloads/queues/api.py, unless it needs trio."""
     unused = {
         (kind, name)
         for kind in (Queue, Job, TransactionQueue)

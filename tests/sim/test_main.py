@@ -18,8 +18,8 @@ from huton.sim import campaign
 from huton.sim.__main__ import main
 from huton.sim.cli.failures import worse_exit_code
 from huton.sim.cli.summary import FAULT_NOUNS
+from huton.sim.fault_kinds import FAULTS
 from huton.sim.faults.generator import draw_schedule
-from huton.sim.faults.kinds import FAULTS
 from huton.sim.mutation.mutants import mutated_package, read_mutant
 from huton.sim.profile import PROFILE_NAMES
 from huton.sim.runner import simulate

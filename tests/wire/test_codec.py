@@ -37,7 +37,7 @@ from huton.raft.types import (
     Term,
 )
 from huton.raft.validation import COUNT_BITS, NUMBER_BITS
-from huton.sim.faults.corrupt_messages import find_int_fields
+from huton.sim.model.corrupt_messages import find_int_fields
 from huton.wire import (
     Addresses,
     AdminChangeMembers,

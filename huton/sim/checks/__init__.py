@@ -6,10 +6,10 @@
 
 from __future__ import annotations
 
-from huton.sim.checks.base import Check, Violation
+from huton.sim.base_check import Check, Violation
 from huton.sim.checks.clients import LINEARIZABILITY_UNKNOWN
-from huton.sim.checks.engine import CheckEngine
 from huton.sim.checks.registry import CHECKS
+from huton.sim.observation.engine import CheckEngine
 from huton.sim.run_state import ObservedRaftState, RunState
 
 __all__ = ["CHECKS", "LINEARIZABILITY_UNKNOWN", "Check", "CheckEngine", "ObservedRaftState", "RunState", "Violation"]

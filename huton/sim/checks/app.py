@@ -10,11 +10,11 @@ from huton.kv.keyspace import count_keys
 from huton.kv.results import RESULT_TOO_LONG, TransactionResult, decode_result
 from huton.raft.state import RaftState
 from huton.replica import Event
-from huton.sim.app.history import Applied, Failed, Point, Write
-from huton.sim.app.model import BUCKETS, StoreModel, read_store
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.checks.exemptions import is_result_too_long
 from huton.sim.run_state import ObservedRaftState, RunState
+from huton.sim.workloads.app.history import AppHistory, Applied, Failed, Point, Write
+from huton.sim.workloads.app.model import BUCKETS, StoreModel, read_store
 from huton.statemachine import ApplyContext
 from huton.storage.memory import MemoryState
 
@@ -32,11 +32,11 @@ class AppModelCheck(Check):
     """
 
     name = "app-model"
-    source = "huton/sim/app/model.py"
+    source = "huton/sim/workloads/app/model.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
-        self._history = run_state.app_history
+        self._history = run_state.shared(AppHistory)
         if run_state.initial_state:
             # A member that has just joined has revision 0, and no data yet.
             self._history.states.append(read_store(MemoryState(run_state.initial_state)).copy(1, 0, 0))

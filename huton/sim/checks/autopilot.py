@@ -14,7 +14,7 @@ from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply
 from huton.raft.state import RaftState
 from huton.raft.types import Configuration, Index, NodeId, RecoveredState, Role, Snapshot, Term
 from huton.replica import Event, PeerReachable, PrepareStop, Receive, Send
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.run_state import RunState
 from huton.statemachine import StateReader

@@ -9,14 +9,14 @@ from huton.raft.state import RaftState
 from huton.raft.types import Index
 from huton.replica import Answer, LocalReadReady, Receive
 from huton.replica.requests.read_your_writes import APPLY_TIMEOUT_NS, BACKOFF_NS
-from huton.sim.checks.base import Check, Violation
-from huton.sim.checks.reference_kv import ReferenceStore, keys_in_range
+from huton.sim.base_check import Check, Violation
+from huton.sim.checks.reference_kv import BucketHistory
 from huton.sim.consistency import linearizability, log_order
 from huton.sim.consistency.history import Operation
+from huton.sim.observation.scans import ScanObservation
 from huton.sim.options import SECOND
 from huton.sim.run_state import RunState
 from huton.sim.workloads.kv import BUCKET
-from huton.sim.workloads.scans import ScanObservation
 from huton.statemachine import ApplyContext
 from huton.wire import OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
 from huton.wire.messages import RELAYED_APPLIED_SINCE
@@ -181,20 +181,20 @@ class ScanConsistency(Check):
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
-        self._reference = ReferenceStore(run_state, BUCKET)
+        self._reference = BucketHistory(run_state, BUCKET)
 
     def on_scan(self, member: SimMember, index: Index, view: ScanObservation) -> None:
         if view.bucket != BUCKET:
             return
-        keys = self._reference.at(index)
-        expected = keys_in_range(keys, view.range)
+        bucket, asked = self._reference.at(index), view.range
+        expected = bucket.scan(start=asked.start, stop=asked.stop, limit=asked.limit, reverse=asked.reverse)
         if view.found != expected:
             found, wanted = (
                 [(entry.key, entry.mod_revision) for entry in entries] for entries in (view.found, expected)
             )
             raise self.violation(f"{member.name} scans {view.range} at index {index}: expected {wanted}, got {found}")
-        if view.count != len(keys):
-            raise self.violation(f"{member.name} counts keys at index {index}: expected {len(keys)}, got {view.count}")
+        if view.count != (count := bucket.count()):
+            raise self.violation(f"{member.name} counts keys at index {index}: expected {count}, got {view.count}")
 
 
 class Linearizability(Check):

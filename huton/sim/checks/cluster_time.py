@@ -12,7 +12,7 @@ from huton.raft.messages import AppendEntries
 from huton.raft.state import RaftState
 from huton.raft.types import Index, Role, Snapshot, Term
 from huton.replica import Event, Send
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.statemachine import StateReader
 from huton.wire import PeerMessage

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, cast
 from huton.peers import PeerConnection
 from huton.raft.state import RaftState
 from huton.raft.types import HardState
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
 from huton.wire import DurableState, Hello, ProcessId

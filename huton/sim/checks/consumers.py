@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.workloads.consumers import GROUP_NAMES, ConsumerClient, read_stream, undelivered
 from huton.sim.workloads.pops import newest_state

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from huton.raft.types import Index
 from huton.replica.applier import ENTRY_BYTES
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.run_state import UNLIMITED_BYTES
 from huton.storage.overlay import ENTRY_OVERHEAD_BYTES, Overlay
 

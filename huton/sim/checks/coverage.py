@@ -23,7 +23,7 @@ from huton.raft.state import RaftState
 from huton.raft.types import Role
 from huton.replica import Receive, Send
 from huton.replica.sessions.encoding import decode_commands
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.options import Options
 from huton.sim.run_state import RunState

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from huton.raft.state import RaftState
 from huton.raft.types import Index
 from huton.replica import Event
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
 
 if TYPE_CHECKING:

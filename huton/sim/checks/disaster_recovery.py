@@ -9,13 +9,13 @@ from huton.kv.receipts import scan_receipts
 from huton.kv.size_limit import limited_buckets
 from huton.raft.types import Index
 from huton.replica.revisions import revision_record
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.checks.state_machine import SnapshotEqualsReplay
-from huton.sim.datatypes.observer import read_value
-from huton.sim.datatypes.store import STATE
 from huton.sim.options import MS
-from huton.sim.queues.stored import differences, stored_queues
+from huton.sim.workloads.datatypes.observer import read_value
+from huton.sim.workloads.datatypes.store import STATE
 from huton.sim.workloads.kv import BUCKET as KV_BUCKET
+from huton.sim.workloads.queues.stored import differences, stored_queues
 from huton.sim.workloads.ttl import CLEAR_COMMAND, TTL_BUCKET
 from huton.storage.interface import ClusterInfo
 from huton.storage.memory import DurableContents, MemoryState

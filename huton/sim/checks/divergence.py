@@ -9,7 +9,7 @@ from huton.raft.state import RaftState
 from huton.raft.types import RecoveredState, Snapshot
 from huton.replica import Event, Receive, StatesDiffer
 from huton.replica.rolling_hash import HASH_MASK
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.statemachine import StateReader
 from huton.wire import PeerMessage

@@ -9,7 +9,7 @@ from huton.raft.effects import Persist
 from huton.raft.quorum import vote_result
 from huton.raft.state import RaftState
 from huton.raft.types import Index, Term
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.options import MS
 from huton.sim.run_state import RunState
 

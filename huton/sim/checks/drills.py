@@ -23,7 +23,7 @@ from huton.raft.state import RaftState
 from huton.raft.types import Index, Snapshot, Term
 from huton.raft.validation import validate_message, validate_snapshot
 from huton.replica import Replica
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.checks.disaster_recovery import DisasterRecovery
 from huton.sim.options import Options
 from huton.statemachine import FIRST_KEY

@@ -15,8 +15,8 @@ from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply,
 from huton.raft.state import RaftState, ReadRound
 from huton.raft.types import LEADER, Configuration, EntryKind, HardState, Index, NodeId, RecoveredState, Term
 from huton.replica import Receive, Send
-from huton.sim.checks.base import Check
-from huton.sim.checks.reference_quorum import is_quorum
+from huton.sim.base_check import Check
+from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import RunState
 from huton.storage.layout import (
     ID_BYTES,

@@ -17,7 +17,7 @@ from huton.raft.events import Timeout
 from huton.raft.state import RaftState
 from huton.replica import Receive, Send
 from huton.replica.driver_interface import Answer, LocalReadReady, SubmitReads
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.limits import LimitOptions, lowered_limits
 from huton.sim.run_state import RunState
 from huton.statemachine import ApplyContext

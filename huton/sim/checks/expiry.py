@@ -13,12 +13,13 @@ from huton.kv.expiry import next_sweep_time, sweep
 from huton.raft.state import RaftState
 from huton.raft.types import LEADER, Index
 from huton.replica import Event
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
+from huton.sim.checks.reference_kv import BucketHistory
 from huton.sim.consistency.history import Operation
+from huton.sim.observation.scans import ScanObservation
 from huton.sim.options import MS, SECOND
 from huton.sim.run_state import ObservedRaftState, RunState
-from huton.sim.workloads.scans import ScanObservation
-from huton.sim.workloads.ttl import TTL_BUCKET, ExpiryModel
+from huton.sim.workloads.ttl import TTL_BUCKET
 from huton.statemachine import ApplyContext
 from huton.storage.overlay import Overlay
 
@@ -50,7 +51,7 @@ class ExpiryConsistency(Check):
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
-        self._model = ExpiryModel(run_state)
+        self._model = BucketHistory(run_state, TTL_BUCKET)
 
     def on_scan(self, member: SimMember, index: Index, view: ScanObservation) -> None:
         if view.bucket != TTL_BUCKET:
@@ -59,7 +60,7 @@ class ExpiryConsistency(Check):
         is_applying = member.replica is not None and member.replica.is_applying
         later_time = member.storage.entries[index - member.storage.base.index].stamp if is_applying else 0
         found = [(entry.key, entry.value, entry.mod_revision) for entry in view.found]
-        expected = self._model.at(index, later_time)
+        expected = [(entry.key, entry.value, entry.mod_revision) for entry in self._model.at(index, later_time).scan()]
         if found != expected:
             raise self.violation(f"{member.name} scans keys at index {index}: expected {expected}, got {found}")
 

@@ -12,7 +12,7 @@ from huton.raft.messages import Stored
 from huton.raft.state import RaftState
 from huton.raft.types import LEADER, Term
 from huton.replica import Event, Receive, Send
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.wire import ForwardReads, PeerMessage, ReadAnswers

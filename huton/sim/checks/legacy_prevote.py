@@ -15,7 +15,7 @@ from huton.raft.messages import AppendEntries, PreVote, PreVoteReply, RequestVot
 from huton.raft.state import RaftState
 from huton.raft.types import NodeId, RecoveredState, Role, Term
 from huton.replica import Receive, Send
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
 from huton.wire import PeerMessage

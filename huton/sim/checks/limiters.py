@@ -10,8 +10,7 @@ from huton.kv.conditions import LockHeld
 from huton.kv.coordination.rate_limits import Hit
 from huton.kv.coordination.semaphores import AcquirePermit, ForceReleasePermit, ReleasePermit, RenewPermit
 from huton.kv.results import ChangeResult, HitResult, LockResult, TransactionResult
-from huton.sim.checks.base import Check
-from huton.sim.checks.locks import decode_outcome
+from huton.sim.base_check import Check, decode_outcome
 from huton.sim.checks.reference_limiters import CLAIM_WINDOW_NS, SemaphoreModel, TokenBucketModel
 from huton.sim.consistency.history import Operation
 from huton.sim.options import SECOND

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 import attr
 
-from huton.errors import RemoteError
 from huton.kv.commands import (
     Acquire,
     AcquireAttempt,
@@ -24,11 +23,11 @@ from huton.kv.commands import (
 )
 from huton.kv.conditions import LockHeld
 from huton.kv.coordination.locks import get_lock, is_abandoned
-from huton.kv.results import ChangeResult, LockResult, TransactionResult, decode_result
+from huton.kv.results import ChangeResult, LockResult, TransactionResult
 from huton.raft.effects import Persist
 from huton.raft.state import RaftState
 from huton.replica import Event
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check, blames_clocks, decode_outcome
 from huton.sim.consistency.history import Operation
 from huton.sim.options import SECOND
 from huton.sim.run_state import ObservedRaftState, RunState
@@ -53,7 +52,6 @@ HOLD_COMMAND_TAGS: Final = (16, 17, 19)
 LOCK_COMMAND_TAGS: Final = (11, 18, 20, 21, *HOLD_COMMAND_TAGS)
 """Tags of all commands that can involve a lock."""
 
-DRIFT_MAX: Final = 0.004
 """Maximum clock drift that locks tolerate.
 
 Up to this drift, a holder detects that its lock has expired before another client can acquire the lock.
@@ -248,23 +246,6 @@ class LockSafety(Check):
                 raise self.violation(
                     f"no client wants lock {name!r} at time {cluster_time}, but the model still has {lock!r}"
                 )
-
-
-def decode_outcome(result: bytes) -> object:
-    """Return the decoded *result* of a command, or None if the command failed."""
-    try:
-        return decode_result(result)
-    except RemoteError:
-        return None
-
-
-def blames_clocks(world: BaseWorld) -> bool:
-    """Return whether the clocks may explain a lease that ends too late, and count that exemption."""
-    run_state = world.checks.run_state
-    started = run_state.started_faults
-    if is_off := "clock_jump" in started or "clock_drift" in started or world.options.clocks.drift > DRIFT_MAX:
-        run_state.count_exemption("lease_after_clock_fault")
-    return is_off
 
 
 class LockLossDetected(Check):

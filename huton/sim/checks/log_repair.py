@@ -9,7 +9,7 @@ from huton.raft.events import SnapshotReceived
 from huton.raft.messages import AppendEntries
 from huton.raft.state import RaftState
 from huton.replica import Receive
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState
 
 if TYPE_CHECKING:

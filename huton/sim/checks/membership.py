@@ -14,12 +14,12 @@ from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVote, PreV
 from huton.raft.state import LeaderTransfer, PendingChange, RaftState
 from huton.raft.types import Configuration, EntryKind, Index, NodeId, RecoveredState, Role, Term
 from huton.replica import Event, Receive, Send
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.checks.legacy_prevote import has_legacy_members
-from huton.sim.checks.reference_quorum import voter_sets
 from huton.sim.checks.votes import VoteDecision
 from huton.sim.consistency.history import Operation
 from huton.sim.options import SECOND
+from huton.sim.reference_quorum import voter_sets
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.wire import PeerMessage
 

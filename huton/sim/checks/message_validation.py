@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from huton.raft.effects import MessageRefused
 from huton.raft.validation import COUNT_BITS
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember

@@ -10,7 +10,7 @@ from huton.raft.messages import AppendEntriesReply
 from huton.raft.state import RaftState
 from huton.raft.types import EntryKind, Index, NodeId, Term
 from huton.replica import Event, Receive
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.wire import PeerMessage
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from huton.kv.keyspace import scan
 from huton.kv.receipts import scan_receipts
 from huton.kv.redis.calls import Call, evaluate_call
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.run_state import RunState
 from huton.sim.workloads.pops import ELEMENT, POP_BUCKET, PopClient, PopProcess, newest_state

@@ -11,7 +11,7 @@ from huton.raft.state import RaftState
 from huton.raft.types import INTERNAL_REQUEST_ID, RequestId
 from huton.replica import Send, Submit, SubmitReads
 from huton.replica.requests.forwarded import QUEUE_BYTES_FACTOR
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.run_state import RunState
 from huton.storage.overlay import Overlay
 from huton.wire import ForwardReads, PeerMessage

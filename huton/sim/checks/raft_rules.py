@@ -21,8 +21,8 @@ from huton.raft.messages import (
 from huton.raft.state import RaftState
 from huton.raft.types import Index, NodeId, Role, Term
 from huton.replica import Event, Receive, Send
-from huton.sim.checks.base import Check
-from huton.sim.checks.reference_quorum import voter_sets
+from huton.sim.base_check import Check
+from huton.sim.reference_quorum import voter_sets
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.wire import PeerMessage
 

@@ -13,9 +13,9 @@ from huton.raft.quorum import acknowledged_by_majority, vote_result
 from huton.raft.state import RaftState
 from huton.raft.types import LEADER, Configuration, Index, Role
 from huton.replica import Checkpoint, Event, Send
-from huton.sim.checks.base import Check
-from huton.sim.checks.reference_quorum import is_quorum, voter_sets
+from huton.sim.base_check import Check
 from huton.sim.options import Options
+from huton.sim.reference_quorum import is_quorum, voter_sets
 from huton.sim.run_state import RunState
 from huton.sim.violation import BrokenStepRule, require
 

@@ -19,9 +19,9 @@ from huton.raft.messages import (
 from huton.raft.state import RaftState
 from huton.raft.types import LEADER, Index, NodeId, RecoveredState, Role
 from huton.replica import Event, Receive
-from huton.sim.checks.base import Check
-from huton.sim.checks.reference_quorum import is_quorum, voter_sets
+from huton.sim.base_check import Check
 from huton.sim.options import Options
+from huton.sim.reference_quorum import is_quorum, voter_sets
 from huton.sim.run_state import RunState
 from huton.sim.violation import BrokenStepRule, require
 

@@ -11,7 +11,7 @@ from huton.raft.messages import AppendEntries, AppendEntriesReply
 from huton.raft.state import RaftState
 from huton.raft.types import NodeId, Term
 from huton.replica import Event, Receive, Send
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.run_state import RunState
 from huton.wire import PeerMessage
 

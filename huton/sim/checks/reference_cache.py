@@ -7,13 +7,10 @@ remain, and decides whether the rules allow the missing keys to be evicted.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from huton.kv.commands import (
-    Clear,
     Command,
-    Delete,
-    Expire,
     Operation,
     Set,
     SetMany,
@@ -23,8 +20,10 @@ from huton.kv.commands import (
     TransactionCommand,
 )
 from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
+from huton.sim.workloads.app.commands import OPERATIONS
+from huton.sim.workloads.app.model import BucketModel, Stored, StoreModel
 
-__all__ = ["BrokenRule", "CachedKey", "ReferenceCache"]
+__all__ = ["BrokenRule", "ReferenceCache"]
 
 OVERHEAD_BYTES: Final = 128
 SPARE_SHARE: Final = 64
@@ -35,31 +34,26 @@ class BrokenRule(Exception):
     """A command did something that the model does not allow."""
 
 
-class CachedKey(NamedTuple):
-    """A stored key, which may have expired. An *expiry* of 0 means never."""
-
-    value: bytes
-    revision: int
-    expiry: int
-
-
 class ReferenceCache:
     """The expected contents of *bucket*.
 
     Attributes:
-        keys: the stored keys, including the expired ones.
         limit: the size limit, if any.
         evicted: the number of unexpired keys evicted since the bucket got a limit.
     """
 
-    def __init__(self, bucket: bytes, keys: dict[bytes, CachedKey], limit: int | None) -> None:
+    def __init__(self, bucket: bytes, keys: dict[bytes, Stored], limit: int | None) -> None:
         self._bucket = bucket
-        self.keys = keys
+        self._store = StoreModel({bucket: keys})
         self.limit = limit
         self.evicted = 0
         # The size that a write must not exceed. It is above the limit while the bucket shrinks to a new limit.
         self._allowed = self.size
-        self._now = 0
+
+    @property
+    def keys(self) -> dict[bytes, Stored]:
+        """The stored keys, including the expired ones."""
+        return self._store.buckets[self._bucket]
 
     @property
     def size(self) -> int:
@@ -68,7 +62,7 @@ class ReferenceCache:
 
     def apply(self, command: Command, revision: int, now: int, version: int) -> bool:
         """Apply the writes of *command*, without evicting. Return False if it must be refused as too large."""
-        self._now = now
+        self._store.revision, self._store.time = revision, now
         operations: Sequence[Command] = (command,)
         if isinstance(command, SetSizeLimit) and command.bucket == self._bucket and command.limit != self.limit:
             self.evicted = 0 if command.limit is None else self.evicted
@@ -81,7 +75,7 @@ class ReferenceCache:
         if len(fitting) < len(own) and not (continues and version < REFUSALS_ABORT_SINCE):
             return False
         for operation in fitting:
-            self._write(operation, revision)
+            OPERATIONS[type(operation)](BucketModel(self._store, self._bucket), operation)
         return True
 
     def evict(self, command: Command, revision: int, remaining: Collection[bytes], *, is_measured: bool) -> None:
@@ -94,7 +88,7 @@ class ReferenceCache:
         """
         size_before, limit = self.size, self.limit
         gone = {key: self.keys.pop(key) for key in sorted(self.keys) if key not in remaining}
-        live = sorted([(cached.revision, key) for key, cached in gone.items() if not self._is_expired(cached)])
+        live = sorted([(cached.modified, key) for key, cached in gone.items() if not self._is_expired(cached)])
         self.evicted += len(live)
         size = self.size
         if live:
@@ -102,7 +96,7 @@ class ReferenceCache:
             if limit is None or size_before <= limit:
                 raise BrokenRule(f"evicted {last!r} at the size {size_before}, with the limit {limit}")
             for key, cached in self.keys.items():
-                if self._is_expired(cached) or (cached.revision, key) < live[-1]:
+                if self._is_expired(cached) or (cached.modified, key) < live[-1]:
                     raise BrokenRule(f"evicted {last!r}, but kept {key!r}, which is expired or older")
             was_needed = size + _size(last, gone[last].value) > limit
             if not was_needed and (last_revision == revision or size < limit - limit // SPARE_SHARE):
@@ -119,28 +113,8 @@ class ReferenceCache:
     def _fits(self, operation: Operation) -> bool:
         return self.limit is None or all(_size(key, value) <= self.limit for key, value in _items(operation))
 
-    def _write(self, operation: Operation, revision: int) -> None:
-        if isinstance(operation, Clear):
-            self.keys.clear()
-        elif isinstance(operation, Delete):
-            for key in operation.keys:
-                if self._exists(key):
-                    del self.keys[key]
-        elif isinstance(operation, Expire):
-            assert operation.ttl
-            if self._exists(operation.key):
-                value, written, _ = self.keys[operation.key]
-                self.keys[operation.key] = CachedKey(value, written, self._now + operation.ttl)
-        else:
-            ttl = operation.ttl if isinstance(operation, SetWithOptions) else None
-            for key, value in _items(operation):
-                self.keys[key] = CachedKey(value, revision, 0 if ttl is None else self._now + ttl)
-
-    def _exists(self, key: bytes) -> bool:
-        return key in self.keys and not self._is_expired(self.keys[key])
-
-    def _is_expired(self, cached: CachedKey) -> bool:
-        return 0 < cached.expiry <= self._now
+    def _is_expired(self, cached: Stored) -> bool:
+        return cached.expiry <= self._store.time
 
 
 def _size(key: bytes, value: bytes) -> int:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from huton.sim.base_check import Check
 from huton.sim.checks.acked_entries import AckedEntriesRetained
 from huton.sim.checks.app import AppModelCheck
 from huton.sim.checks.autopilot import AutopilotFinishes, AutopilotRules
-from huton.sim.checks.backup_schedule import BackupScheduleCheck
-from huton.sim.checks.base import Check
 from huton.sim.checks.clients import (
     Linearizability,
     LogOrderCheck,
@@ -43,14 +42,10 @@ from huton.sim.checks.durability import (
 from huton.sim.checks.exemptions import FailureCauses, ResultSizes
 from huton.sim.checks.expiry import ExpiredKeysSwept, ExpiryConsistency, SweptUnderLoad
 from huton.sim.checks.follower_commit import FollowerCommitCheck
-from huton.sim.checks.job_leases import JobLeaseCheck
-from huton.sim.checks.job_tries import JobTriesCheck
-from huton.sim.checks.jobs import JobsCheck
 from huton.sim.checks.legacy_prevote import LegacyPreVote
 from huton.sim.checks.limiters import RateLimitSafety, SemaphoreSafety
 from huton.sim.checks.locks import LockLossDetected, LockSafety
 from huton.sim.checks.log_repair import ConflictingEntriesTruncated, SnapshotReplacesLog
-from huton.sim.checks.long_commands import LongCommandsCheck
 from huton.sim.checks.membership import (
     ChangeReportedAfterCommit,
     LatestConfigurationUsed,
@@ -98,11 +93,16 @@ from huton.sim.checks.state_machine import (
 )
 from huton.sim.checks.step_down import LeaderStepsDown
 from huton.sim.checks.transactions import Serializability, TransactionConditionCheck, TransactionRevisionCheck
-from huton.sim.checks.value_model import ValueModelCheck
 from huton.sim.checks.versions import DataVersionReadable, RevisionAgreement
 from huton.sim.checks.votes import ElectedByQuorum, VoteDecision, VoteDurable, VoteOnce
 from huton.sim.checks.watching import HistoryStartKnown, WatchCompleteness
 from huton.sim.checks.whole_state import IndexesMatchData, WholeStateEqualsReplay
+from huton.sim.workloads.backup_check import BackupScheduleCheck
+from huton.sim.workloads.datatypes.check import ValueModelCheck
+from huton.sim.workloads.long_commands_check import LongCommandsCheck
+from huton.sim.workloads.queues.check import JobsCheck
+from huton.sim.workloads.queues.lease_check import JobLeaseCheck
+from huton.sim.workloads.queues.tries_check import JobTriesCheck
 
 __all__ = ["CHECKS"]
 

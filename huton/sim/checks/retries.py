@@ -18,7 +18,7 @@ from huton.replica.sessions.encoding import (
     unpack_outcomes,
 )
 from huton.replica.sessions.table import CLIENT_SESSION_ID_BASE, SessionTable
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
 from huton.sim.violation import BrokenStepRule, require

@@ -17,7 +17,7 @@ from huton.raft.state import RaftState
 from huton.raft.types import Entry, EntryKind, Index, RecoveredState
 from huton.replica import Event, SnapshotPersisted
 from huton.replica.sessions.encoding import REGISTER_SESSION
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.run_state import UNLIMITED_BYTES, ObservedRaftState, RunState
 
 if TYPE_CHECKING:

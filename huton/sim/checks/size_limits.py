@@ -10,16 +10,13 @@ from huton.kv.keyspace import (
     HAS_CLEARED_KEY,
     bucket_key,
     bucket_prefix,
-    record_expiry,
-    record_revisions,
-    record_value,
-    scan_with_expired,
 )
 from huton.kv.size_limit import has_backlog, limited_buckets, read_account, scan_backlog
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.checks.exemptions import is_result_too_long
-from huton.sim.checks.reference_cache import BrokenRule, CachedKey, ReferenceCache
+from huton.sim.checks.reference_cache import BrokenRule, ReferenceCache
 from huton.sim.run_state import RunState
+from huton.sim.workloads.app.model import NEVER, read_bucket
 from huton.sim.workloads.cache import CACHE_BUCKET
 from huton.statemachine import ApplyContext, StateReader
 from huton.storage.memory import MemoryState
@@ -40,7 +37,7 @@ class CacheObserver:
 
     def __init__(self, state: StateReader) -> None:
         account = read_account(state, CACHE_BUCKET)
-        stored = _stored_keys(state)
+        stored = read_bucket(state, CACHE_BUCKET)
         self._watched = dict.fromkeys(stored)
         self.model = ReferenceCache(CACHE_BUCKET, stored, None if account is None else account[1])
 
@@ -75,7 +72,7 @@ class CacheObserver:
 
     def compare(self, state: StateReader) -> None:
         """Check *state*, which has applied exactly the commands that this observer has followed."""
-        model, stored = self.model, _stored_keys(state)
+        model, stored = self.model, read_bucket(state, CACHE_BUCKET)
         for key in sorted({*stored, *model.keys}):
             if stored.get(key) != model.keys.get(key):
                 raise BrokenRule(f"stores {stored.get(key)} for {key!r}, expected {model.keys.get(key)}")
@@ -88,7 +85,7 @@ class CacheObserver:
             others = [bucket for bucket, _, _, _ in limited_buckets(state) if bucket != CACHE_BUCKET]
             foreign = tuple([b"p" + bucket_prefix(state.get(bucket_key(bucket)), bucket) for bucket in others])
             found = len([key for key, _ in state.scan(b"p", b"q") if not key.startswith(foreign)])
-            needed = 0 if limit is None else sum([2 if cached.expiry else 1 for cached in stored.values()])
+            needed = 0 if limit is None else sum([1 if cached.expiry == NEVER else 2 for cached in stored.values()])
             if found != needed:
                 raise BrokenRule(f"stores {found} index entries, expected {needed}")
 
@@ -135,10 +132,3 @@ class SizeLimits(Check):
             if replica is not None and replica.revision == self._revision and has_backlog(replica.state):
                 return f"{name} has not finished measuring the cache"
         return ""
-
-
-def _stored_keys(state: StateReader) -> dict[bytes, CachedKey]:
-    return {
-        key: CachedKey(record_value(record), record_revisions(record)[1], record_expiry(record))
-        for key, record in scan_with_expired(state, CACHE_BUCKET, b"")
-    }

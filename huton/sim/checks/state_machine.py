@@ -12,10 +12,11 @@ from huton.kv.declarations import LogCommand, declared
 from huton.kv.values.pops import PutBack
 from huton.raft.types import Index, RecoveredState, Snapshot
 from huton.replica.sessions.table import Session
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.checks.divergence import PLANTED_KEY
-from huton.sim.checks.reference_replay import ReferenceReplay
+from huton.sim.reference_replay import ReferenceReplay
 from huton.sim.run_state import RunState
+from huton.sim.workloads.app.history import AppHistory
 from huton.sim.workloads.ttl import CLEAR_COMMAND
 from huton.statemachine import FIRST_KEY, ApplyContext, StateReader
 
@@ -61,7 +62,7 @@ class ExactlyOnce(Check):
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
         if command in (ENCODED_SWEEP, CLEAR_COMMAND) or command[1:2] in LOCK_COMMAND_TAGS:
             return
-        if command in self.run_state.app_history.submitted or command in self.run_state.queue_commands:
+        if command in self.run_state.shared(AppHistory).submitted or command in self.run_state.queue_commands:
             return  # These commands are not unique either. ``AppModelCheck`` and ``JobsCheck`` count them.
         at = self.run_state.revision_of.setdefault(command, context.revision)
         self.run_state.index_of.setdefault(command, context.index)

@@ -13,8 +13,8 @@ from huton.raft.state import RaftState
 from huton.raft.types import NodeId, Role, Term
 from huton.replica import Receive
 from huton.replica.driver_interface import ApplySlice
-from huton.sim.checks.base import Check
-from huton.sim.checks.reference_quorum import is_quorum, voter_sets
+from huton.sim.base_check import Check
+from huton.sim.reference_quorum import is_quorum, voter_sets
 from huton.sim.run_state import RunState
 from huton.wire import PeerMessage
 from huton.wire.forwarding import LongWork

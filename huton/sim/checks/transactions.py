@@ -9,14 +9,15 @@ from typing import TYPE_CHECKING, Final
 from huton.kv.commands import Delete, Operation, SetWithOptions, TransactionCommand, decode_command
 from huton.kv.conditions import AtRevision, Condition, LeaseHeld, LockHeld, RangeUnchanged
 from huton.kv.results import TransactionResult, decode_result
-from huton.sim.checks.base import Check, Violation
+from huton.sim.base_check import Check, Violation
 from huton.sim.checks.clients import LINEARIZABILITY_UNKNOWN
 from huton.sim.consistency import serializability
 from huton.sim.consistency.history import Operation as HistoryOperation
 from huton.sim.options import SECOND
 from huton.sim.run_state import RunState
-from huton.sim.tcp.redis_guarantees import BUCKET as GUARANTEES
+from huton.sim.workloads.app.history import AppHistory
 from huton.sim.workloads.bank import BankClient
+from huton.sim.workloads.remote.redis_guarantees import BUCKET as GUARANTEES
 from huton.statemachine import ApplyContext
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ class TransactionConditionCheck(Check):
         if context.revision <= self._last_revision:
             return
         self._last_revision = context.revision
-        if command[1:2] != TRANSACTION_TAG or command in self.run_state.app_history.submitted:
+        if command[1:2] != TRANSACTION_TAG or command in self.run_state.shared(AppHistory).submitted:
             return
         if command in self.run_state.queue_commands:
             return  # ``JobsCheck`` checks these transactions.

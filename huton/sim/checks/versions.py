@@ -16,7 +16,7 @@ from huton.raft.state import RaftState
 from huton.raft.types import Configuration, EntryKind, Index, NodeId, RecoveredState, Role, Term
 from huton.replica import Event, Receive, Send
 from huton.replica.sessions.encoding import decode_commands, is_client_session_command
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.wire import ForwardWrites, PeerMessage
 

@@ -16,8 +16,8 @@ from huton.raft.messages import AppendEntries, PreVote, PreVoteReply, RequestVot
 from huton.raft.state import RaftState
 from huton.raft.types import HardState, NodeId, RecoveredState, Role, Snapshot, Term
 from huton.replica import Event, Receive, Send
-from huton.sim.checks.base import Check
-from huton.sim.checks.reference_quorum import is_quorum
+from huton.sim.base_check import Check
+from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.statemachine import StateReader
 from huton.wire import PeerMessage

@@ -12,21 +12,18 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from huton.backend.changes import Batch
-from huton.errors import CommandFailed
 from huton.kv.commands import ENCODED_SWEEP
 from huton.kv.keyspace import record_revisions, record_value, scan_with_expired
-from huton.kv.machine import KeyValueMachine
 from huton.raft.state import RaftState
 from huton.raft.types import RecoveredState, Snapshot
 from huton.replica import Event
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
+from huton.sim.observation.watch_model import WatchModel
 from huton.sim.options import Options
+from huton.sim.reference_replay import ReferenceReplay
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.sim.workloads.watch import WatchClient
-from huton.sim.workloads.watch_model import WatchModel
 from huton.statemachine import ApplyContext, StateReader
-from huton.storage.memory import MemoryState
-from huton.storage.overlay import Overlay
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -68,8 +65,7 @@ class WatchCompleteness(Check):
         )
         self._commands: list[tuple[ApplyContext, bytes]] = []
         self._applied_count = 0
-        self._machine = KeyValueMachine()
-        self._overlay = Overlay(MemoryState(dict(run_state.initial_state)))
+        self._replay = ReferenceReplay(run_state.initial_state)
         # Per watched bucket: the current records, and the changes that each command made.
         self._content: dict[bytes, Records] = {}
         self._changes: dict[bytes, RevisionChanges] = {}
@@ -105,20 +101,14 @@ class WatchCompleteness(Check):
         while self._applied_count < len(self._commands):
             context, command = self._commands[self._applied_count]
             self._applied_count += 1
-            self._overlay.cluster_time = context.cluster_time
-            transaction = self._overlay.begin()
-            try:
-                self._machine.apply(context, command, transaction)
-            except CommandFailed:
-                continue
-            transaction.commit()
+            self._replay.add(context, command)
             touched = [bucket for bucket in self._content if bucket in command or command == ENCODED_SWEEP]
             self._record_changes(context.revision, touched)
 
     def _record_changes(self, revision: int, buckets: list[bytes]) -> None:
         """Record how the replayed state of *buckets* has changed at *revision*."""
         for bucket in buckets:
-            before, now = self._content[bucket], dict(scan_with_expired(self._overlay, bucket, b""))
+            before, now = self._content[bucket], dict(scan_with_expired(self._replay.newest_state(), bucket, b""))
             if before != now:
                 changed: dict[bytes, bytes | None] = {
                     key: now.get(key) for key in sorted({*before, *now}) if before.get(key) != now.get(key)

@@ -17,7 +17,7 @@ from huton.replica import CheckpointPersisted, ReplicaConfig, SnapshotPersisted
 from huton.replica.applier import AppliedState
 from huton.replica.revisions import Revisions
 from huton.replica.sessions.table import SessionTable
-from huton.sim.checks.base import Check
+from huton.sim.base_check import Check
 from huton.sim.checks.retries import ClientSessionRules, RetryRules
 from huton.sim.checks.state_machine import SnapshotEqualsReplay
 from huton.sim.run_state import RunState

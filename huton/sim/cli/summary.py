@@ -7,7 +7,7 @@ from typing import Final
 
 from huton.sim.options import SECOND, format_duration
 from huton.sim.runner import RunReport
-from huton.sim.workloads.table import WORKLOADS
+from huton.sim.workload_table import WORKLOADS
 from huton.sim.world import World
 
 __all__ = ["FAULT_NOUNS", "format_count", "format_summary"]

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from huton.raft.types import Configuration, Entry, NodeId, Role, Term
-from huton.sim.checks.reference_quorum import is_quorum
 from huton.sim.exhaust.observations import View
+from huton.sim.reference_quorum import is_quorum
 from huton.sim.violation import Violation
 
 __all__ = ["History", "check_cluster", "check_reads"]

@@ -20,8 +20,8 @@ from huton.raft.messages import (
     TimeoutNow,
 )
 from huton.raft.types import CONFIGURATION, HardState, NodeId, Role
-from huton.sim.checks.reference_quorum import voter_sets
 from huton.sim.exhaust.observations import CoreStep, View
+from huton.sim.reference_quorum import voter_sets
 from huton.sim.violation import Violation
 
 __all__ = ["check_restart", "check_step"]

@@ -48,7 +48,7 @@ from huton.replica import (
 from huton.sim.explain.format_commands import format_name, format_outcome
 from huton.sim.explain.format_messages import format_entries, format_members, format_message
 from huton.sim.explain.recording import MemberState, RecordedStep
-from huton.sim.faults.kinds import ALL_NODES, Fault
+from huton.sim.fault_kinds import ALL_NODES, Fault
 from huton.sim.options import format_duration
 
 __all__ = ["format_changes", "format_event", "format_fault", "format_member_state", "format_step"]

@@ -28,7 +28,7 @@ from huton.replica import (
     SubmitReads,
     WriteSource,
 )
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.runner import RunReport, run_world
 from huton.sim.schedule import Schedule
 from huton.sim.trace import Trace

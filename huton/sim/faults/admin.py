@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from huton.raft.events import ChangeMembers, TransferLeadership
 from huton.raft.types import Member, MemberRole
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

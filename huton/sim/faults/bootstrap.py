@@ -33,7 +33,7 @@ from huton.bootstrap import (
 )
 from huton.bootstrap.protocol import cluster_info_from, decode_promise
 from huton.raft.types import Member, MemberRole, NodeId
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.options import MS, SECOND
 from huton.sim.rng import KeyedRandom
 from huton.sim.violation import Violation

@@ -23,7 +23,7 @@ from huton.kv.backup import BackupReader, backup_blocks
 from huton.raft.types import DATA_VERSION, Member, RaftConfig
 from huton.replica import ReplicaConfig
 from huton.sim.checks.disaster_recovery import DisasterRecovery
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.options import MS, SECOND, Options, WorkloadOptions
 from huton.sim.schedule import Schedule
 from huton.sim.violation import Violation

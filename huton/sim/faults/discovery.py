@@ -27,8 +27,8 @@ from huton.bootstrap import (
     SavePromise,
 )
 from huton.raft.types import MemberRole
+from huton.sim.fault_kinds import Fault
 from huton.sim.faults.bootstrap import BootstrapNode, BootstrapRun, run_bootstrap
-from huton.sim.faults.kinds import Fault
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
 from huton.storage.interface import ClusterInfo

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from huton.sim.checks.divergence import PLANTED_KEY, DivergenceCheck, planted_value
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.options import MS
 
 if TYPE_CHECKING:

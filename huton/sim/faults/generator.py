@@ -24,7 +24,7 @@ import attrs
 from huton.raft.types import DATA_VERSION
 from huton.replica.sessions.table import SESSION_OWNERS_SINCE
 from huton.sim.events import TRIGGER_GAP_MAX
-from huton.sim.faults.kinds import (
+from huton.sim.fault_kinds import (
     ALL_NODES,
     CLUSTER_WIDE_FAULTS,
     FOLLOWER,

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from huton.raft.types import Index
+from huton.sim.fault_kinds import ALL_NODES, FOLLOWER, LEADER, NODE, OTHER, REST, Fault
 from huton.sim.faults.admin import hand_over, reconfigure
 from huton.sim.faults.bootstrap import run_bootstrap
 from huton.sim.faults.disaster_recovery import force_new_cluster, restore_from_backup
 from huton.sim.faults.discovery import run_discovery
 from huton.sim.faults.divergence import plant_difference, verify
-from huton.sim.faults.kinds import ALL_NODES, FOLLOWER, LEADER, NODE, OTHER, REST, Fault
 from huton.sim.model.network import links_between
 
 if TYPE_CHECKING:

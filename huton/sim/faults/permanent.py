@@ -7,7 +7,7 @@ from typing import Final
 import attrs
 
 from huton.sim.events import TRIGGER_GAP_MAX
-from huton.sim.faults.kinds import LEADER, REST, Fault, Trigger
+from huton.sim.fault_kinds import LEADER, REST, Fault, Trigger
 from huton.sim.options import MS, Options, member_names
 from huton.sim.rng import KeyedRandom
 

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from huton.sim.fault_kinds import Fault
 from huton.sim.faults import inject
-from huton.sim.faults.kinds import Fault
-from huton.sim.faults.triggers import Triggers
+from huton.sim.triggers import Triggers
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -22,7 +22,7 @@ from huton.wire import PeerMessage
 if TYPE_CHECKING:
     from huton.sim.run_state import RunState
 
-__all__ = ["Environment", "MemberProtocol", "MemberT"]
+__all__ = ["Environment", "MemberProtocol", "MemberT", "ScriptedDeliveries"]
 
 
 class MemberProtocol(Protocol):
@@ -93,6 +93,14 @@ class MemberNetwork(Protocol):
     def should_corrupt(self, *key: str | int) -> bool: ...
 
     def flip_bit(self, data: bytes, /, *key: str | int) -> bytes: ...
+
+
+class ScriptedDeliveries(Protocol):
+    """The methods of ``Deliveries`` that the simulated network uses."""
+
+    def scripted_delays(self, source: str, target: str, message: PeerMessage, /) -> tuple[int, ...] | None: ...
+
+    def record_arrival(self, delay_ns: int, /) -> None: ...
 
 
 class RequestTrace(Protocol):

@@ -10,7 +10,7 @@ from huton.raft.types import Configuration
 from huton.sim.model.interfaces import Environment
 
 if TYPE_CHECKING:
-    from huton.sim.faults.kinds import Fault
+    from huton.sim.fault_kinds import Fault
     from huton.sim.model.member import SimMember
 
 __all__ = ["Links"]

@@ -13,11 +13,11 @@ from typing import Final
 import attr
 
 from huton.errors import RemoteError
-from huton.sim.faults.corrupt_messages import corrupt_message
+from huton.sim.model.corrupt_messages import corrupt_message
+from huton.sim.model.interfaces import ScriptedDeliveries
 from huton.sim.model.stale_messages import MessageHistory
 from huton.sim.options import NetworkOptions
 from huton.sim.rng import UINT32_RANGE, KeyedRandom
-from huton.sim.scripted_events import Deliveries
 from huton.sim.violation import Violation
 from huton.wire import (
     FRAME_BYTES_MAX,
@@ -119,7 +119,7 @@ class SimNetwork:
             lambda: deque(maxlen=ECHO_HISTORY_MAX)
         )
         self._generation = 0
-        self.deliveries: Deliveries | None = None
+        self.deliveries: ScriptedDeliveries | None = None
         self._update_thresholds()
         self.delivered = 0
         self.lost = 0

@@ -20,13 +20,13 @@ DIFFERENCES: Final[Counter[str]] = Counter()
 _left_sides: Final[dict[str, object]] = {}
 
 
-def operand(
-    name: str, value: T, remainder: Callable[[], object] | None, stops_at: bool, is_last: bool, is_condition: bool
-) -> T:
-    """Probe an operand whose *value* ends the evaluation if its truth is *stops_at*.
+def operand(name: str, value: T, remainder: Callable[[], object] | None, place: tuple[bool, bool, bool]) -> T:
+    """Probe an operand that has *value*. *remainder* evaluates the later operands.
 
-    *remainder* evaluates later operands, and *is_condition* says that only the truth of the result is used.
+    *place* says which truth value ends the evaluation, whether the operand is the last, and whether only the truth of
+    the result is used.
     """
+    stops_at, is_last, is_condition = place
     if bool(value) is not stops_at:
         if is_last and not is_condition and type(value) is not bool:
             DIFFERENCES[name] += 1

@@ -147,7 +147,8 @@ def probed_source(file: str) -> str:
         node, part, name = mutant.expression, mutant.part, ast.Constant(mutant.name)
         if isinstance(node, ast.BoolOp):
             facts = (isinstance(node.op, ast.Or), part == len(node.values) - 1, node in conditions)
-            node.values[part] = _call("operand", name, node.values[part], remainder, *map(ast.Constant, facts))
+            place = ast.Tuple([ast.Constant(fact) for fact in facts])
+            node.values[part] = _call("operand", name, node.values[part], remainder, place)
         elif isinstance(node, ast.Compare):
             sides = [node.left, *node.comparators]
             sides[part : part + 2] = _call("left", name, sides[part]), _call("right", name, sides[part + 1])

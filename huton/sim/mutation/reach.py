@@ -81,7 +81,8 @@ def probe_campaign(mutants: Sequence[GeneratedMutant], first_seed: int, budget: 
     with package_copy(sources) as directory, ThreadPoolExecutor(jobs) as pool:
         while (missing := budget - sum(run.events for run in runs)) > 0:
             # Each run has at least one event. The jobs take the seeds in turn.
-            seeds = [seed for seed in range(first_seed + len(runs), first_seed + len(runs) + missing) if seed not in known]
+            start = first_seed + len(runs)
+            seeds = [seed for seed in range(start, start + missing) if seed not in known]
             requests = [_Request(seeds[job::jobs], missing // jobs + 1) for job in range(jobs)]
             for reply in pool.map(lambda request: _parse_runs(_ask_worker(directory, request)), requests):
                 known |= {run.seed: run for run in reply}
@@ -129,7 +130,7 @@ def _promising_runs(name: str, campaign: Sequence[ProbedRun]) -> list[ProbedRun]
 
 
 class _Request(msgspec.Struct):
-    """Run *seeds* for *budget* events. A mutant has *cpu_limits* in seconds, by seed, and stops at its first failure."""
+    """Run *seeds* for *budget* events. A mutant has *cpu_limits* in seconds, and stops at its first failure."""
 
     seeds: list[int]
     budget: int

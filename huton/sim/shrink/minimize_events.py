@@ -6,7 +6,7 @@ from typing import Final
 
 import attrs
 
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.options import MS, SECOND
 from huton.sim.schedule import Schedule
 from huton.sim.scripted_events import Delivery, ScriptedCall

@@ -10,7 +10,7 @@ import attrs
 
 from huton.sim.checks import CHECKS
 from huton.sim.checks.clients import Linearizability
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.options import MS, SECOND, Options
 from huton.sim.runner import RunReport, run_world
 from huton.sim.schedule import Schedule

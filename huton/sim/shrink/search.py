@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from huton.sim.faults.kinds import Fault, Trigger
+from huton.sim.fault_kinds import Fault, Trigger
 from huton.sim.schedule import Schedule
 from huton.sim.shrink import simplify_options
 from huton.sim.shrink.minimize_events import scripted_schedule

@@ -8,12 +8,12 @@ from typing import Any, Final
 import attrs
 
 from huton.raft.membership import MEMBERSHIP_CHANGES_SINCE
-from huton.sim.faults.kinds import ALL_NODES, Fault, Trigger
+from huton.sim.fault_kinds import ALL_NODES, Fault, Trigger
 from huton.sim.options import MS, SECTIONS, NetworkOptions, Options, WorkloadOptions, member_names
 from huton.sim.schedule import Schedule
 from huton.sim.scripted_events import client_exists
 from huton.sim.shrink.oracle import FAILURE_DELAY_MAX_NS, SMALL_COUNT_MAX, Oracle, ddmin, round_up_to_ms
-from huton.sim.workloads.table import WORKLOADS
+from huton.sim.workload_table import WORKLOADS
 
 __all__ = [
     "SMALLEST_LIMITS",

@@ -14,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from huton.sim.faults.kinds import Fault, Trigger
+from huton.sim.fault_kinds import Fault, Trigger
 from huton.sim.options import MS, SECOND
 from huton.sim.schedule import Schedule
 from huton.sim.scripted_events import ScriptedCall

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.sim.checks.reference_quorum import voter_sets
+from huton.sim.reference_quorum import voter_sets
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
-    from huton.sim.faults.kinds import Fault
+    from huton.sim.fault_kinds import Fault
     from huton.sim.model.member import SimMember
 
 __all__ = ["PendingTakeovers", "record_admission", "roll_back_disk"]

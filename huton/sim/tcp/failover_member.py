@@ -1,4 +1,4 @@
-"""The server that a simulated member runs for the clients in ``huton.sim.tcp.failover``."""
+"""The server that a simulated member runs for the clients in ``huton.sim.workloads.remote.failover``."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from huton.eventloop.coroutines import start_coroutine
 from huton.rpc.errors import error_reply
 from huton.rpc.server_protocol import RpcRequestHandler
 from huton.sim.options import MS
-from huton.sim.tcp.rpc import RpcServerProcess
-from huton.sim.workloads.process import ProcessBackend, ProcessDied
+from huton.sim.process_backend import ProcessBackend, ProcessDied
+from huton.sim.tcp.rpc_server import RpcServerProcess
 from huton.wire import FRAME_BYTES_MAX, FrameReader
 from huton.wire.rpc import (
     RPC_VERSION,
@@ -41,7 +41,7 @@ PROBE_KEY: Final = b"beat"
 
 
 def address_of(member: str) -> str:
-    """Return the address at which *member* serves the simulated clients of ``huton.sim.tcp.failover``."""
+    """Return the address at which *member* serves the simulated clients of ``huton.sim.workloads.remote.failover``."""
     return f"{member}:6381"
 
 
@@ -63,7 +63,7 @@ def ignore_result(_: object) -> None:
 
 
 def serve_failover(world: BaseWorld, streams: SimTcp, member: SimMember) -> None:
-    """Start serving the clients of ``huton.sim.tcp.failover`` in the current process of *member*.
+    """Start serving the clients of ``huton.sim.workloads.remote.failover`` in the current process of *member*.
 
     This is the simulator's counterpart of ``huton.rpc.server``.
     """

@@ -13,17 +13,12 @@ from huton.raft.types import Configuration
 from huton.sim.model.links import Links
 from huton.sim.tcp.disk_rollback import roll_back_disk
 from huton.sim.tcp.member import MemberProcess, TcpNetwork
-from huton.sim.tcp.rpc import SimRpcClient
-from huton.sim.tcp.rpc_transactions import RpcTransactionBackend
 from huton.sim.tcp.streams import SimTcp
-from huton.sim.workloads.bank import local_backend
 
 if TYPE_CHECKING:
-    from huton.backend.interface import TransactionBackend
     from huton.sim.base_world import BaseWorld
-    from huton.sim.faults.kinds import Fault
+    from huton.sim.fault_kinds import Fault
     from huton.sim.model.member import SimMember
-    from huton.sim.workloads.process import SimWriteBackend
 
 __all__ = ["TcpLinks"]
 
@@ -99,20 +94,6 @@ class TcpLinks(Links):
         hosts = self._network.streams.reset_connections(member.name)
         self._network.reset_at.update(dict.fromkeys(hosts, self._world.now))
         return bool(hosts)
-
-    def transaction_backend(self, number: int, member: SimMember) -> tuple[SimWriteBackend, TransactionBackend]:
-        """Return (recorder, backend) for the simulated transaction client with the given *number*.
-
-        The backend executes the client's transactions, and the recorder keeps the commands that the client submits.
-
-        If there is an RPC client with the same number, the transactions go through that RPC client. Otherwise they call
-        the replica of *member* directly.
-        """
-        rpc_clients = self._world.workloads_of(SimRpcClient)
-        if number > len(rpc_clients):
-            return local_backend(self._world, number, member)
-        backend = RpcTransactionBackend(self._world, rpc_clients[number - 1])
-        return backend, backend
 
     def change_address(self, member: SimMember) -> bool:
         self._moves[member.name] = self._moves.get(member.name, 0) + 1

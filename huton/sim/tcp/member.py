@@ -13,13 +13,13 @@ from huton.raft.events import PeerRestarted
 from huton.raft.messages import PreVote
 from huton.raft.types import Configuration, Member, NodeId, RecoveredState
 from huton.replica import Receive
-from huton.sim.faults.corrupt_messages import corrupt_message
+from huton.sim.model.corrupt_messages import corrupt_message
 from huton.sim.model.network import SimNetwork
 from huton.sim.tcp.disk_rollback import PendingTakeovers, record_admission
 from huton.sim.tcp.failover_member import serve_failover
 from huton.sim.tcp.impostor import replay_as_impostor
 from huton.sim.tcp.peer_driver import PeerDriver, run_immediately
-from huton.sim.tcp.rpc import serve_rpc
+from huton.sim.tcp.rpc_server import serve_rpc
 from huton.sim.tcp.streams import SimTcp
 from huton.sim.violation import Violation
 from huton.wire import AdminMessage, BootstrapMessage, DurableState, Hello, PeerMessage, ProcessId

@@ -25,7 +25,7 @@ from huton.server.redis.server_state import ServerState
 from huton.server.redis.session import RedisSession
 from huton.sim.model.member import OutcomeCallback
 from huton.sim.options import SECOND
-from huton.sim.tcp.redis_client import redis_address
+from huton.sim.tcp.addresses import redis_address
 from huton.sim.tcp.streams import WINDOW_BYTES
 from huton.sim.violation import Violation
 from huton.statemachine import StateReader

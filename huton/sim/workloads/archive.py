@@ -19,8 +19,7 @@ from huton.archive.replay import replay_archive
 from huton.archive.shipper import Shipper, ShippingRules
 from huton.errors import CorruptRecord
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.sim.checks.state_machine import SnapshotEqualsReplay
-from huton.sim.checks.whole_state import WholeStateEqualsReplay
+from huton.replica.applier import AppliedState
 from huton.sim.option_types import MS
 from huton.sim.violation import Violation
 from huton.storage.interface import Identity, SnapshotReader, Storage
@@ -47,7 +46,7 @@ SILENT: Final = logging.Logger("simulated", logging.CRITICAL)  # noqa: LOG001  #
 
 
 class ArchiveWorkload:
-    """Starts a shipper in each process, and checks the archive.
+    """Starts a shipper in each process, and checks the archive. *compare* checks a restored state.
 
     Attributes:
         objects, listed: the content of each object in the archive, and what its name says.
@@ -55,7 +54,8 @@ class ArchiveWorkload:
         open: the number of serving members with a write that they have not shipped.
     """
 
-    def __init__(self, world: BaseWorld) -> None:
+    def __init__(self, world: BaseWorld, compare: Callable[[AppliedState], None]) -> None:
+        self._compare = compare
         self.objects: Final[dict[str, bytes]] = {}
         self.listed: Final[dict[str, Archived]] = {}
         self.begun_at = self.open = 0
@@ -139,8 +139,6 @@ class ArchiveWorkload:
             time_ms = run[0].time_ms + self.draw(run[-1].time_ms - run[0].time_ms + 1)
             position = catalog.last_until(time_ms)
             index = -1 if position is None else position.last
-        checks, member = self._world.checks, next(iter(self._world.members.values()))
-        data, whole = checks.find(SnapshotEqualsReplay), checks.find(WholeStateEqualsReplay)
         try:
             with replay_archive(
                 catalog,
@@ -152,9 +150,7 @@ class ArchiveWorkload:
                 state = replay.applied
         except CorruptRecord as error:
             raise Violation("archive", f"a restore at entry {index} and time {time_ms} failed: {error}") from None
-        if data is not None and whole is not None:
-            data.compare(member, state.index, state.overlay, "found in the archive")
-            whole.compare_restored("a restore from the archive has", state)
+        self._compare(state)
         if not (
             state.index == index if time_ms is None else self._is_last_entry_by(state.index, time_ms, run[-1].last)
         ):

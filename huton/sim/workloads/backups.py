@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 from huton.backend.submit import submit
 from huton.kv.backup_schedule import BackupCommand, ClaimBackup, RecordBackup, RecordBackupFailure, read_schedule
 from huton.kv.results import ChangeResult
-from huton.sim.checks.backup_schedule import BackupScheduleCheck
 from huton.sim.option_types import MS
+from huton.sim.process_backend import ProcessBackend
+from huton.sim.workloads.backup_check import BackupScheduleCheck
 from huton.sim.workloads.loop import LoopingClient
-from huton.sim.workloads.process import ProcessBackend
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember

@@ -18,8 +18,8 @@ from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.kv.machine import KeyValue
 from huton.sim.consistency.serializability import BucketKey, ObservedTransaction
 from huton.sim.options import MS
+from huton.sim.process_backend import ProcessBackend, ProcessDied, SimWriteBackend
 from huton.sim.rng import UINT32_RANGE
-from huton.sim.workloads.process import ProcessBackend, ProcessDied, SimWriteBackend
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

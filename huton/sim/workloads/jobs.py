@@ -1,4 +1,4 @@
-"""The workload for work queues: producers, workers and operators. ``huton.sim.checks.jobs`` checks what they do."""
+"""The clients of work queues. Their operations and their model are in ``huton.sim.workloads.queues``."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from huton.backend.submit import submit
 from huton.errors import NotUpgraded, RequestError
 from huton.kv.queues.commands import Settlement, TakeJobs
 from huton.kv.results import Delivery, TakeResult
-from huton.sim.checks.job_leases import JobLeaseCheck
 from huton.sim.options import MS
-from huton.sim.queues.api import ApiUser
-from huton.sim.queues.backend import FOREVER_NS, JobProcess
-from huton.sim.queues.commands import CommandUser, wait_for_jobs
 from huton.sim.workloads.locks import LockClient
+from huton.sim.workloads.queues.api import ApiUser
+from huton.sim.workloads.queues.backend import FOREVER_NS, JobProcess
+from huton.sim.workloads.queues.commands import CommandUser, wait_for_jobs
+from huton.sim.workloads.queues.lease_check import JobLeaseCheck
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

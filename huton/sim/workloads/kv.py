@@ -26,8 +26,8 @@ from huton.kv.commands import (
 from huton.kv.keyspace import get_entry
 from huton.replica import Answer, LocalReadReady
 from huton.sim.consistency.history import Operation
+from huton.sim.observation.scans import ScanRange, observe_scan
 from huton.sim.rng import UINT32_RANGE
-from huton.sim.workloads.scans import ScanRange, observe_scan
 from huton.sim.workloads.ttl import CLEAR_COMMAND, TTL_BUCKET, draw_ttl_command
 
 if TYPE_CHECKING:

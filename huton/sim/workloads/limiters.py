@@ -15,9 +15,9 @@ from huton.kv.coordination.rate_limits import Hit
 from huton.kv.coordination.semaphores import AcquirePermit, ForceReleasePermit, RenewPermit
 from huton.kv.results import ChangeResult, LockResult
 from huton.sim.options import MS, SECOND
+from huton.sim.process_backend import ProcessBackend, ProcessDied, ProcessSleeper
 from huton.sim.rng import UINT32_RANGE
 from huton.sim.workloads.locks import ACQUIRE_TIMEOUT_MAX_NS, LATE_WRITE_NUMBER, TTLS_NS, LockClient, run_in_background
-from huton.sim.workloads.process import ProcessBackend, ProcessDied, ProcessSleeper
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember

@@ -16,11 +16,11 @@ from huton.eventloop.coroutines import CallbackFuture, Coroutine
 from huton.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt, Renew, Set, TransactionCommand
 from huton.kv.conditions import LockHeld
 from huton.kv.results import LockResult
-from huton.sim.checks.long_commands import LongCommandsCheck
 from huton.sim.options import MS, SECOND
+from huton.sim.process_backend import PAUSE_POLL_NS, ProcessBackend, ProcessDied, ProcessSleeper, process_has_ended
 from huton.sim.rng import UINT32_RANGE
 from huton.sim.violation import Violation
-from huton.sim.workloads.process import PAUSE_POLL_NS, ProcessBackend, ProcessDied, ProcessSleeper, process_has_ended
+from huton.sim.workloads.long_commands_check import LongCommandsCheck
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

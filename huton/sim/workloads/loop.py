@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from huton.errors import NotUpgraded, RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.replica import Overtaken
-from huton.sim.workloads.process import ProcessDied
+from huton.sim.process_backend import ProcessDied
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -23,9 +23,9 @@ from huton.kv.scripts.operation import ScriptCall
 from huton.replica.channels import Publication
 from huton.replica.watchers import Watcher
 from huton.sim.options import MS
+from huton.sim.process_backend import ProcessBackend, ProcessDied, ProcessSleeper
 from huton.sim.tcp.redis_server import SimBackend
 from huton.sim.violation import Violation
-from huton.sim.workloads.process import ProcessBackend, ProcessDied, ProcessSleeper
 from huton.sim.workloads.subscriber_counts import subscribe_and_count
 
 if TYPE_CHECKING:

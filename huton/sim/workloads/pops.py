@@ -21,11 +21,11 @@ from huton.server.redis.handler import handle_connection
 from huton.server.redis.resp import encode
 from huton.server.redis.session import RedisSession
 from huton.sim.options import MS, SECOND
+from huton.sim.process_backend import ProcessSleeper, process_has_ended
 from huton.sim.rng import UINT32_RANGE
 from huton.sim.tcp.redis_server import SimBackend, make_server
 from huton.sim.violation import Violation
 from huton.sim.workloads.locks import LockClient
-from huton.sim.workloads.process import ProcessSleeper, process_has_ended
 from huton.statemachine import StateReader
 
 if TYPE_CHECKING:

@@ -20,9 +20,9 @@ from huton.kv.scripts.operation import NO_SCRIPT, ScriptCall
 from huton.kv.scripts.redis_api import EXTENDED_API_SINCE
 from huton.kv.scripts.store import digest
 from huton.replica import Overtaken
+from huton.sim.process_backend import ProcessBackend
 from huton.sim.violation import Violation
 from huton.sim.workloads.loop import LoopingClient
-from huton.sim.workloads.process import ProcessBackend
 from huton.sim.workloads.script_cases import (
     BUCKET,
     CASES,

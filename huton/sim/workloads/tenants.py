@@ -18,10 +18,11 @@ from huton.kv.results import CallResult
 from huton.replica import Replica
 from huton.replica.sessions.table import SESSION_OWNERS_SINCE
 from huton.rpc.server_protocol import RpcRequestHandler
-from huton.sim.app.arguments import Draw
-from huton.sim.app.remote import RemoteWriter
 from huton.sim.option_types import MS
 from huton.sim.violation import Violation
+from huton.sim.workloads.app.arguments import Draw
+from huton.sim.workloads.app.history import AppHistory
+from huton.sim.workloads.app.remote import RemoteWriter
 from huton.wire.rpc import EndSession, WriteRequest
 
 if TYPE_CHECKING:
@@ -67,7 +68,7 @@ class TenantClient:
             await self._pause()
             if world.now >= world.ends_at:
                 return
-            store = world.checks.run_state.app_history.states[-1]
+            store = world.checks.run_state.shared(AppHistory).states[-1]
             draw = Draw(world.rng, ("tenant", self.name, self._count), store, SESSION_OWNERS_SINCE)
             member = world.members[draw.choice(world.serving_members())]
             # The seed makes the command unique, as the checks require.

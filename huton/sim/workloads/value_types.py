@@ -12,10 +12,11 @@ from huton.kv.limits import RAISED_LIMITS_SINCE
 from huton.kv.redis.calls import Call
 from huton.kv.redis.command_table import CALLS_SINCE
 from huton.replica import Answer
-from huton.sim.checks.value_model import ValueModelCheck
-from huton.sim.datatypes.actions import GROUPS, Actor
-from huton.sim.datatypes.generator import CommandGenerator
 from huton.sim.model.member import RequestOutcome
+from huton.sim.workloads.app.history import AppHistory
+from huton.sim.workloads.datatypes.actions import GROUPS, Actor
+from huton.sim.workloads.datatypes.check import ValueModelCheck
+from huton.sim.workloads.datatypes.generator import CommandGenerator
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -88,7 +89,7 @@ class CollectionClient:
         world, data, called_at = self._world, encode_command(command), self._world.now
         if not isinstance(command, Call):
             # Only a call is unique, by its seed. This entry tells the other checks to skip the command.
-            world.checks.run_state.app_history.submitted[data] = False
+            world.checks.run_state.shared(AppHistory).submitted[data] = False
 
         def finish(outcome: RequestOutcome) -> None:
             result = outcome.result if isinstance(outcome, Answer) else None

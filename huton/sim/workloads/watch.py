@@ -16,15 +16,15 @@ from huton.backend.waiting.watch_cursor import WatchCursor
 from huton.errors import RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.replica.watchers import Watcher
-from huton.sim.app.model import BUCKETS
+from huton.sim.observation.watch_model import WatchModel
 from huton.sim.options import MS
+from huton.sim.process_backend import ProcessBackend, ProcessDied
 from huton.sim.rng import UINT32_RANGE
+from huton.sim.workloads.app.model import BUCKETS
 from huton.sim.workloads.bank import BANKS
 from huton.sim.workloads.cache import CACHE_BUCKET
 from huton.sim.workloads.kv import BUCKET
-from huton.sim.workloads.process import ProcessBackend, ProcessDied
 from huton.sim.workloads.ttl import TTL_BUCKET
-from huton.sim.workloads.watch_model import WatchModel
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

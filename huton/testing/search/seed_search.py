@@ -9,7 +9,7 @@ from typing import Any, Final, Literal
 import attrs
 
 from huton.sim.explain import Recording
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.mutation.score import cpu_seconds
 from huton.sim.shrink.oracle import ddmin
 from huton.sim.world import World

@@ -17,7 +17,7 @@ from huton.sim.explain import Recording
 from huton.sim.explain.format_commands import format_outcome, format_value
 from huton.sim.explain.format_steps import format_fault
 from huton.sim.explain.recording import RecordedRequest
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.options import MS, SECOND
 from huton.sim.viewer.data import find_commits
 from huton.testing.calls import Call, SourceLine

@@ -16,7 +16,7 @@ from huton.kv.results import CallResult, FailureResult, TransactionResult
 from huton.kv.scripts.operation import ScriptCall
 from huton.raft.types import DATA_VERSION
 from huton.replica.sessions.encoding import NO_SESSION, encode_batch
-from huton.sim.datatypes.generator import BUCKETS, UNIX_TIME_NS
+from huton.sim.workloads.datatypes.generator import BUCKETS, UNIX_TIME_NS
 from huton.statemachine import ApplyContext
 from huton.wire.forwarding import WriteOutcome
 from tests.released.log.replay import Entry, Member, Section, to_pieces

@@ -26,7 +26,7 @@ from huton.kv.values.strings import SetWithOptions
 from huton.raft.cluster_clock import GAP_NS_MAX
 from huton.raft.types import DATA_VERSION
 from huton.replica.sessions.encoding import REGISTER_SESSION, encode_command, encode_open_client_session
-from huton.sim.datatypes.generator import BUCKETS, KEYS, SYNTAX, CommandGenerator, command_names
+from huton.sim.workloads.datatypes.generator import BUCKETS, KEYS, SYNTAX, CommandGenerator, command_names
 from tests.lua.programs import Generator, mutate
 from tests.released.log.inventory import lua_functions
 from tests.released.log.recorder import BUCKET, SECOND, WAYS, Recorder, call, encode, has_failed, multi, script, section

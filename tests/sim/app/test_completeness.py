@@ -17,14 +17,14 @@ from huton.kv.conditions import Condition
 from huton.kv.queries import Query
 from huton.kv.redis.command_table import TABLE
 from huton.server.redis.command_table import listed_commands
-from huton.sim.app.arguments import ARGUMENTS, FIELDS
-from huton.sim.app.client import METHODS
-from huton.sim.app.commands import CONDITIONS, OPERATIONS
-from huton.sim.app.model import BucketModel
-from huton.sim.app.redis import REDIS_COMMANDS
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.mix import ROTATIONS
 from huton.sim.options import SECOND
+from huton.sim.workloads.app.arguments import ARGUMENTS, FIELDS
+from huton.sim.workloads.app.client import METHODS
+from huton.sim.workloads.app.commands import CONDITIONS, OPERATIONS
+from huton.sim.workloads.app.model import BucketModel
+from huton.sim.workloads.app.redis import REDIS_COMMANDS
 from huton.sim.world import World
 
 OTHER_METHODS: Final = {

@@ -29,9 +29,9 @@ from huton.sim.checks.acked_entries import AckedEntriesRetained
 from huton.sim.checks.clients import ReadYourWritesCheck
 from huton.sim.checks.counters import CounterAccuracy
 from huton.sim.checks.expiry import SweptUnderLoad
-from huton.sim.checks.liveness import LIVENESS_CHECKS
 from huton.sim.checks.queue_bounds import QueueBounds
 from huton.sim.checks.state_machine import EqualStates
+from huton.sim.liveness import LIVENESS_CHECKS
 from huton.sim.model.member import SimMember
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate

@@ -7,16 +7,16 @@ import pytest
 
 from huton.kv import expiry
 from huton.replica import Send
+from huton.sim.base_check import blames_clocks
 from huton.sim.checks.exemptions import FailureCauses
-from huton.sim.checks.locks import blames_clocks
-from huton.sim.checks.long_commands import LongCommandsCheck
+from huton.sim.fault_kinds import Fault
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.faults.inject import inject_fault
-from huton.sim.faults.kinds import Fault
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate
 from huton.sim.schedule import change_schedule, read_schedule
 from huton.sim.violation import Violation
+from huton.sim.workloads.long_commands_check import LongCommandsCheck
 from huton.sim.world import World
 from huton.wire import OutcomeStatus, WriteAnswers, WriteOutcome
 

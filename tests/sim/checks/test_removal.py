@@ -9,7 +9,7 @@ from huton.kv.commands import encode_command
 from huton.kv.values.strings import Set
 from huton.raft.events import ChangeMembers
 from huton.raft.types import DATA_VERSION, Member, MemberRole
-from huton.sim.checks import liveness
+from huton.sim import liveness
 from huton.sim.schedule import SECOND
 from huton.sim.world import World
 from tests.sim.worlds import calm_schedule

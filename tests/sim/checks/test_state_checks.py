@@ -17,8 +17,8 @@ from huton.sim.checks.cluster_time import ClusterTimeCheck
 from huton.sim.checks.counters import CounterAccuracy
 from huton.sim.checks.sessions import ENDED, SessionConsistency, SessionModel
 from huton.sim.model.clock import SimClock
+from huton.sim.observation.scans import ScanRange, observe_scan
 from huton.sim.workloads.kv import BUCKET
-from huton.sim.workloads.scans import ScanRange, observe_scan
 from huton.sim.world import World
 from huton.wire import OutcomeStatus, WriteOutcome
 from tests.sim.checks.running_world import (

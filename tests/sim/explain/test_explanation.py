@@ -34,12 +34,12 @@ from huton.kv.conditions import (
 from huton.raft.types import Configuration, Member, MemberRole, NodeId
 from huton.replica.sessions.encoding import REGISTER_SESSION, encode_batch
 from huton.sim.checks import CHECKS
-from huton.sim.checks.liveness import LIVENESS_CHECKS
 from huton.sim.explain import all_sentences, explain_run, record_run
 from huton.sim.explain.explanation import MESSAGES_MAX, PASSING_RUN_LINES_MAX, StoryLine, _shorten, guarantee_of
 from huton.sim.explain.format_commands import format_entry_data, format_evidence, format_value
 from huton.sim.explain.format_steps import FAULT_TEMPLATES, format_fault
-from huton.sim.faults.kinds import FAULTS, Fault
+from huton.sim.fault_kinds import FAULTS, Fault
+from huton.sim.liveness import LIVENESS_CHECKS
 from huton.sim.schedule import read_schedule
 
 SIMULATOR = Path(__file__).parents[3] / "huton/sim"

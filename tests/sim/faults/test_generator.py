@@ -7,8 +7,8 @@ from functools import cache
 import attrs
 import pytest
 
+from huton.sim.fault_kinds import COMPARISON_FAULTS
 from huton.sim.faults.generator import draw_schedule
-from huton.sim.faults.kinds import COMPARISON_FAULTS
 from huton.sim.options import SECOND, TIERS, Options
 from huton.sim.profile import PROFILE_NAMES, load_profile
 from huton.sim.schedule import FAULTS, TIER_BY_FAULT, Schedule

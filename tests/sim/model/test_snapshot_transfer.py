@@ -14,8 +14,8 @@ from huton.raft.events import SnapshotReceived, SnapshotSent
 from huton.raft.state import RaftState
 from huton.raft.types import RaftStatus, Term
 from huton.replica import Effect, Event
+from huton.sim.base_check import Check
 from huton.sim.checks import Violation
-from huton.sim.checks.base import Check
 from huton.sim.checks.redundant_sends import SnapshotNeeded
 from huton.sim.model.member import SimMember
 from huton.sim.model.snapshot_transfer import CHUNK_COUNT

@@ -17,13 +17,13 @@ from click.testing import CliRunner
 import huton
 from huton.sim.__main__ import main
 from huton.sim.checks import CHECKS
-from huton.sim.checks.liveness import LIVENESS_CHECKS
+from huton.sim.liveness import LIVENESS_CHECKS
 from huton.sim.mutation.mutants import MutantEdit, NoCheckout, find_mutants, mutated_sources, read_mutant
 from huton.sim.mutation.score import SAVED_SCHEDULES_DIR, MutantResult, MutationResults
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate
 from huton.sim.schedule import write_schedule
-from huton.sim.workloads.table import WORKLOADS
+from huton.sim.workload_table import WORKLOADS
 from tests.sim.worlds import calm_schedule
 
 MUTANTS = Path(__file__).parents[2] / "mutants"

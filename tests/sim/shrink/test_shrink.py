@@ -14,7 +14,7 @@ from huton.sim.__main__ import main
 from huton.sim.campaign import CampaignConfig
 from huton.sim.checks.monotonic import MonotonicTerm
 from huton.sim.explain import record_run
-from huton.sim.faults.kinds import Fault, Trigger
+from huton.sim.fault_kinds import Fault, Trigger
 from huton.sim.options import SECOND
 from huton.sim.runner import EVENTS_PER_TIME_CHECK, run_world, simulate
 from huton.sim.schedule import Schedule, read_schedule, write_schedule

@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from huton.rpc.failover import Failover
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate
 from huton.sim.schedule import Schedule

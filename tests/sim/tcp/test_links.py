@@ -10,10 +10,12 @@ from huton.server.redis.session import RedisSession
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import MS, SECOND, WorkloadOptions
 from huton.sim.runner import RunReport, simulate
-from huton.sim.tcp import redis_client, redis_server
+from huton.sim.tcp import redis_server
+from huton.sim.tcp.addresses import redis_address
 from huton.sim.tcp.member import TcpNetwork
 from huton.sim.tcp.streams import SimSocket
 from huton.sim.workloads.kv import KeyValueClient
+from huton.sim.workloads.remote import redis_client
 from huton.sim.world import World
 from tests.sim.worlds import calm_schedule, with_faults
 
@@ -130,7 +132,7 @@ def test_idle_redis_client_receives_a_pushed_message(monkeypatch: pytest.MonkeyP
         (session,) = (session for session in sessions if session.name == b"me")
         session.push_message(b"news")
 
-    world.call_later(SECOND, lambda: streams.connect("me", redis_client.redis_address("n1"), made, pytest.fail))
+    world.call_later(SECOND, lambda: streams.connect("me", redis_address("n1"), made, pytest.fail))
     world.call_later(2 * SECOND, tell)
     world.run()
 

@@ -12,7 +12,7 @@ import pytest
 from huton.raft.types import DATA_VERSION
 from huton.sim.checks import CHECKS, Check
 from huton.sim.explain.explanation import GUARANTEES
-from huton.sim.faults.kinds import Fault
+from huton.sim.fault_kinds import Fault
 from huton.sim.mix import MIX, fresh_schedule
 from huton.sim.mutation.mutants import find_mutants
 from huton.sim.options import SECOND, Options, WorkloadOptions
@@ -20,7 +20,7 @@ from huton.sim.runner import simulate
 from huton.sim.schedule import Schedule
 from huton.sim.scripted_events import client_exists
 from huton.sim.shrink.simplify_options import with_option
-from huton.sim.workloads.table import WORKLOADS, Workload
+from huton.sim.workload_table import WORKLOADS, Workload
 from huton.sim.world import World
 
 ROOT = Path(__file__).parents[3]
