@@ -59,7 +59,8 @@ class PopConservation(Check):
         ledger = world.workloads_of(PopClient)[0].ledger
         for name, server in ledger.processes.items():
             unconfirmed = server.unconfirmed - server.server.deliveries.abandoned_count
-            if unconfirmed > 0 and not server.has_ended:
+            # With the production TTL, a broker holds a receipt for longer than a run lasts.
+            if unconfirmed > 0 and not server.has_ended and world.options.limits.receipt_ttl:
                 yield f"{name} has not confirmed {unconfirmed} pops that it has delivered"
         stored: Counter[bytes] = Counter()
         for entry in scan(state, POP_BUCKET, b""):
