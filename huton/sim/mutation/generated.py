@@ -8,7 +8,7 @@ a run reaches it. It omits assertions, the arguments of ``raise``, and operands 
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from copy import deepcopy
 from itertools import takewhile
 from pathlib import Path
@@ -136,12 +136,12 @@ def _find_places(node: ast.AST, *, in_function: bool) -> Iterator[tuple[ast.Bool
 # ------------------------------------------------------------------ probes
 
 
-def probed_source(file: str) -> str:
-    """Return the module *file* with a call into ``expression_probes`` for each of its mutants."""
+def probed_source(file: str, names: Container[str]) -> str:
+    """Return the module *file* with a call into ``expression_probes`` for each of its mutants in *names*."""
     tree = _parse(file)
     conditions = _find_conditions(tree)
 
-    mutants = _mutants_of(file, tree)
+    mutants = [mutant for mutant in _mutants_of(file, tree) if mutant.name in names]
     remainders = [_remainder(mutant) for mutant in mutants]
     for mutant, remainder in zip(mutants, remainders, strict=True):
         node, part, name = mutant.expression, mutant.part, ast.Constant(mutant.name)

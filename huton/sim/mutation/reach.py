@@ -22,8 +22,8 @@ from huton.sim.mix import fresh_schedule, fresh_settings
 from huton.sim.mutation.expression_probes import DIFFERENCES
 from huton.sim.mutation.generated import GeneratedMutant, probed_source
 from huton.sim.mutation.mutants import package_copy
-from huton.sim.mutation.score import CopyFailed, cpu_seconds, run_in_copy
-from huton.sim.runner import simulate
+from huton.sim.mutation.score import CopyFailed, cpu_seconds, fails_without_mutant, run_in_copy
+from huton.sim.runner import REAL_NODE_PROFILE, simulate
 from huton.system import IS_WINDOWS
 
 __all__ = ["ProbedRun", "Verdict", "probe_campaign", "try_mutant"]
@@ -75,7 +75,10 @@ class Verdict:
 
 def probe_campaign(mutants: Sequence[GeneratedMutant], first_seed: int, budget: int, jobs: int) -> list[ProbedRun]:
     """Run the seeds from *first_seed* on with probes for *mutants*, until they have taken *budget* events."""
-    sources = {Path("huton", file): probed_source(file) for file in dict.fromkeys(mutant.file for mutant in mutants)}
+    names = dict.fromkeys(mutant.name for mutant in mutants)
+    sources = {
+        Path("huton", file): probed_source(file, names) for file in dict.fromkeys(mutant.file for mutant in mutants)
+    }
     known: dict[int, ProbedRun] = {}
     runs: list[ProbedRun] = []
     with package_copy(sources) as directory, ThreadPoolExecutor(jobs) as pool:
@@ -109,6 +112,13 @@ def try_mutant(mutant: GeneratedMutant, campaign: Sequence[ProbedRun], effort: i
                 raise
             return Verdict(mutant, len(runs), finished + 1, "progress", runs[finished].seed)
     last = tried[-1]
+    # Probes can move the preemptions of real nodes, so the probed run does not prove that the real code passes.
+    if (
+        last.check
+        and fresh_settings(last.seed)[0] == REAL_NODE_PROFILE
+        and fails_without_mutant(fresh_schedule(last.seed))
+    ):
+        return try_mutant(mutant, [run for run in campaign if run.seed != last.seed], effort)
     return Verdict(mutant, len(runs), len(tried), last.check, last.seed if last.check else None)
 
 
