@@ -85,6 +85,7 @@ class LimitOptions:
     first_changes: int = _limit("FIRST_CHANGES_MAX", "replica.applier")
     sequence_gap: int = _limit("SEQUENCE_GAP_MAX", "replica.sessions.table")
     follower_commit_writes: int = _limit("FOLLOWER_COMMIT_WRITES_MAX", "replica.requests.router")
+    scan_slice_bytes: int = _limit("SLICE_BYTES", "replica.comparison.scan")
     held_bytes: int = _limit("HELD_BYTES_MAX", "replica.outbox.thrifty")
     # The Raft core
     waiting_reads: int = _limit("READS_MAX", "raft.reads", "sim.checks.queue_bounds")

@@ -44,26 +44,29 @@ def _short_runs(tier: str, runs_by_profile: dict[str, int]) -> list[Rotation]:
 
 # fmt: off
 ROTATIONS: Final = (
-    # Raft and storage: 1,500 events per run. Their bugs need rare timing, and therefore many runs.
+    # Raft and storage: 2,000 events per run. Their bugs need rare timing, and therefore many runs.
     *_short_runs("core", {
-        "elections": 32, "reconfigurations": 36, "full-disks": 26, "versions": 16, "catch-ups catch-ups divergence": 12,
-        "moments": 16, "restarts": 14, "tails": 10, "recoveries": 9, "mixed-elections": 5, "members": 2, "downtime": 14,
-        "duplicates": 16, "overlaps": 22, "alone": 8,
+        "elections": 22, "reconfigurations": 24, "full-disks": 18, "versions": 10, "catch-ups": 10, "divergence": 10,
+        "moments": 10, "restarts": 9, "tails": 7, "recoveries": 6, "mixed-elections": 4, "members": 4, "downtime": 12,
+        "duplicates": 10, "overlaps": 12, "alone": 8,
     }),
     # The API: 6,000 events per run. Most of its bugs show in the first few runs that use the feature.
     *_short_runs("core", {
-        "apps": 10, "jobs": 7, "leases": 6, "sessions": 10, "collections": 4, "caches": 6, "messages": 5, "floods": 3,
-        "limiters": 5, "scripts": 4, "backups": 4, "pops": 5, "long-commands": 5, "all-features": 20, "deployments": 3,
-        "archives": 6,
+        "apps": 10, "jobs": 6, "leases": 5, "sessions": 8, "collections": 4, "caches": 5, "messages": 5, "floods": 4,
+        "limiters": 5, "scripts": 4, "backups": 4, "pops": 3, "long-commands": 7, "all-features": 5, "deployments": 5,
+        "archives": 10,
     }),
-    *_short_runs("wire", {"reconnects": 14, "remote-clients": 7, "full-disks": 4, "moments": 3, "failover": 2}),
+    *_short_runs("wire", {"reconnects": 12, "remote-clients": 4, "full-disks": 3, "moments": 3, "failover": 1}),
     # The production node, with its threads and files: 4,000 events per run.
-    Rotation("core", 4 * SECOND, ("real-node",), 26),
+    Rotation("core", 4 * SECOND, ("real-node",), 16),
     # Long runs under load: 20,000 events per run.
-    Rotation("core", 10 * SECOND, DEFAULT_PROFILES, 2),
-    Rotation("wire", 10 * SECOND, ("moves", "swarm", "flaky-net", "disk", "programs", "churn"), 2),
+    Rotation("core", 10 * SECOND, DEFAULT_PROFILES, 1),
+    Rotation("wire", 10 * SECOND, ("moves", "swarm", "flaky-net", "disk", "programs", "churn"), 1),
 )
-"""The parts of the mix. One cycle takes about a million events, which is the budget of the fresh mutation score."""
+"""The parts of the mix. One cycle takes about a million events, which is the budget of the mutation scores.
+
+Each profile of short runs has at least three runs in a cycle, except "failover", whose runs take 40,000 events.
+"""
 # fmt: on
 
 

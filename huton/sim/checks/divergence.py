@@ -10,6 +10,7 @@ from huton.raft.types import RecoveredState, Snapshot
 from huton.replica import Event, Receive, StatesDiffer
 from huton.replica.rolling_hash import HASH_MASK
 from huton.sim.base_check import Check
+from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.statemachine import StateReader
 from huton.wire import PeerMessage
@@ -75,9 +76,26 @@ class DivergenceCheck(Check):
 
     def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
         self._check_alerts(member)
+        self._check_verdict(member)
 
     def on_event(self, member: SimMember, state: RaftState, event: Any) -> None:
         self._check_alerts(member)
+
+    def _check_verdict(self, member: SimMember) -> None:
+        """Check the arithmetic of majorities, and that the comparison's conclusions fit together."""
+        assert member.replica is not None
+        comparison, raft = member.replica.comparison, member.replica.raft
+        ids = [each.id for each in raft.state.configuration.members]
+        for size in range(len(ids) + 1):
+            is_majority = size > 1 and is_quorum(raft.state.configuration, ids[:size])
+            if comparison.is_majority(ids[:size]) and not is_majority:
+                raise self.violation(f"{member.name} takes {size} of its {len(ids)} members for a majority")
+        if comparison.agreed_index > raft.applied:
+            raise self.violation(f"{member.name} claims agreement at entry {comparison.agreed_index}, which it lacks")
+        if comparison.is_copy_in_doubt and not comparison.is_copy:
+            raise self.violation(f"{member.name} doubts a state that is not a copy")
+        if not self._holders and (comparison.differing or comparison.is_disputed):
+            raise self.violation(f"{member.name} disputes a state, although no difference exists")
 
     def _check_alerts(self, member: SimMember) -> None:
         for holders in self._holders.values():

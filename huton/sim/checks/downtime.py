@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from huton.raft.cluster_clock import TOLERANCE_NS
 from huton.raft.effects import Persist
 from huton.raft.quorum import vote_result
 from huton.raft.state import RaftState
 from huton.raft.types import Index, Term
+from huton.replica import Event, Receive
 from huton.sim.base_check import Check
 from huton.sim.options import MS
-from huton.sim.run_state import RunState
+from huton.sim.run_state import ObservedRaftState, RunState
+from huton.storage.interface import ClockRecord
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -58,6 +62,22 @@ class DowntimeCheck(Check):
                 raise self.violation(f"{member.name} counts {previous_lag - lag} ns too much at entry {index}")
             if counted and lag > previous_lag + LOSS_NS_MAX and not self._may_lose(index - 1):
                 raise self.violation(f"{member.name} loses {lag - previous_lag} ns of downtime at entry {index}")
+
+    def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
+        """Check that a restart at this moment would know the member's estimate of cluster time."""
+        clock = state.clock
+        if not self._is_enabled:
+            if state.counts_downtime:
+                raise self.violation(f"{member.name} counts downtime, although that is turned off")
+        elif state.counts_downtime and clock.term and clock.offset is not None and type(event) is Receive:
+            record = msgspec.msgpack.decode(member.storage.clock, type=ClockRecord) if member.storage.clock else None
+            if (
+                record is None
+                or (record.term, record.steady_since) != (clock.term, clock.steady_since)
+                or abs(record.offset - clock.offset) > TOLERANCE_NS
+                or abs(record.wall_offset + member.clock.wall_offset - clock.offset) > TOLERANCE_NS
+            ):
+                raise self.violation(f"{member.name} has stored {record}, but its clock is {clock}")
 
     def _may_gain(self, leader: SimMember, state: RaftState, gain_ns: int) -> bool:
         """Return whether wrong wall clocks excuse that cluster time has gained *gain_ns* on real time."""

@@ -103,11 +103,15 @@ class Drills(Check):
             ack(term=term, round=state.round, index=Index(last + 1)),
             ack(term=term, round=state.round + 1, index=last),
             ack(term=Term(huge), round=state.round, index=last),
+            ack(term=term, round=state.round, index=Index(huge), success=False),
             PreVoteReply(term=term, granted=False, removed_at=Index(huge)),
         ]
         for message in messages:
             if validate_message(state, message) is None:
                 raise self.violation(f"a leader with {last} entries accepts {message} in round {state.round}")
+        # This may answer a message from an earlier term, in which the leader's log was longer.
+        if validate_message(state, late := ack(term=term, round=state.round, index=Index(last + 1), success=False)):
+            raise self.violation(f"a leader with {last} entries takes {late} for corrupt")
         for sent_in, snapshot_term, time in ((huge, 1, 0), (1, 2, 0), (1, 1, huge)):
             snapshot = Snapshot(last, Term(snapshot_term), time, state.configuration)
             if validate_snapshot(state, SnapshotReceived(state.id, Term(sent_in), snapshot, 0)) is None:

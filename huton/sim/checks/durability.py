@@ -13,11 +13,11 @@ from huton.raft.effects import Persist, SendSnapshot
 from huton.raft.events import ChangeMembers, PeerRestarted, Persisted, SnapshotSent, Timeout
 from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply, RequestVote, RequestVoteReply
 from huton.raft.state import RaftState, ReadRound
-from huton.raft.types import LEADER, Configuration, EntryKind, HardState, Index, NodeId, RecoveredState, Term
-from huton.replica import Receive, Send
+from huton.raft.types import LEADER, Configuration, EntryKind, HardState, Index, NodeId, RecoveredState, Role, Term
+from huton.replica import Event, Receive, Send
 from huton.sim.base_check import Check
 from huton.sim.reference_quorum import is_quorum
-from huton.sim.run_state import RunState
+from huton.sim.run_state import ObservedRaftState, RunState
 from huton.storage.layout import (
     ID_BYTES,
     checksum_salt,
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 __all__ = [
     "AckDurable",
     "AckMatchesLeader",
+    "AppliedInDurableTerm",
     "CommitDurable",
     "DurableIndexOnDisk",
     "MatchDurable",
@@ -78,6 +79,38 @@ class TermDurable(Check):
             raise self.violation(
                 f"{member.name} sent a message in term {sent_term}, but restarted in term {recovered.hard_state.term}"
             )
+
+
+class AppliedInDurableTerm(Check):
+    """A member applies an entry only once the term in which it has learned of the commit is on its disk.
+
+    A checkpoint could otherwise survive a crash that loses the term, and conflict with an earlier leader's log.
+    """
+
+    name = "term-durable"
+    source = "rule R7"
+
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        # Per member, each commit that it has learned of in an unsynced term: the previous commit index, and the term.
+        self._early_commits: dict[str, list[tuple[Index, Term]]] = {}
+
+    def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
+        self._early_commits[member.name] = []
+
+    def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
+        durable, commits = member.storage.durable_hard_state.term, self._early_commits[member.name]
+        if durable >= state.current_term:
+            commits.clear()
+            return
+        # A candidate may have learned of the commit before it started its term, in the same step.
+        if state.commit_index > previous.commit_index and state.role is Role.FOLLOWER:
+            commits.append((previous.commit_index, state.current_term))
+        for index, term in commits:
+            if state.applied > index and term > durable:
+                raise self.violation(
+                    f"{member.name} applies entry {state.applied} in term {term}, but its disk has term {durable}"
+                )
 
 
 class DurableIndexOnDisk(Check):

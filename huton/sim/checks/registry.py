@@ -30,6 +30,7 @@ from huton.sim.checks.drills import Drills
 from huton.sim.checks.durability import (
     AckDurable,
     AckMatchesLeader,
+    AppliedInDurableTerm,
     CommitDurable,
     DurableIndexOnDisk,
     MatchDurable,
@@ -57,8 +58,10 @@ from huton.sim.checks.membership import (
     ReplicatesOnlyToMembers,
     SingleConfigurationChange,
 )
+from huton.sim.checks.message_drills import MessageDrills
 from huton.sim.checks.message_validation import ValidMessagesAccepted
 from huton.sim.checks.monotonic import IndexOrder, MonotonicCommit, MonotonicMatch, MonotonicTerm
+from huton.sim.checks.pacing import PacingRules
 from huton.sim.checks.pops import PopConservation
 from huton.sim.checks.queue_bounds import BoundedReadRetries, QueueBounds, WritesRequeuedOnDisconnect
 from huton.sim.checks.raft_rules import (
@@ -122,6 +125,7 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     LeadershipTransferCheck,
     LegacyPreVote,
     TermDurable,
+    AppliedInDurableTerm,
     OnlyCandidatesRequestVotes,
     PreVoteWon,
     VoteDecision,
@@ -205,8 +209,10 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     RestartWouldBeAdmitted,
     RaftStateRules,
     RaftStepRules,
+    PacingRules,
     RetryRules,
     Drills,
+    MessageDrills,
     DivergenceCheck,
     CoverageProbes,
     SituationProbes,

@@ -85,6 +85,7 @@ class LimiterClient(LockClient):
             if lease.fence and again % 4 == 1 and command.ttl < PAUSE_MAX_NS:
                 # The holder stalls until its permit has expired, and then continues as if it still held the permit.
                 await sleeper.wake_at(sleeper.now() + command.ttl)
+                self._expect_not_held(lease, "after a whole TTL without a renewal")
                 await submit(backend, RenewPermit(name, token, lease.fence), LockResult)
                 await self._guarded_write(backend, LockHeld(name, lease.fence), LATE_WRITE_NUMBER)
             elif lease.fence:

@@ -140,6 +140,7 @@ class LockClient:
         token = b"%s.%d" % (self.name.encode(), self._count)
         command = Acquire(LOCK_NAMES[name % 3], token, TTLS_NS[ttl % 3], member.name, self.name, waits % 4 > 0)
         lease = local_lease(backend, sleeper, command)
+        self._expect_not_held(lease, "before it is acquired")
         if earlier_attempt % 3 == 0 and backend.data_version >= COMMAND_SINCE[AcquireAttempt]:
             self._spawn(
                 self._attempt_on_other_member(command, LATE_WRITE_DELAY_MAX_NS * late_by // UINT32_RANGE, member_draw)
@@ -176,10 +177,15 @@ class LockClient:
             if not (isinstance(error, Overloaded) and world.options.limits.lock_waiters):
                 world.report_unserved(self.name, called_at, type(error).__name__, is_write=True)
         lease.end()
+        self._expect_not_held(lease, "after it has ended")
         if abandon % 8 == 0 and not world.healed:
             self.abandoned_tokens[token] = None
         else:
             await self._release(lease, token)
+
+    def _expect_not_held(self, lease: LockLease, when: str) -> None:
+        if lease.is_held:
+            raise Violation("lock-told", f"{self.name} is told that its lease is held {when}")
 
     async def _release(self, lease: LockLease, token: bytes) -> None:
         """Release *lease*. If the process crashes meanwhile, the lock may stay held until it expires."""

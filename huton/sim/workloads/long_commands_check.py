@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from huton.raft.state import RaftState
+from huton.replica import Event
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
@@ -44,6 +45,20 @@ class LongCommandsCheck(Check):
         for time, command, result in self.run_state.predictions:
             if time < self._applied_until and (time, command, result) not in self._applied:
                 raise self.violation(f"a member predicted {result!r} for {command!r} at time {time}, which is wrong")
+
+    def on_step(self, member: SimMember, state: RaftState, event: Event) -> None:
+        """Check what the member tells its callers about delays. They wait longer for a lease or a reply if so."""
+        replica, now = member.replica, member.now()
+        if replica is None:
+            return
+        long_entries = replica.long_entries
+        is_delaying = long_entries.is_delaying(now)
+        if replica.is_applying and long_entries.due_at is None:
+            raise self.violation(f"{member.name} applies a long entry, but lets requests time out")
+        if is_delaying != (long_entries.due_at is not None and replica.contact.is_in_contact(now)):
+            raise self.violation(f"{member.name} must report a delay exactly during long work, while it is in contact")
+        if (long_entries.is_only_delay(now) and not is_delaying) or long_entries.was_delayed_since(now + 1):
+            raise self.violation(f"{member.name} reports a delay that does not exist")
 
     def on_elected(self, member: SimMember, state: RaftState) -> None:
         if self._applied:

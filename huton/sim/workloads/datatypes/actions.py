@@ -6,6 +6,7 @@ The simulator and ``tests/kv/test_value_model.py`` both use this module, and app
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final
 
 from huton.errors import CommandFailed
@@ -19,6 +20,7 @@ from huton.kv.scratch import ScratchState
 from huton.kv.transactions import evaluate_reads, is_read_only
 from huton.kv.trees.audit import audit_collections
 from huton.sim.workloads.datatypes.generator import BUCKETS, KEYS, UNIX_TIME_NS, CommandGenerator
+from huton.sim.workloads.datatypes.invalid import MALFORMED_COMMANDS
 from huton.sim.workloads.datatypes.observer import check_command, check_reply, read_value
 from huton.sim.workloads.datatypes.store import STATE, Mismatch, Store
 from huton.statemachine import StateReader
@@ -107,6 +109,8 @@ class Actor:
         This costs no events, so it lets a run reach many more combinations of a command and its data than the log can.
         """
         self._trials += 1
+        if self._trials == 1:
+            _try_malformed_commands(state)
         expiries = [value.expiry for value in store.buckets[bucket].values()]
         soon = [expiry for expiry in expiries if 0 < expiry - state.cluster_time <= LATER_NS_MAX]
         is_later = bool(soon) and self._trials % LATER_TRIAL_EVERY == 0
@@ -122,6 +126,7 @@ class Actor:
             except CommandFailed as error:
                 reply = FailureReply(error_text(error))
             store = check_reply(store, bucket, call.words, reply, time)
+        _try_truncated_command(scratch, call)
         for key in {**before.buckets[bucket], **store.buckets[bucket]}:
             if (value := store.find(bucket, key, time)) != before.find(bucket, key, time):
                 record = get_record(scratch, bucket, key)
@@ -201,6 +206,20 @@ class _Scan:
         if self.cursor == b"0" and self._missing:
             raise Mismatch(f"a scan of the {self.type} {self.key!r} ends without the elements {self._missing}")
         return page
+
+
+def _try_malformed_commands(state: StateReader) -> None:
+    for words in MALFORMED_COMMANDS:
+        with suppress(CommandFailed):
+            reply = evaluate_call(Call(BUCKETS[0], words, UNIX_TIME_NS), ScratchState(state))
+            raise Mismatch(f"{words} must fail, but returns {reply!r}")
+
+
+def _try_truncated_command(state: StateReader, call: Call) -> None:
+    """Without its last words, *call* may succeed or fail, but must raise no other exception."""
+    for length in range(max(1, len(call.words) - 2), len(call.words)):
+        with suppress(CommandFailed):
+            evaluate_call(Call(call.bucket, call.words[:length], UNIX_TIME_NS), ScratchState(state))
 
 
 def _read(state: StateReader, store: Store, bucket: bytes, words: tuple[bytes, ...], seed: int = 0) -> object:

@@ -7,7 +7,7 @@ from typing import Final
 
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX, KEY_BYTES_MAX
 
-__all__ = ["INVALID_COMMANDS", "REFUSED_COMMANDS"]
+__all__ = ["INVALID_COMMANDS", "MALFORMED_COMMANDS", "REFUSED_COMMANDS"]
 
 _LONG_KEY: Final = "HSET " + "k" * (KEY_BYTES_MAX + 1) + " field value"
 
@@ -58,3 +58,23 @@ INVALID_COMMANDS: Final[Mapping[tuple[bytes, ...], str]] = {
 
 REFUSED_COMMANDS: Final = (tuple(_LONG_KEY.encode().split()),)
 """Those that Redis would run, and that therefore abort a transaction."""
+
+MALFORMED_COMMANDS: Final = tuple(
+    tuple(command.encode().split())
+    for command in (
+        # An option of a related command.
+        *("ZDIFF 1 k WEIGHTS 1", "ZDIFF 1 k AGGREGATE SUM", "ZUNIONSTORE k 1 k WITHSCORES"),
+        *("ZRANGESTORE k k 0 1 WITHSCORES", "ZRANGEBYSCORE k 0 1 REV", "ZREVRANGE k 0 1 BYSCORE", "XTRIM k NOMKSTREAM"),
+        *("XTRIM k MAXLEN 1 NOMKSTREAM", "XGROUP SETID k g 0 MKSTREAM", "SCAN 0 SIZE 1"),
+        # Options that exclude each other, or that are repeated.
+        *("ZRANGE k 0 1 REV REV", "ZRANGE k 0 1 BYSCORE BYSCORE", "ZRANGE k - + BYSCORE BYLEX", "SET k v NX XX"),
+        *("SET k v XX NX", "SET k v EX 1 KEEPTTL", "SET k v KEEPTTL EX 1", "SET k v EX 1 PX 1"),
+        # An option without its value.
+        *("ZUNION 1 k WEIGHTS", "ZUNION 1 k AGGREGATE", "ZRANGE k 0 1 BYSCORE LIMIT 0", "SINTERCARD 1 k LIMIT"),
+        *("ZADD k NX CH", "XADD k MAXLEN 1 *", "XRANGE k - + COUNT", "LMPOP 1 k LEFT SIZE 1"),
+        # A number just outside its range.
+        *("LPOS k e RANK 0", "XAUTOCLAIM k g c 0 0 COUNT 0", "INCRBYFLOAT k 1e5000", "INCRBYFLOAT k " + "0" * 6000),
+        *(f"SET k v EX {INTEGER_MAX}", f"EXPIRE k {INTEGER_MAX}", f"SETRANGE k {1 << 40} v"),
+    )
+)
+"""Further commands that must fail. Each client tries all of them once, on a scratch copy."""

@@ -1,0 +1,84 @@
+"""Drills on copies of the messages that members send: what no correct member sends must not be decoded."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final, get_args
+
+import msgspec
+
+from huton.errors import FrameError
+from huton.replica import Send
+from huton.sim.base_check import Check
+from huton.sim.options import Options
+from huton.sim.run_state import RunState
+from huton.wire import PeerMessage
+from huton.wire.messages import decode_message, encode_message
+
+if TYPE_CHECKING:
+    from huton.sim.base_world import BaseWorld
+    from huton.sim.model.member import SimMember
+
+__all__ = ["MessageDrills"]
+
+IMPOSSIBLE_NUMBERS: Final = (-1, (1 << 64) - 1)
+
+
+class MessageDrills(Check):
+    """A message survives its encoding, and is refused if any of its numbers is negative or huge.
+
+    An AppendEntries is also refused if its terms are out of order, and a request for a vote if its log is too new.
+    """
+
+    name = "drills"
+    source = "huton/wire/messages.py"
+    sent_types = get_args(PeerMessage)
+
+    @classmethod
+    def applies_to(cls, options: Options) -> bool:
+        return options.thorough
+
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        self._counts: dict[type, int] = {}
+
+    def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
+        message = send.message
+        count = self._counts[type(message)] = self._counts.get(type(message), 0) + 1
+        if count not in (1, 8, 64):
+            return
+        payload = encode_message(message)
+        if decode_message(payload) != message:
+            raise self.violation(f"{message} is decoded as {decode_message(payload)}")
+        fields = msgspec.msgpack.decode(payload[1:])
+        for damaged in [*_with_impossible_number(fields), *_with_wrong_order(fields)]:
+            try:
+                decoded = decode_message(payload[:1] + msgspec.msgpack.encode(damaged))
+            except FrameError:
+                continue
+            raise self.violation(f"{decoded} is accepted, although no correct member sends it")
+
+
+def _with_impossible_number(value: Any) -> Iterator[Any]:
+    """Yield copies of *value* in which one number is replaced. Only the first items of a list are changed."""
+    if type(value) is int:
+        yield from IMPOSSIBLE_NUMBERS
+    elif isinstance(value, dict):
+        for name, part in value.items():
+            for changed in _with_impossible_number(part):
+                yield {**value, name: changed}
+    elif isinstance(value, list):
+        for position, part in enumerate(value[:2]):
+            for changed in _with_impossible_number(part):
+                yield [*value[:position], changed, *value[position + 1 :]]
+
+
+def _with_wrong_order(fields: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    if "last_log_term" in fields:
+        yield {**fields, "last_log_term": fields["term"]}
+    if "prev_log_term" in fields:
+        yield {**fields, "prev_log_term": fields["term"] + 1}
+        for last in fields["entries"][-1:]:
+            for field in ("term", "stamp"):
+                if last[field]:
+                    yield {**fields, "entries": [*fields["entries"], {**last, field: last[field] - 1}]}
