@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, get_args
 
+import attrs
 import msgspec
 
 from huton.errors import FrameError
+from huton.raft.types import DATA_VERSION, Configuration, Index, NodeId, Snapshot, Term
 from huton.replica import Send
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
+from huton.statemachine import StateReader
 from huton.wire import PeerMessage
+from huton.wire.bootstrap import BootstrapDecided, decode_bootstrap, encode_bootstrap
 from huton.wire.messages import decode_message, encode_message
+from huton.wire.snapshots import SnapshotHeader, decode_snapshot_message, encode_snapshot_message
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -27,7 +32,8 @@ IMPOSSIBLE_NUMBERS: Final = (-1, (1 << 64) - 1)
 class MessageDrills(Check):
     """A message survives its encoding, and is refused if any of its numbers is negative or huge.
 
-    An AppendEntries is also refused if its terms are out of order, and a request for a vote if its log is too new.
+    An AppendEntries is also refused if its terms are out of order, and a request for a vote if its log is too new. The
+    header of a snapshot and the outcome of a bootstrap are refused if their configuration is impossible.
     """
 
     name = "drills"
@@ -52,11 +58,38 @@ class MessageDrills(Check):
             raise self.violation(f"{message} is decoded as {decode_message(payload)}")
         fields = msgspec.msgpack.decode(payload[1:])
         for damaged in [*_with_impossible_number(fields), *_with_wrong_order(fields)]:
-            try:
-                decoded = decode_message(payload[:1] + msgspec.msgpack.encode(damaged))
-            except FrameError:
-                continue
-            raise self.violation(f"{decoded} is accepted, although no correct member sends it")
+            self._expect_refusal(decode_message, payload[:1] + msgspec.msgpack.encode(damaged))
+
+    def on_snapshot_restore(self, member: SimMember, snapshot: Snapshot, state: StateReader) -> None:
+        configurations = _impossible_configurations(snapshot.configuration)
+        damaged = [attrs.evolve(snapshot, configuration=configuration) for configuration in configurations]
+        for number in IMPOSSIBLE_NUMBERS:
+            damaged += [attrs.evolve(snapshot, index=Index(number)), attrs.evolve(snapshot, term=Term(number))]
+            damaged.append(attrs.evolve(snapshot, stamp=number))
+        for each in damaged:
+            self._expect_refusal(decode_snapshot_message, encode_snapshot_message(SnapshotHeader(each, 1, bytes(32))))
+        for configuration in configurations:
+            decided = BootstrapDecided(
+                cluster_id=bytes(16), members=configuration.members, data_version=configuration.version
+            )
+            self._expect_refusal(decode_bootstrap, encode_bootstrap(decided))
+
+    def _expect_refusal(self, decode: Callable[[bytes], object], payload: bytes) -> None:
+        try:
+            decoded = decode(payload)
+        except FrameError:
+            return
+        raise self.violation(f"{decoded} is accepted, although no correct member sends it")
+
+
+def _impossible_configurations(valid: Configuration) -> list[Configuration]:
+    first, others = valid.members[0], valid.members[1:]
+    members = (attrs.evolve(first, id=NodeId("")), attrs.evolve(first, address=""))
+    return [
+        *[attrs.evolve(valid, members=(member, *others)) for member in members],
+        *[attrs.evolve(valid, version=version) for version in (0, DATA_VERSION + 1)],
+        attrs.evolve(valid, members=()),
+    ]
 
 
 def _with_impossible_number(value: Any) -> Iterator[Any]:

@@ -20,6 +20,7 @@ from huton.sim.observation.watch_model import WatchModel
 from huton.sim.options import MS
 from huton.sim.process_backend import ProcessBackend, ProcessDied
 from huton.sim.rng import UINT32_RANGE
+from huton.sim.violation import Violation
 from huton.sim.workloads.app.model import BUCKETS
 from huton.sim.workloads.bank import BANKS
 from huton.sim.workloads.cache import CACHE_BUCKET
@@ -123,6 +124,8 @@ class WatchClient:
                 if batch is None:
                     await backend.wait_for_wakeup(cursor.watcher)
                     continue
+                if (batch.reset or not batch.complete) and len(batch.changes) > page_keys:
+                    raise Violation("watched-whole", f"{self.name} gets a page of more than {page_keys} keys: {batch}")
                 before = model.revision
                 self._trace_observation(member, batch)
                 model.apply_batch(batch)

@@ -117,8 +117,8 @@ class Actor:
         if is_later:
             state = MemoryState(dict(state.scan(b"", None)), max(soon))
         scratch, time, before = ScratchState(state), state.cluster_time, store
-        for _ in range(TRIAL_COMMANDS):
-            call = self._call(bucket, self._draw.command())
+        calls = [self._call(bucket, self._draw.command()) for _ in range(TRIAL_COMMANDS)]
+        for call in calls:
             if len(call.buckets) > 1:
                 continue  # It could evict keys from the other bucket.
             try:
@@ -126,7 +126,7 @@ class Actor:
             except CommandFailed as error:
                 reply = FailureReply(error_text(error))
             store = check_reply(store, bucket, call.words, reply, time)
-        _try_truncated_command(scratch, call)
+        _try_truncated_command(scratch, calls[-1])
         for key in {**before.buckets[bucket], **store.buckets[bucket]}:
             if (value := store.find(bucket, key, time)) != before.find(bucket, key, time):
                 record = get_record(scratch, bucket, key)
