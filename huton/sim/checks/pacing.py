@@ -11,6 +11,7 @@ from huton.errors import NoLeader
 from huton.raft.events import Timeout
 from huton.raft.messages import AppendEntries
 from huton.raft.progress import ProgressState
+from huton.raft.replication import proposal_capacity_bytes
 from huton.raft.state import RaftState
 from huton.raft.types import LEADER, NodeId, RecoveredState, RequestId
 from huton.replica import Answer, Effect, Event, LocalReadReady, Replica, Send, SubmitReads
@@ -170,5 +171,7 @@ def _check_replication(state: RaftState, old: _Copy, new: _Copy, effects: Sequen
                 )
                 require(len(progress.inflights) < len(appends[peer]), "only an idle follower needs a commit update")
     transfer = state.transfer
+    if transfer is None and state.uncommitted_bytes < state.config.uncommitted_bytes_max:
+        require(proposal_capacity_bytes(state) > 0, "a leader must accept commands until it reaches its limit")
     if transfer is not None and transfer.to in state.progress and not transfer.timeout_now_sent:
         require(state.progress[transfer.to].match_index < state.log.last_index, "a ready target must take over at once")

@@ -30,7 +30,7 @@ SIMULATED_CODE: Final = (
     *("backend/leases/job_ledger.py", "backend/leases/lock_lease.py", "backend/transactions/transaction_buffer.py"),
     *("backend/waiting/",),
 )
-"""The packages and modules of huton for which the simulator is the main test, by the start of their paths."""
+"""The packages and modules of huton whose logic the simulator runs, by the start of their paths."""
 
 ASSERTION_ERRORS: Final = ("AssertionError", "SafetyViolation")
 SHIFTED: Final[dict[type[ast.cmpop], type[ast.cmpop]]] = {

@@ -1,6 +1,6 @@
 """The simulator's reach: which generated mutants a campaign of the default mix can notice, and which it catches.
 
-The campaign runs once, on the real code with a probe for every mutant. A mutant then repeats only the runs in which its
+The campaign runs once, on the real code with a probe for each mutant. A mutant then repeats only the runs in which its
 expression differed, the most promising first, until one fails.
 """
 
