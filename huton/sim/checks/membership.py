@@ -354,9 +354,18 @@ class ReplicatesOnlyToMembers(Check):
 
     def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
         assert member.replica is not None
-        for item in member.replica.raft.state.configuration.members:
+        state = member.replica.raft.state
+        for item in state.configuration.members:
             if item.id == send.to:
                 return
+        # One timeout can send heartbeats, and then let autopilot remove a member.
+        is_sent = False
+        for effect in self.run_state.effects:
+            is_sent = is_sent or effect is send
+            if is_sent and isinstance(effect, Persist) and effect.entries:
+                before = state.log.configurations.at(Index(effect.first_index - 1))
+                if send.to in [item.id for item in before.members]:
+                    return
         raise self.violation(f"{member.name} replicates its log to {self.world.names[send.to]}, which is not a member")
 
 

@@ -50,7 +50,8 @@ class ArchiveWorkload:
 
     Attributes:
         objects, listed: the content of each object in the archive, and what its name says.
-        begun_at: the highest entry at which a process has begun an archive, because it had seen no object.
+        begun_at: the highest entry at which a process has begun an archive, because it had seen no object, or
+            because its log had lost the entry after the last one. Several processes can do so at once.
         open: the number of serving members with a write that they have not shipped.
     """
 
@@ -178,6 +179,8 @@ class _Process:
         self._writes, self._applied = 0, -1
         self.last_write = -1
         self._is_beginning = True
+        self._known_end = -1
+        self._has_gap = False
         self.shipper: Final = Shipper(self, member.replica, cast("Storage", member.storage), self, rules, log=SILENT)
         self.start_soon(self.shipper.run)
 
@@ -236,18 +239,25 @@ class _Process:
         await self._transfer(5 * MS)
         objects = self._workload.objects
         sizes = {name[len(folder) :]: len(objects[name]) for name in objects if folder + start < name < folder + stop}
+        self._known_end = max([each.last for each in self._workload.listed.values()], default=-1)
         await self._transfer(5 * MS)
         self._is_beginning &= not sizes
+        self._has_gap |= self._is_overtaken()
         return sizes
+
+    def _is_overtaken(self) -> bool:
+        """Return whether the log has lost the entry that follows the archive, as far as this process knows it."""
+        return 0 <= self._known_end < self._member.storage.base.index
 
     async def upload(self, name: str, size: int, read: Callable[[int, int], bytes]) -> None:
         archived = parse_archived(name, size)
         assert archived is not None, "a restore can read the name"
-        if self._is_beginning:
+        if self._is_beginning or self._has_gap or self._is_overtaken():
             self._workload.begun_at = max(
                 self._workload.begun_at, archived.first - 1 if archived.first else archived.last
             )
-            self._is_beginning = False
+            self._is_beginning = self._has_gap = False
+        self._known_end = max(self._known_end, archived.last)
         await self._transfer((200 if name.startswith(BASES) else 3) * MS)
         self._workload.objects[name] = b"".join([read(100, offset) for offset in range(0, size, 100)])
         self._workload.listed[name] = archived
