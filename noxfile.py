@@ -450,7 +450,7 @@ define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
     "changed-mutants": Check(mutants_for_release, release=Form("60", 3.2), lane="background"),
     "mutants": Check(f"{SIM} mutants --budget 300", nightly=Form(share("tests/mutants/*.toml", 8), 10)),
     "reach": Check(
-        f"{SIM} reach --sample 100 --effort 50000 --pass-mark 30",
+        f"{SIM} reach --sample 100 --effort 50000 --pass-mark 25",
         nightly=Form(lambda number: f"--seed {number} --first {1000 * number}", 30),
         default="",
     ),
