@@ -57,7 +57,7 @@ def test_a_node_that_reports_lag_without_waiting_is_caught(monkeypatch: pytest.M
 
 
 def test_the_default_mix_has_real_nodes() -> None:
-    assert sum(fresh_settings(seed)[0] == "real-node" for seed in range(len(MIX))) >= 20
+    assert sum(fresh_settings(seed)[0] == "real-node" for seed in range(len(MIX))) >= len(MIX) / 20
 
 
 @pytest.mark.parametrize("command", [["shrink"], ["replay", "--until", "1s"]])
