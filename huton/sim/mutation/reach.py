@@ -6,7 +6,6 @@ expression differed, the most promising first, until one fails.
 
 from __future__ import annotations
 
-import signal
 import sys
 from collections import Counter
 from collections.abc import Sequence
@@ -24,7 +23,7 @@ from huton.sim.mutation.generated import GeneratedMutant, probed_source
 from huton.sim.mutation.mutants import package_copy
 from huton.sim.mutation.score import CopyFailed, cpu_seconds, fails_without_mutant, run_in_copy
 from huton.sim.runner import REAL_NODE_PROFILE, simulate
-from huton.system import IS_WINDOWS
+from huton.system.signals import CPU_LIMIT_EXIT_CODE, limit_cpu_time
 
 __all__ = ["ProbedRun", "Verdict", "probe_campaign", "try_mutant"]
 
@@ -108,7 +107,7 @@ def try_mutant(mutant: GeneratedMutant, campaign: Sequence[ProbedRun], effort: i
             finished = len(_parse_runs(failure.output))
             if failure.exit_code == 1:  # An exception during the imports, or while a run was set up.
                 return Verdict(mutant, len(runs), finished + 1, "unhandled-error", runs[finished].seed)
-            if IS_WINDOWS or failure.exit_code != -signal.SIGPROF:
+            if failure.exit_code != CPU_LIMIT_EXIT_CODE:
                 raise
             return Verdict(mutant, len(runs), finished + 1, "progress", runs[finished].seed)
     last = tried[-1]
@@ -160,8 +159,8 @@ def _serve(request: _Request) -> None:
     at_import, spent = DIFFERENCES.copy(), 0
     for seed in request.seeds:
         DIFFERENCES.clear()
-        if request.cpu_limits and not IS_WINDOWS:
-            signal.setitimer(signal.ITIMER_PROF, request.cpu_limits[seed])  # The signal ends the process.
+        if request.cpu_limits:
+            limit_cpu_time(request.cpu_limits[seed])
         start_s = cpu_seconds()
         report = simulate(fresh_schedule(seed))
         check = None if report.failure == "inconclusive" else report.check
