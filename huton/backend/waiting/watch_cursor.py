@@ -96,6 +96,7 @@ class WatchCursor:
         self._prefix = prefix
         self._previous = previous
         self._revision = since
+        self._drained_revision = -1
         # Saved for ``close``, because ``backend.watchers`` is unavailable once the node is closed.
         self._watchers: Watchers
         # The next key to send during a reset; None outside a reset.
@@ -172,7 +173,10 @@ class WatchCursor:
         if not watcher.has_more:
             if self._stream and not watchers.in_contact:
                 raise NoLeader(NO_CONTACT_MESSAGE)
-            watchers.coalesce_if_busy(watcher)
+            # A remote client's next poll gets here again without a change, which does not make the watch busy.
+            if self._drained_revision != self._revision:
+                self._drained_revision = self._revision
+                watchers.coalesce_if_busy(watcher)
         return None
 
     def _build_batch(self, number: int) -> Batch[bytes] | None:

@@ -70,6 +70,19 @@ def test_watch_sends_current_contents_and_then_changes() -> None:
     ]
 
 
+def test_only_changes_make_a_watch_busy_and_not_further_polls() -> None:
+    backend = FakeBackend()
+    cursor = open_cursor(backend, since=apply(backend, Set(b"b", b"k", b"")))
+    is_delayed = []
+    for now in (SECOND, 2 * SECOND, 2 * SECOND + 1):
+        apply(backend, Set(b"b", b"k", b""))
+        backend.watchers.dispatch(now)
+        assert [cursor.next_batch() is None for _ in range(3)] == [False, True, True]
+        is_delayed.append(cursor.watcher.coalescing)
+
+    assert is_delayed == [False, False, True]
+
+
 def test_empty_bucket_yields_an_immediate_reset() -> None:
     backend = FakeBackend()
     assert drain(open_cursor(backend), backend) == [Batch(0, reset=True)]
