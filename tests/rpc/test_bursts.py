@@ -1,4 +1,4 @@
-"""Clients that connect to the members' port at once, and connections that never authenticate."""
+"""Clients that connect to the members' port at once, and connections that never authenticate or never read."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ import pytest
 
 import huton
 import huton.sync
+from huton.kv.queries import ValueQuery, encode_query
+from huton.rpc import server
 from huton.wire import FrameReader
-from huton.wire.rpc import ClientChallenge, ClientHello, decode_client_frame, encode_client_frame
-from tests.support.waiting import DEADLINE_S
+from huton.wire.rpc import ClientChallenge, ClientHello, QueryRequest, decode_client_frame, encode_client_frame
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -44,3 +46,20 @@ def test_unauthenticated_clients_use_all_slots_and_lock_out_no_client(
             assert client.bucket("b").increment("n") == 1
         assert silent[0].recv(1) == b""
         assert "evicted" in caplog.text
+
+
+def test_a_client_that_dies_with_too_many_unread_replies_is_disconnected(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(server, "UNSENT_BYTES_MAX", 1 << 20)
+    config = huton.Config(name="one", data_dir=tmp_path, bind="127.0.0.1:0", expect=1, request_timeout=DEADLINE_S)
+    request = encode_client_frame(QueryRequest(1, encode_query(ValueQuery(b"b", b"k"))))
+    with huton.sync.open_node(config) as node:
+        node.bucket("b").set("k", bytes(8 << 20))
+        core = node._inner._backend.core
+        with socket.create_connection((node.address.host, node.address.port), DEADLINE_S) as client:
+            client.sendall(encode_client_frame(ClientHello()) + request * 2)
+            (served,) = wait_until(lambda: server._connections_by_node.get(core))
+            wait_until(served._is_busy)
+            client.sendall(request)
+            wait_until(lambda: not served._stream.is_receiving)
+
+        wait_until(lambda: core not in server._connections_by_node)
