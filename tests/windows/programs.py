@@ -1,4 +1,7 @@
-"""The programs that ``windows_check.py`` runs on Windows, each in an empty directory: ``programs.py FUNCTION``."""
+"""The programs that ``windows_check.py`` runs on Windows, each in an empty directory: ``programs.py FUNCTION``.
+
+If a process is killed within a socket call, Wine can keep that connection open forever. Windows closes it.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +11,9 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -52,6 +55,22 @@ def kill(pid: int) -> None:
     wait_until(lambda: has_exited(pid))
 
 
+PREPARED_NODE = """
+import os, signal, threading
+from huton.server import shared_process
+{setup}
+shared_process._SharedNodeProcess._check_directory = lambda self: os.path.exists({path!r}) and {action}
+shared_process.main()
+"""
+
+
+def prepare_node(action: str, setup: str = "") -> Callable[[], None]:
+    """Return a function that makes the next node process of this program evaluate *action* in its event loop."""
+    path = Path("trigger").absolute()
+    shared_directory.NODE_PROCESS_CODE = PREPARED_NODE.format(setup=setup, path=str(path), action=action)
+    return path.touch
+
+
 # ---------------------------------------------------------------- data directories
 
 
@@ -65,12 +84,14 @@ def count_until_stopped() -> None:
 
 
 def two_processes_count_while_the_node_is_killed() -> None:
-    with python(__file__, "count_until_stopped") as other, open_data() as node:
-        bucket = node.bucket("b")
+    kill_node = prepare_node("os.kill(os.getpid(), signal.SIGTERM)")  # Never within a socket call.
+    with open_data() as node, python(__file__, "count_until_stopped") as other:
+        bucket, first = node.bucket("b"), owner_pid()
         wait_until(lambda: bucket.get("count"))
         for turn in range(40):
             if turn == 20:
-                kill(owner_pid())
+                kill_node()
+                wait_until(lambda: has_exited(first))
             assert bucket.increment("count") <= int(bucket.get_local("count"))
         bucket.set("stop", b"yes")
         assert int(other.communicate()[0]) + 40 == int(bucket.get("count"))
@@ -105,23 +126,14 @@ def node_moves_to_new_settings() -> None:
     assert Path("data/shared.log").read_text().count("handing over") == 1
 
 
-HANGING_NODE = """
-import os, threading
-from huton.server import shared_process
-shared_process.HANG_TIMEOUT_S = 6
-shared_process._SharedNodeProcess._check_directory = lambda _: os.path.exists({!r}) and threading.Event().wait()
-shared_process.main()
-"""
-
-
 def only_a_hung_node_is_replaced() -> None:
-    shared_directory.NODE_PROCESS_CODE = HANGING_NODE.format(str(Path("hang").absolute()))
+    hang = prepare_node("threading.Event().wait()", setup="shared_process.HANG_TIMEOUT_S = 6")
     with open_data() as node:
         first = owner_pid()
         node.bucket("b").increment("n")
         sleep_at_least(15)
         assert not has_exited(first)
-        Path("hang").touch()
+        hang()
         wait_until(lambda: has_exited(first))
         assert node.bucket("b").increment("n") == 2
 
@@ -198,6 +210,18 @@ def crash_once() -> tuple[int, int]:
     return os.getpid(), int(program.stdout.readline())
 
 
+@contextmanager
+def stopping_the_node() -> Iterator[None]:
+    """Stop the node afterwards, because under Wine it may still have the connection of a killed process."""
+    stop_node = prepare_node("self._shutdown.set()")
+    try:
+        with closing(tasks.node):
+            yield
+    finally:
+        stop_node()
+
+
+@stopping_the_node()
 def worker_survives_a_crash_and_reloads() -> None:
     shutil.copy(__file__, "jobs.py")
     with python("-m", "huton", "worker", "jobs:tasks", "--pool", "processes", "--concurrency", "1", "--reload"):
@@ -226,6 +250,7 @@ def hang() -> None:
     sleep_at_least(600)
 
 
+@stopping_the_node()
 def each_pool_runs_tasks_and_stops() -> None:
     shutil.copy(__file__, "jobs.py")
     worker = (sys.executable, "-m", "huton", "worker", "jobs", "--pool")
