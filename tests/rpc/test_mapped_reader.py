@@ -179,6 +179,14 @@ def test_reader_catches_up_in_bounded_steps_with_the_largest_records(store: Stor
     assert [store.get(b"%0400d" % 0) for _ in range(5)] == [DECLINED] * 4 + [b"x" * 7_200]
 
 
+def test_prefetch_takes_several_steps(store: Store) -> None:
+    store.write({b"%d" % number: b"x" * 1000 for number in range(70)})
+
+    store.reader.prefetch()
+
+    assert store.get(b"0") == b"x" * 1000
+
+
 def test_overwriting_one_key_does_not_grow_the_file(store: Store) -> None:
     for number in range(400):
         store.write({b"a": b"%10000d" % number})

@@ -74,6 +74,20 @@ def test_a_backlog_needs_few_log_entries_and_no_ordinary_transaction(loop, monke
 
 
 @simulated
+def test_slots_with_short_jobs_fall_into_step_and_share_their_takes(tasks, monkeypatch):
+    endings, merge = [], groups._merge
+    task = tasks.task(lambda: None, name="task")
+    flow = tasks.workflow(lambda context: context.step("a", int), name="flow")  # Its third commit shifts its slot.
+    runs = [flow.enqueue(), *task.enqueue_many([()] * 39)]
+    monkeypatch.setattr(groups, "_merge", lambda *args: (endings.append(len(args[1])), merge(*args))[1])
+
+    tasks.work(concurrency=4, burst=True)
+
+    assert [run.info().status for run in runs] == ["successful"] * 40
+    assert endings.count(4) >= 7
+
+
+@simulated
 def test_a_lone_task_needs_one_entry_each_to_be_enqueued_taken_started_and_finished(tasks):
     task = tasks.task(lambda: None)
     start_worker(tasks)

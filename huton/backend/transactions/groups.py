@@ -29,7 +29,7 @@ from huton.errors import (
     RequestError,
     StorageFull,
 )
-from huton.kv.commands import Delete, SetWithOptions, TransactionCommand
+from huton.kv.commands import Delete, SetMany, SetWithOptions, TransactionCommand
 from huton.kv.conditions import Condition
 from huton.kv.queues.commands import JobSettings, PutJobs, SettleJobs, Settlement
 
@@ -121,6 +121,7 @@ class _Lane:
         self._in_flight = 0
         self._answered: Final = trio.lowlevel.ParkingLot()
         self._expected = 0
+        self._last_jobs: set[int] = set()
 
     @property
     def is_ready(self) -> bool:
@@ -155,7 +156,7 @@ class _Lane:
                     await self._gather(scope)
             finally:
                 self.gathering = None
-                group = [self.waiting.popleft() for _ in range(min(len(self.waiting), PROPOSALS_MAX))]
+                group = self._align([self.waiting.popleft() for _ in range(min(len(self.waiting), PROPOSALS_MAX))])
                 self.advance()
             if not group:
                 return 0
@@ -170,6 +171,27 @@ class _Lane:
             for each in group:
                 each.wake()
         return len(group)
+
+    def _align(self, group: list[Proposal]) -> list[Proposal]:
+        """Return the part of *group* to send now, and put the rest back for the next group.
+
+        With a backlog of short jobs, each slot alternates between starting a job and ending it. If the slots are out of
+        step, every command needs a take. The endings then skip one group, after which only every other command does.
+        """
+        last_jobs, consumers = self._last_jobs, self._backend.held_leases.consumers
+        starts, endings = [], []
+        for each in group:
+            if (token := each.token) is None or (each.ending is None) == (token.id in last_jobs):
+                break
+            if each.ending is None:
+                starts.append(each)
+            elif token.name in consumers and consumers[token.name].ledger.has_turn:
+                endings.append(each)
+        if starts and len(starts) + len(endings) == len(group):
+            self.waiting.extendleft(reversed(endings))
+            group = starts
+        self._last_jobs = {each.token.id for each in group if each.token is not None}
+        return group
 
     async def _gather(self, scope: trio.CancelScope) -> None:
         scope.relative_deadline = DELAY_MAX_S
@@ -266,6 +288,7 @@ def _merge(proposals: list[Proposal], leases: dict[Proposal, Lease]) -> Transact
     operations = (
         *[SettleJobs(name, tuple(settlements)) for name, settlements in endings.items()],
         *([Delete(bucket, tuple(deleted))] if deleted else ()),
+        *([SetMany(bucket, tuple(items.pop(None)))] if None in items else ()),
         *[SetWithOptions(bucket, tuple(pairs), ttl) for ttl, pairs in items.items()],
         *[PutJobs(options[0], tuple(values), *options[1:]) for options, values in jobs.items()],
     )
