@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
+from functools import reduce
 from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 from uuid import UUID
@@ -716,3 +717,26 @@ def test_typed_codecs_agree_with_the_previous_release(tmp_path):
 
     for python, version in ((old, "old"), ([sys.executable], "new"), (old, "old again")):
         subprocess.run([*python, "program.py", version], cwd=tmp_path, check=True)
+
+
+@pytest.mark.parametrize(
+    ("value", "kind", "message"),
+    [
+        ("\ud83d\ude00", str, "surrogates"),
+        (["\ud83d\ude00"], Any, "surrogates"),
+        (["\ud83d\ude00"], list[str], "surrogates"),
+        ({"\ud83d\ude00": 1, "\U0001f600": 2}, Any, "surrogates"),
+        (10**5000, Any, "digits"),
+        (reduce(lambda inner, _: [inner], range(801), 1), Any, "800 levels"),
+    ],
+    ids=["str", "list", "typed list", "keys", "digits", "depth"],
+)
+def test_a_value_that_would_change_in_its_record_is_refused(value, kind, message):
+    with pytest.raises(huton.InvalidRequest, match=message):
+        dump("it", value, kind)
+
+
+def test_values_near_the_limits_of_a_record_are_accepted():
+    for value in ("é\ude00\ud83d", [[]] * 1000, reduce(lambda inner, _: [inner], range(800), 1)):
+        assert dump("it", value, Any) == value
+    assert dump("it", "é\ud800", str) == "é\ud800"

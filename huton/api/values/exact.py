@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
 from contextlib import suppress
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from huton.api.values.classes import Unstorable, layout_of
 from huton.api.values.declared_types import check_keys, conform, from_json, to_json
@@ -15,6 +16,13 @@ __all__ = ["Mode", "dump_exact", "find_patch", "load_exact"]
 
 Mode = Literal["typed", "json", "unchecked"]
 """The base of a patch: the JSON as the declared type, or the JSON itself. "unchecked" also ignores that type."""
+
+NESTING_MAX: Final = 800
+"""The deepest JSON. Below Python's recursion limit, this leaves room for the stack of a worker that decodes it."""
+
+SURROGATE_PAIR: Final = re.compile(r"[\ud800-\udbff][\udc00-\udfff]")
+
+_to_text: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 # Any, throughout this module: the application's values, type expressions and patches.
 
@@ -29,6 +37,11 @@ def dump_exact(value: object, kind: Any, mode: Mode = "typed") -> tuple[Any, lis
     """
     if mode == "typed" and (kind is Any or kind is type(value)) and _is_plain_scalar(value):
         return value, None
+    _check_json(dumped := _dump(value, kind, mode))
+    return dumped
+
+
+def _dump(value: object, kind: Any, mode: Mode) -> tuple[Any, list[Any] | None]:
     data = _plain(value, is_typed=mode == "json" or (kind is not Any and kind is not object))
     if mode != "typed":
         return data, [mode, Patcher(kind, is_lenient=mode == "json").checked_diff(value, data)]
@@ -76,9 +89,24 @@ def find_patch(value: object, base: object, kind: Any) -> Any:
     return Patcher(kind).checked_diff(conformed, base)
 
 
+def _check_json(parts: tuple[Any, Any]) -> None:
+    """Raise an error unless *parts*, which consist of JSON types, come back equal from their text."""
+    text = _to_text(parts)
+    if not text.isascii() and (pair := SURROGATE_PAIR.search(text)):
+        raise Unstorable(f"JSON would join the surrogates {pair[0]!a} into one character")
+    level = list(parts) if text.count("[") + text.count("{") > NESTING_MAX else []
+    for _ in range(NESTING_MAX + 1):
+        if not (level := [each for each in level if isinstance(each, (list, tuple, dict))]):
+            return
+        level = [item for each in level for item in (each.values() if isinstance(each, dict) else each)]
+    raise Unstorable(f"its JSON has more than {NESTING_MAX} levels of nesting")
+
+
 def _is_plain_scalar(value: object) -> bool:
+    if type(value) is str:
+        return value.isascii()
     # JSON refuses an int with thousands of digits.
-    return value is None or type(value) in (str, bool, float) or (type(value) is int and value.bit_length() <= 64)
+    return value is None or type(value) in (bool, float) or (type(value) is int and value.bit_length() <= 64)
 
 
 def _plain(value: object, is_typed: bool) -> Any:

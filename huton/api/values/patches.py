@@ -178,7 +178,7 @@ class Patcher:
             raise
         if isinstance(value, type(base)):
             with suppress(Unstorable):
-                if json.dumps(form) == json.dumps(self._form(base)):
+                if json.dumps(form, ensure_ascii=False) == json.dumps(self._form(base), ensure_ascii=False):
                     return None
         return ["prefer" if self._is_lenient or _is_equal(value, base) else "replace", form]
 
