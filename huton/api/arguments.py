@@ -19,12 +19,9 @@ from huton.kv.limits import (
     TTL_NS_MAX,
     ExpireCondition,
     check_keys,
-    check_limit,
-    check_range,
     describe_value,
     to_builtin,
 )
-from huton.kv.queries import ScanQuery
 
 __all__ = [
     "ExpireWhen",
@@ -44,7 +41,6 @@ __all__ = [
     "keys_bytes",
     "parse_expire_when",
     "parse_write_ttl",
-    "scan_query",
 ]
 
 V = TypeVar("V")
@@ -125,19 +121,6 @@ def key_bytes(key: Key) -> bytes:
 def bound_bytes(bound: Key | None) -> bytes | None:
     """Convert a scan's start or stop key with ``key_bytes``; None stays None."""
     return None if bound is None else key_bytes(bound)
-
-
-def scan_query(
-    bucket: bytes, prefix: Key, start: Key | None, stop: Key | None, limit: int | None, *, reverse: bool
-) -> ScanQuery:
-    """Validate the arguments of ``Bucket.scan``, and return the query for that scan.
-
-    Raises:
-        InvalidRequest: an argument has the wrong type or is out of range.
-    """
-    bounds = key_bytes(prefix), bound_bytes(start), bound_bytes(stop), check_limit(limit)
-    check_range(*bounds)
-    return ScanQuery(bucket, *bounds, check_flag("reverse", reverse))
 
 
 def check_batch(keys: Sequence[Key]) -> tuple[bytes, ...]:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TypeVar, overload
 
-from huton.api.arguments import Key, check_batch, key_bytes, scan_query
+from huton.api.arguments import Key, check_batch, key_bytes
 from huton.api.collections.access import ViewAccess
 from huton.api.collections.no_codec import NO_CODEC
 from huton.api.collections.target import make_target
 from huton.api.collections.views_and_transactions import DequeView, DictView, RankingView, SetView
-from huton.api.iteration import PageIterator, item_of, key_of, page_query, read_page_local, value_of
+from huton.api.iteration import PageIterator, item_of, key_of, page_query, read_page_local, scan_query, value_of
 from huton.backend.interface import Reader
 from huton.base.public import public
 from huton.errors import WrongType

@@ -18,9 +18,8 @@ from huton.api.values.pydantic_models import dump_model
 from huton.backend.changes import Batch, Change, K
 from huton.base.public import public
 from huton.errors import InvalidRequest
-from huton.kv.entry import CollectionEntry
+from huton.kv.entry import CollectionEntry, KeyValue
 from huton.kv.limits import describe_value, to_builtin
-from huton.kv.machine import KeyValue
 
 __all__ = ["Codec", "CodecName", "Coder", "Entry", "make_coder"]
 

@@ -13,10 +13,11 @@ from typing import Final, Generic, TypeVar
 
 from msgspec.structs import replace
 
-from huton.api.arguments import Key, scan_query
+from huton.api.arguments import Key, bound_bytes, check_flag, key_bytes
 from huton.backend.interface import Backend, Reader
 from huton.errors import InvalidRequest
 from huton.kv.keyspace import KeyValue
+from huton.kv.limits import check_limit, check_range
 from huton.kv.queries import Page, PageQuery, ScanQuery
 
 __all__ = [
@@ -29,6 +30,7 @@ __all__ = [
     "page_query",
     "read_page",
     "read_page_local",
+    "scan_query",
     "value_of",
 ]
 
@@ -43,6 +45,19 @@ SCAN_LIMITS: Final = (100, 10)
 
 A remote node also refuses a scan whose result is too large. The next limit is then tried, and finally a single key.
 """
+
+
+def scan_query(
+    bucket: bytes, prefix: Key, start: Key | None, stop: Key | None, limit: int | None, *, reverse: bool
+) -> ScanQuery:
+    """Validate the arguments of ``Bucket.scan``, and return the query for that scan.
+
+    Raises:
+        InvalidRequest: an argument has the wrong type or is out of range.
+    """
+    bounds = key_bytes(prefix), bound_bytes(start), bound_bytes(stop), check_limit(limit)
+    check_range(*bounds)
+    return ScanQuery(bucket, *bounds, check_flag("reverse", reverse))
 
 
 def page_query(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Collection, Mapping
-from functools import partial
+from functools import cache, partial
 from importlib import import_module
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
@@ -17,6 +17,7 @@ from huton.storage.mapped.closed import ClosedState, load_closed_state
 from huton.system.imports import delaying_forks, run_imports
 
 if TYPE_CHECKING:
+    from huton.api.codecs import Coder
     from huton.api.node import Node
     from huton.bridge.forks import NodeLoop
     from huton.bridge.lifetime import NodeContext
@@ -27,6 +28,7 @@ __all__ = [
     "find_closed_state",
     "launch_early",
     "lazy_client",
+    "load_coder",
     "open_closed",
 ]
 
@@ -60,6 +62,20 @@ def launch_early(path: Any, settings: Mapping[str, object]) -> None:  # Any: not
         from huton.rpc.early_launch import launch_if_absent
 
         launch_if_absent(path, settings)
+
+
+def load_coder(codec: object, value_type: object, key_type: object) -> Coder[Any, Any]:
+    """Call ``make_coder``, without importing the rest of the API."""
+    return _import_make_coder()(codec, value_type, key_type)
+
+
+@cache
+def _import_make_coder() -> Callable[[object, object, object], Coder[Any, Any]]:
+    if "huton.api.codecs" not in sys.modules:
+        run_imports(partial(import_module, "huton.api.codecs"))
+    from huton.api.codecs import make_coder
+
+    return make_coder
 
 
 def _plain_bytes(value: object, bytes_max: int) -> bytes | None:

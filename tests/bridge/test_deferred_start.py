@@ -242,6 +242,16 @@ def test_a_script_that_reads_imports_little(unopened: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("options", ["codec='json'", "type=int"])
+def test_a_script_that_reads_with_a_codec_imports_no_node(unopened: Path, options: str) -> None:
+    reader = READER.replace('("b").get("k") == b"1"', f'("b", {options}).get("k") == 1')
+
+    modules = run_script(reader, unopened, has_long_timeouts=False).split()
+
+    assert {"huton.api.codecs", "huton.kv.commands", "trio"}.intersection(modules) == {"huton.api.codecs"}
+
+
+@pytest.mark.slow
 def test_annotations_and_attributes_need_no_earlier_import(unopened: Path) -> None:
     code = (
         "import typing, huton.sync\n"

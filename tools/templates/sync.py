@@ -13,7 +13,7 @@ from typing import Any, Generic, Literal, Unpack, cast
 from huton.api import arguments
 from huton.api import mirror as inner_mirror
 from huton.api.arguments import Key, Seconds
-from huton.api.codecs import Codec, CodecName, make_coder
+from huton.api.codecs import Codec, CodecName
 from huton.api.collections.access import BlockingAccess
 from huton.api.collections.no_codec import NO_CODEC
 from huton.api.open import make_client_config
@@ -23,7 +23,7 @@ from huton.backend.fencing import FencingToken
 from huton.base.declined import DECLINED
 from huton.base.keys import hide_keys
 from huton.base.signatures import KeyT
-from huton.bridge.closable import find_closed_state, launch_early, lazy_client, open_closed
+from huton.bridge.closable import find_closed_state, launch_early, lazy_client, load_coder, open_closed
 from huton.bridge.forks import pin_to_process
 from huton.bridge.lifetime import NodeContext
 from huton.bridge.queue_threads import work_in_threads
@@ -86,7 +86,7 @@ class Node:
             bucket = Bucket(self._inner.bucket(name), self._loop)
         if codec is None and type is None and key_type is None:
             return bucket
-        return CodedBucket(bucket, make_coder(codec, type, key_type))
+        return CodedBucket(bucket, load_coder(codec, type, key_type))
 
     def transact(
         self,
