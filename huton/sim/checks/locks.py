@@ -94,6 +94,37 @@ class LockModel:
                 nodes.append(node)
         return self.expires_at + len(nodes) * QUEUE_GRACE_NS
 
+    def advance(self, now: int) -> None:
+        """Drop the waiters if all their grace periods have passed."""
+        if now >= self.available_at(b""):
+            self.queue.clear()
+
+    def is_full_for(self, acquire: Acquire, now: int, waiters_max: int) -> bool:
+        """Return whether *acquire* would join a queue that has reached a lowered limit."""
+        joins = acquire.waits and not self.holds_or_waits(acquire.token, now) and now < self.available_at(acquire.token)
+        return joins and 0 < waiters_max <= len(self.queue)
+
+    def hold(self, command: Acquire | Renew, revision: int, now: int) -> int:
+        """Apply *command*, and return the fencing token, or 0 if its client does not hold the lock afterwards."""
+        token = command.token
+        holds = self.token == token and now < self.expires_at
+        if isinstance(command, Renew):
+            fence, ttl = self.fence if holds and self.fence == command.fence else 0, self.ttl
+        else:
+            fence, ttl = self.fence if holds else revision if now >= self.available_at(token) else 0, command.ttl
+            is_new = not self.holds_or_waits(token, now)
+            if is_new:
+                self.attempts[token] = []
+            if fence or command.waits:
+                self.attempts[token].append(command.attempt if isinstance(command, AcquireAttempt) else b"")
+            if fence and not holds:
+                self.dequeue(token, with_predecessors=True)
+            elif is_new and command.waits and not fence:
+                self.queue.append((token, command.node))
+        if fence:
+            self.token, self.fence, self.expires_at, self.ttl = token, fence, now + ttl, ttl
+        return fence
+
     def release(self, command: Release | Withdraw | ForceRelease, now: int) -> bool:
         """Apply *command*, and return whether it frees the lock or removes a waiter."""
         if isinstance(command, ForceRelease):
@@ -145,44 +176,24 @@ class LockSafety(Check):
         assert isinstance(decoded, Acquire | Renew | Release | Withdraw | ForceRelease)
         lock = self._locks.setdefault(decoded.name, LockModel())
         self._uncompared[decoded.name] = None
-        if now >= lock.available_at(b""):
-            # The grace periods of all waiters have passed.
-            lock.queue.clear()
+        lock.advance(now)
         outcome = decode_outcome(result)
         if isinstance(decoded, Release | Withdraw | ForceRelease):
             before = repr(lock)
             if outcome != ChangeResult(lock.release(decoded, now)):
                 raise self.violation(f"{command!r} returns {outcome!r} at time {now}, but the model has {before}")
             return
-        if (outcome is None) != (isinstance(decoded, Acquire) and self._finds_queue_full(decoded, lock, now)):
+        waiters_max = self.world.options.limits.lock_waiters
+        if (outcome is None) != (isinstance(decoded, Acquire) and lock.is_full_for(decoded, now, waiters_max)):
             raise self.violation(f"{command!r} returns {result!r} at time {now}, but the model has {lock!r}")
         if outcome is None:
             return
         assert isinstance(outcome, LockResult)
         if isinstance(decoded, Acquire) and outcome.fence == context.revision and decoded.name in LOCK_NAMES:
             self._check_prompt_handover(decoded, lock, now)
-        if isinstance(decoded, Renew):
-            holds = (lock.token, lock.fence) == (decoded.token, decoded.fence) and now < lock.expires_at
-            expected = lock.fence if holds else 0
-            ttl = lock.ttl
-        else:
-            holds = lock.token == decoded.token and now < lock.expires_at
-            ttl = decoded.ttl
-            expected = lock.fence if holds else context.revision if now >= lock.available_at(decoded.token) else 0
-        if outcome.fence != expected or (expected and outcome.until != now + ttl):
+        fence = lock.hold(decoded, context.revision, now)
+        if outcome.fence != fence or (fence and outcome.until != lock.expires_at):
             raise self.violation(f"{command!r} returns {outcome!r}, but the model has {lock!r}")
-        if isinstance(decoded, Acquire):
-            is_new = not lock.holds_or_waits(decoded.token, now)
-            if is_new:
-                lock.attempts[decoded.token] = []
-            if expected or decoded.waits:
-                lock.attempts[decoded.token].append(decoded.attempt if isinstance(decoded, AcquireAttempt) else b"")
-            if expected and not holds:
-                lock.dequeue(decoded.token, with_predecessors=True)
-            elif is_new and decoded.waits and not expected:
-                lock.queue.append((decoded.token, decoded.node))
-        if expected:
-            lock.token, lock.fence, lock.expires_at, lock.ttl = decoded.token, expected, now + ttl, ttl
 
     def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
         """Compare the stored queues with the model's. A lost waiter would change a result only when its turn comes."""
@@ -197,11 +208,6 @@ class LockSafety(Check):
             if queue != (model.queue if now < model.available_at(b"") else []):
                 raise self.violation(f"{member.name} has the waiters {queue} for {name!r}, but the model has {model!r}")
         self._uncompared.clear()
-
-    def _finds_queue_full(self, acquire: Acquire, lock: LockModel, now: int) -> bool:
-        """Return whether *acquire* would join a queue that has reached a lowered limit."""
-        joins = acquire.waits and not lock.holds_or_waits(acquire.token, now) and now < lock.available_at(acquire.token)
-        return joins and 0 < self.world.options.limits.lock_waiters <= len(lock.queue)
 
     def _check_prompt_handover(self, acquire: Acquire, lock: LockModel, now: int) -> None:
         """Check that, in a healthy cluster, the first waiter acquires the lock promptly after it becomes free."""

@@ -7,7 +7,17 @@ from typing import Final, NamedTuple
 from huton.kv.redis.replies import FailureReply, SetReply
 from huton.kv.scripts.store import digest
 
-__all__ = ["BUCKET", "CASES", "COUNT", "EXTENDED_API_STEPS", "LOADED_SCRIPT", "REFUSALS", "SCAN_STEPS", "Step"]
+__all__ = [
+    "BUCKET",
+    "CASES",
+    "COUNT",
+    "EXTENDED_API_STEPS",
+    "LOADED_SCRIPT",
+    "REFUSALS",
+    "SCAN_STEPS",
+    "TRIAL_STEPS",
+    "Step",
+]
 
 BUCKET: Final = b"scripts"
 OTHER_BUCKET: Final = b"scripts2"
@@ -149,6 +159,24 @@ REFUSALS: Final = (
     _command("SCRIPT DEBUG YES", _error("unknown subcommand")),
 )
 """Steps that Redis would run. Each aborts its transaction with the expected error."""
+
+TRIAL_STEPS: Final = (
+    *[
+        _eval(f"return redis.{kind}_reply({arguments})", _error("wrong number or type"))
+        for kind in ("error", "status")
+        for arguments in ("", "1", "'a', 'b'")
+    ],
+    *[_command(f"SCRIPT {rest}", _error("wrong number")) for rest in ("", "LOAD", "LOAD a b", "EXISTS", "OTHER a")],
+    *[_eval(f"return redis.pcall('SCAN', '{cursor}')", _error("invalid cursor")) for cursor in ("x", "7", "7" * 5_000)],
+    _eval("return redis.sha1hex({}) == redis.sha1hex('') and redis.sha1hex('a') ~= redis.sha1hex('')", 1),
+    _eval("return {pcall(function() return {err = 'E'} end)}", [1, _error("E")]),
+    _eval("return {pcall(error, 'E', 0)}", [None, b"E"]),
+    _eval("return (pcall(redis.set_repl, -1))", None),
+    _eval(_RESP3 + "#redis.call('MGET', 'none')", 0),
+    _eval("redis.call('DEL', 'k') return redis.call('GET', 'k')", None, only_frees=True),
+    _eval("return redis.call('ECHO', type(redis.call('PUBLISH', 'scripts/c', 'm')))", b"number", (BUCKET,)),
+)
+"""Further steps, which only ``ScriptTrial`` runs. Adding to ``CASES`` would change the saved schedules."""
 
 _WRITE: Final = "return redis.call('SET', 'k', 'new')"
 

@@ -48,7 +48,16 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["METHODS", "AppClient"]
+__all__ = [
+    "ITERATORS",
+    "METHODS",
+    "READS",
+    "WRITES",
+    "AppClient",
+    "call_in_transaction",
+    "equal_with_ttls",
+    "without_messages",
+]
 
 METHODS: Final = tuple(name for name in vars(BucketModel) if not name.startswith("_"))
 """The bucket methods that the clients call."""
@@ -212,7 +221,7 @@ class _Operation:
         expired_keys_max = limits.range_expired_keys or EXPIRED_KEYS_MAX
         self._process.effect = lambda store, applied: execute(store, command, applied.version, expired_keys_max)
         outcome = await _outcome(self._process.submit(encode_command(command)))
-        self._check_write(command, _without_messages(decode_result(outcome)) if isinstance(outcome, bytes) else outcome)
+        self._check_write(command, without_messages(decode_result(outcome)) if isinstance(outcome, bytes) else outcome)
 
     async def _redis(self) -> None:
         """Execute a Redis command, or several commands between MULTI and EXEC."""
@@ -375,7 +384,7 @@ class _Operation:
         points = self._process.points
         point = points[-1] if points else Point(0, 0, 0)  # A call without keys reads nothing.
         expected = call.on(BucketModel(self._history.at(point), call.bucket))
-        if not _equal_with_ttls(found, expected):
+        if not equal_with_ttls(found, expected):
             raise self._fail(f"{call} returns {found!r} at revision {point.revision}, expected {expected!r}")
 
     def _check_fresh(self, call: object) -> None:
@@ -425,7 +434,7 @@ class _Operation:
         self._check_fresh("a transaction")
         try:
             for call in calls:
-                found.append(_call_in_transaction(call, TransactionBucket(buffer, call.bucket)))
+                found.append(call_in_transaction(call, TransactionBucket(buffer, call.bucket)))
                 await self._pause()
             await buffer.commit()
         except Conflict:
@@ -448,7 +457,7 @@ class _Operation:
         expected: list[object] = []
         for store in stores:
             buckets = {name: TransactionModel(store, name) for name in BUCKETS}
-            expected = [_call_in_transaction(call, buckets[call.bucket]) for call in calls[: len(found)]]
+            expected = [call_in_transaction(call, buckets[call.bucket]) for call in calls[: len(found)]]
             if all(map(partial(_equal_in_transaction, with_ttls=with_ttls), calls, found, expected)):
                 for bucket in buckets.values() if is_commit else ():
                     bucket.commit()
@@ -479,7 +488,7 @@ async def _outcome(call: Awaitable[object]) -> object:
         return LOCK_LOST
 
 
-def _call_in_transaction(call: Call, bucket: object) -> object:
+def call_in_transaction(call: Call, bucket: object) -> object:
     """Make *call* on a real or modelled bucket of a transaction. A failed call does not end the transaction."""
     try:
         result = call.on(bucket)
@@ -496,16 +505,17 @@ def _equal_in_transaction(call: Call, found: object, expected: object, *, with_t
     return found == expected or (call.method == "persist" and not with_ttls)
 
 
-def _equal_with_ttls(found: object, expected: object) -> bool:
+def equal_with_ttls(found: object, expected: object) -> bool:
     """Compare two results. Unlike ``==``, this function compares the TTLs of entries too."""
     if isinstance(found, list) and isinstance(expected, list):
-        return len(found) == len(expected) and all(map(_equal_with_ttls, found, expected))
+        return len(found) == len(expected) and all(map(equal_with_ttls, found, expected))
     if isinstance(found, KeyValue) and isinstance(expected, KeyValue):
         return found == expected and isclose(found.ttl, expected.ttl)
     return isclose(found, expected) if isinstance(found, float) and isinstance(expected, float) else found == expected
 
 
-def _without_messages(result: object) -> object:
+def without_messages(result: object) -> object:
+    """Return *result* without the messages of its failed operations, which the model does not predict."""
     if not isinstance(result, TransactionResult):
         return result
     parts = [FailureResult(part.code, "") if isinstance(part, FailureResult) else part for part in result.results]

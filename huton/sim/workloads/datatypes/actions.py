@@ -65,7 +65,7 @@ class Actor:
         """Read from *state*, which must equal the model *store*, and return the writes to submit."""
         draw = self._draw
         bucket, kind = BUCKETS[draw.below(8) == 0], draw.below(40)
-        writes: list[Command] = [*self._refill(store, state.cluster_time)] if draw.below(3) == 0 else []
+        writes: list[Command] = [*self.refill(store, state.cluster_time)] if draw.below(3) == 0 else []
         if draw.below(3) == 0:
             self._try_commands(state, store, bucket)
         if kind == 0:
@@ -136,7 +136,7 @@ class Actor:
         for problem in audit_collections(scratch) if is_later else ():
             raise Mismatch(f"after commands on a scratch copy with expired keys, {problem}")
 
-    def _refill(self, store: Store, time: int) -> Iterator[Command]:
+    def refill(self, store: Store, time: int) -> Iterator[Command]:
         """Fill a collection that has become short or has another type. Random commands alone keep most keys empty."""
         draw, type = self._draw, self._draw.choice((*_ADD_COMMANDS, "stream"))
         key = draw.key_of(KEYS[type])

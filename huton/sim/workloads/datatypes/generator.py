@@ -274,9 +274,13 @@ class CommandGenerator:
                 elif part == "lexkey":
                     yield "key", b"lex"
                 elif part in ARGUMENTS:
-                    yield part, ARGUMENTS[part](self)
+                    yield part, self.argument(part)
                 else:
                     yield "keyword", (part if self.below(8) else part.lower()).encode()
+
+    def argument(self, kind: str) -> bytes:
+        """Return an argument of a *kind* in ``ARGUMENTS``."""
+        return ARGUMENTS[kind](self)
 
     def key(self) -> bytes:
         """Return a key, which usually has the type that the last command needs."""
@@ -321,7 +325,7 @@ _PATTERNS: Final = (b"*", b"e1*", b"**1", b"?2", b"[el]?", b"[^e]*", b"[a-h]*1*"
 _UNIX_SECONDS: Final = UNIX_TIME_NS // 10**9
 
 ARGUMENTS: Final[Mapping[str, Callable[[CommandGenerator], bytes]]] = {
-    "key": CommandGenerator.key,
+    "key": lambda draw: draw.key(),
     "element": CommandGenerator.element,
     "score": CommandGenerator.score,
     "value": lambda draw: draw.number(-3, 100, _INTEGER_MAX) if draw.below(3) else draw.element(),

@@ -1,0 +1,82 @@
+"""Which trials a run makes, and how one trial is run."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import count
+from typing import Final
+
+import attrs
+
+from huton.sim.checks.reference_cache import BrokenRule
+from huton.sim.limits import LimitOptions, lowered_limits
+from huton.sim.options import Options
+from huton.sim.rng import KeyedRandom
+from huton.sim.workloads.datatypes.store import Mismatch
+from huton.sim.workloads.trials.audits import damage_records
+from huton.sim.workloads.trials.backups import damage_backup
+from huton.sim.workloads.trials.base import Trial
+from huton.sim.workloads.trials.buckets import BucketTrial
+from huton.sim.workloads.trials.cache import CacheTrial
+from huton.sim.workloads.trials.collections import CollectionTrial
+from huton.sim.workloads.trials.locks import LockTrial, RateLimitTrial, SemaphoreTrial
+from huton.sim.workloads.trials.queues import QueueTrial
+from huton.sim.workloads.trials.ranges import RangeTrial
+from huton.sim.workloads.trials.scripts import ScriptTrial
+from huton.sim.workloads.trials.shippers import ShipperTrial
+from huton.sim.workloads.trials.workers import WorkerTrial
+
+__all__ = ["TRIALS", "run_trial", "run_trials"]
+
+TRIALS: Final[Mapping[type[Trial], tuple[str, int]]] = {
+    QueueTrial: ("workers", 2_000),
+    WorkerTrial: ("workers", 600),
+    LockTrial: ("lockers", 2_000),
+    SemaphoreTrial: ("limiters", 1_500),
+    RateLimitTrial: ("limiters", 2_000),
+    ShipperTrial: ("archive", 1_000),
+    BucketTrial: ("apps", 1_500),
+    ScriptTrial: ("scripters", 2_000),
+    RangeTrial: ("collection_users", 2_000),
+    CacheTrial: ("cachers", 1_000),
+    CollectionTrial: ("collection_users", 1_000),
+}
+"""For each kind of trial, the workload whose runs make it, and the number of a run's events that earn one trial."""
+
+_LIMIT_CHOICES: Final = {
+    # The models do not predict the sizes of results.
+    **dict.fromkeys(("result_bytes", "query_bytes", "command_changes_bytes"), (1 << 24,)),
+    "sweep_keys": (1, 2, 9, 256),
+    "tree_page_entries": (3, 4, 8),
+    "tree_removed_at_once": (1, 4),
+    "backup_block_bytes": (1, 1 << 16),
+}
+
+
+def run_trials(options: Options, rng: KeyedRandom, events: int) -> None:
+    """Make the trials of a run that has taken so many *events*."""
+    for kind, (workload, events_per_trial) in TRIALS.items():
+        for number in range(events // events_per_trial if getattr(options.workload, workload) else 0):
+            run_trial(kind, rng, number, options.limits)
+
+
+def run_trial(kind: type[Trial], rng: KeyedRandom, number: int, limits: LimitOptions) -> None:
+    """Make one trial. *limits* are those in effect."""
+    numbers = (value for block in map(rng.series("trial", kind.__name__, number), count()) for value in block)
+
+    def below(stop: int) -> int:
+        return next(numbers) % stop
+
+    choices = {**_LIMIT_CHOICES, **kind.limit_choices}
+    limits = attrs.evolve(limits, **{name: values[below(len(values))] for name, values in choices.items()})
+    with lowered_limits(limits):
+        trial = kind(below, limits)
+        try:
+            for _ in range(kind.steps):
+                trial.step()
+            if kind.has_drills:
+                damage_records(trial.state, trial.deleted, below)
+                damage_backup(trial.state, below)
+            trial.finish()
+        except (Mismatch, BrokenRule) as error:
+            trial.require(False, str(error))
