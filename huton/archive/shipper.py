@@ -205,7 +205,8 @@ class Shipper:
         """Run until cancelled."""
         while True:
             self._note_writes()
-            if self._host.now() >= self._retry_at and self._is_due() and not await self._try(SEGMENT, self._ship):
+            is_due = self._host.now() >= self._retry_at and (self._is_due() or self._must_look_for_base())
+            if is_due and not await self._try(SEGMENT, self._ship):
                 self._listing_due_at = self._host.now()
                 self._retry_at = self._host.now() + self._rules.interval_ns
             await self._host.sleep(self._poll_ns)
@@ -251,6 +252,13 @@ class Shipper:
         after = -1 if position is None or (may_write_base and (is_leader or self._is_flushing)) else position.last
         since = next((mark.since for mark in self._marks if mark.last > after), None)
         return since is not None and (self._is_flushing or now - since >= factor * self._rules.interval_ns)
+
+    def _must_look_for_base(self) -> bool:
+        """Return whether a follower's writes wait for another member's base. Only a listing shows that it arrived."""
+        if self._raft.role is LEADER or self._raft.is_restoring or self._position is None or not self._marks:
+            return False
+        due_at = self._listing_due_at + FOLLOWER_INTERVALS * self._rules.interval_ns
+        return self._marks[0].last <= self._position.last and self._host.now() >= due_at
 
     def _has_backlog(self, factor: int) -> bool:
         """Return whether compaction is coming close to unshipped entries, or a base is waiting for them."""

@@ -77,6 +77,7 @@ class ShipperTrial(Trial):
         self.uploads: list[_Upload] = []
         self.refused: tuple[str, ...] = ()
         self.timers: list[tuple[int, Callable[[None], None]]] = []
+        self.has_checkpoints = True
         self._leader, self._follower = self._members = _Member(self, is_leader=True), _Member(self, is_leader=False)
         self._run(0)
         self._append(1)
@@ -86,8 +87,11 @@ class ShipperTrial(Trial):
     def step(self) -> None:
         self.uploads, self.began_at = [], self.now
         usual = (self._write, self._write, self._write, self._burst, self._housekeeping, self._slow_disk)
-        self.pick(*usual, self._outage, self._gap, self._refuse_bases, self._refuse_deletions, self._lose_archive)()
+        gaps = (self._gap, self._refuse_bases, self._refuse_deletions, self._slow_checkpoint)
+        self.pick(*usual, *gaps, self._outage, self._unknown_writes, self._lose_archive)()
         self._settle()
+        for upload in self.uploads:
+            self.require(upload.archived.revision <= upload.archived.last, f"the revision of {upload} is too high")
 
     def finish(self) -> None:
         self._check_clock_jump()
@@ -148,6 +152,7 @@ class ShipperTrial(Trial):
         self._run(3 * INTERVAL)
         self.expect("the list of uploads", self._attempts(SEGMENT), [(due, member.is_leader)])
         tail = sorted([each for each in self.objects.values() if each.kind != BASE and each.last > base.last])
+        self.expect("the revision of the last segment", tail[-1].revision, member.applied)
         needs_base = _interval(tail[-1]) > _interval(base) or 201 * len(tail) >= self.rules.replay_max
         self.expect("the list of bases", self._attempts(BASE), [(due, member.is_leader)] * needs_base)
 
@@ -175,6 +180,25 @@ class ShipperTrial(Trial):
         self._run(INTERVAL)
         self.expect("the last shipped entry", [each.archived.last for each in self.uploads[:1]], [len(self.stamps) - 3])
 
+    def _slow_checkpoint(self) -> None:
+        """A base waits for its checkpoint, and for the end of a restore."""
+        self.has_checkpoints = False
+        self._overtake()
+        self._run(2 * INTERVAL)
+        self.has_checkpoints = self._leader.is_restoring = True
+        self._run(2)
+        self.expect("the list of uploads", self.uploads, [])
+
+    def _unknown_writes(self) -> None:
+        """A member that cannot count its writes lags exactly while the archive lacks its last entry."""
+        self._leader.can_count = False
+        self.expect("the lag", self._leader.shipper.lag_ns(), 0)
+        self._append(1)
+        self._run(INTERVAL + 1)
+        self.expect("the lag", self._leader.shipper.lag_ns(), (INTERVAL + 1) * POLL_NS)
+        self.expect("the list of uploads", self.uploads, [])
+        self._leader.can_count = True
+
     def _outage(self) -> None:
         self.refused, self._follower.is_restoring = ("",), True
         self._append(1)
@@ -193,7 +217,9 @@ class ShipperTrial(Trial):
         self._overtake()
         self._run(INTERVAL + 1)
         self._append(1)
-        self._run(3 * INTERVAL)
+        self._run(INTERVAL)
+        self._follower.is_restoring = False  # It finds a pending segment, and must leave the base to the leader.
+        self._run(2 * INTERVAL)
         found = [(each.poll, each.archived.kind) for each in self.uploads]
         self.expect("the list of uploads after a gap", found, [(INTERVAL, BASE), (2 * INTERVAL + 1, PENDING)])
         self.expect("the lag after the base", self._leader.shipper.lag_ns(), 0)
@@ -203,7 +229,10 @@ class ShipperTrial(Trial):
         self._settle()  # Only a member's own success resets its backoff.
         self.refused, self.uploads = (BASES,), []
         self._overtake()
-        self._run(12 * INTERVAL)
+        has_writes = self.below(2)
+        for _ in range(12):
+            self._run(INTERVAL)
+            self._append(has_writes, is_write=bool(has_writes))
         pauses = [(later[0] - earlier[0]) / INTERVAL for earlier, later in pairwise(self._attempts(BASE))]
         self.expect("the list of pauses between bases", pauses, [1, 2, 4, 4])
 
@@ -217,6 +246,7 @@ class ShipperTrial(Trial):
         self._run(12 * INTERVAL)
         keeps_bases = self.below(2)
         self.objects = {name: each for name, each in self.objects.items() if keeps_bases and each.kind == BASE}
+        self._follower.is_restoring = bool(self.below(2))
         self._append(1)
         self._run(2 * INTERVAL)  # The leader notices the loss after one interval, and treats it as a new write.
         self.expect("the last restorable entry after a loss", self._restorable(), len(self.stamps) - 1)
@@ -237,7 +267,6 @@ class ShipperTrial(Trial):
         """Another copy of the data directory has shipped other entries. Only a sole voter knows all entries."""
         self._run(12 * INTERVAL)
         member, first, is_ahead = self._choose_shipper(), len(self.stamps), self.below(2)
-        member.other_voters = self.pick((), ("other",))
         foreign = Archived(first + is_ahead, first, 1, 0, (WALL_OFFSET_NS + self.now) // MS, SEGMENT, 1)
         self.objects[foreign.name] = foreign
         self._append(1)
@@ -261,9 +290,9 @@ def _interval(archived: Archived) -> int:
 class _Member:
     """All that a ``Shipper`` uses of its host, its replica, the Raft core, the disk and the archive's storage."""
 
+    can_count = True
     is_applying = is_restoring = False
     cluster_time = checkpoint_index = unsynced = requests = 0
-    other_voters: tuple[str, ...] = ("other",)
     cluster_info = SimpleNamespace(cluster_id=bytes(16))
     comparison = SimpleNamespace(is_disputed=False)
     revisions = SimpleNamespace(version=DATA_VERSION)
@@ -277,6 +306,7 @@ class _Member:
         self._trial = trial
         self.is_leader, self.role = is_leader, Role.LEADER if is_leader else Role.FOLLOWER
         self.raft = self.log = self
+        self.other_voters = trial.pick((), ("other",))
         me: Any = self
         self.shipper: Final = Shipper(me, me, me, me, trial.rules, log=SILENT)
         self.start_soon(self.shipper.run)
@@ -305,11 +335,12 @@ class _Member:
     def utc(self) -> int:
         return WALL_OFFSET_NS + self.now()
 
-    def count_writes(self) -> int:
-        return self._trial.writes
+    def count_writes(self) -> int | None:
+        return self._trial.writes if self.can_count else None
 
     def start_checkpoint(self) -> None:
-        self.checkpoint_index = self.applied
+        if self._trial.has_checkpoints:
+            self.checkpoint_index = self.applied
 
     def start_soon(self, work: Callable[[], Awaitable[None]]) -> None:
         def start(_: None) -> None:
