@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from huton.archive.catalog import BASES, Archived, Catalog, parse_archived
 from huton.archive.formats import wall_time_ms
-from huton.archive.replay import replay_archive
+from huton.archive.replay import Replay, replay_archive
 from huton.archive.shipper import Shipper, ShippingRules
 from huton.errors import CorruptRecord
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
@@ -141,14 +141,7 @@ class ArchiveWorkload:
             position = catalog.last_until(time_ms)
             index = -1 if position is None else position.last
         try:
-            with replay_archive(
-                catalog,
-                lambda archived: io.BytesIO(self.objects[archived.name]),
-                lambda: nullcontext(cast("Storage", MemoryStorage(Identity("replay", bytes(16))))),
-                index,
-                time_ms,
-            ) as replay:
-                state = replay.applied
+            state = _replay(catalog, self.objects, index, time_ms).applied
         except CorruptRecord as error:
             raise Violation("archive", f"a restore at entry {index} and time {time_ms} failed: {error}") from None
         self._compare(state)
@@ -156,12 +149,48 @@ class ArchiveWorkload:
             state.index == index if time_ms is None else self._is_last_entry_by(state.index, time_ms, run[-1].last)
         ):
             raise Violation("archive", f"a restore at entry {index} and time {time_ms} ended at entry {state.index}")
+        if self._world.options.thorough:
+            self._restore_damaged(catalog, run)
+
+    def _restore_damaged(self, catalog: Catalog, run: list[Archived]) -> None:
+        """Damage an object that a restore needs. The restore must name it, or find another way to the same state."""
+        rng, now = self._world.rng, self._world.now
+        target = rng.choice([run[0], run[:2][-1], catalog.bases[-1]], "damaged object", now)
+        content = self.objects[target.name]
+        # The first line, the header's checksum, and the body.
+        at = rng.choice([0, content.index(b"\n") + 5, len(content) - 1], "damaged byte", now)
+        objects = {**self.objects, target.name: content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :]}
+        try:
+            replay = _replay(catalog, objects, target.last, None)
+        except CorruptRecord as error:
+            is_noticed = target.name in str(error) and "first good time" not in str(error)
+        else:
+            self._compare(replay.applied)
+            others = [
+                each
+                for each in self.listed.values()
+                if each != target and (each.first or each.last) <= target.last <= each.last
+            ]
+            is_noticed = bool(others) and replay.applied.index == target.last
+        if not is_noticed:
+            raise Violation("archive", f"a restore does not report the damaged byte {at} of {target.name}")
 
     def _is_last_entry_by(self, index: int, time_ms: int, end: int) -> bool:
         """Return whether the entry *index* is not after *time_ms*, and the next one up to *end* is not before it."""
         stamps = self._world.checks.run_state.cluster_times
         times = [wall_time_ms(stamp, WALL_OFFSET_NS) for stamp in stamps[max(0, index - 1) : min(index + 1, end)]]
         return not (index and times) or (times[0] <= time_ms and all(time >= time_ms for time in times[1:]))
+
+
+def _replay(catalog: Catalog, objects: dict[str, bytes], index: int, time_ms: int | None) -> Replay:
+    with replay_archive(
+        catalog,
+        lambda archived: io.BytesIO(objects[archived.name]),
+        lambda: nullcontext(cast("Storage", MemoryStorage(Identity("replay", bytes(16))))),
+        index,
+        time_ms,
+    ) as replay:
+        return replay
 
 
 class _Process:

@@ -160,7 +160,18 @@ REFUSALS: Final = (
 )
 """Steps that Redis would run. Each aborts its transaction with the expected error."""
 
+DOUBLES: Final = (
+    *("0.1", "-0.001234567", "1.234567e-4", "0.000001", "1e-7", "1234.5678901", "1.23456789012e+4", "12345.678901"),
+    *("4611686018427387904", "12345678901230000000", "1.00000000001e+19"),
+)
+"""Numbers as Redis 7.2 prints them, on both sides of each change of its notation."""
+
 TRIAL_STEPS: Final = (
+    _eval(
+        "return {" + ",".join([f"redis.call('ECHO', {text})" for text in DOUBLES]) + "}", [*map(str.encode, DOUBLES)]
+    ),
+    _eval("return redis.call('XREAD', 'STREAMS', 'none', 0) == false", 1),
+    _eval("#!lua flags=allow-stale\nreturn redis.call('SET', 'k', 1)", "OK"),
     *[
         _eval(f"return redis.{kind}_reply({arguments})", _error("wrong number or type"))
         for kind in ("error", "status")

@@ -84,6 +84,8 @@ def _strlen(call: ModelCall, key: bytes) -> object:
 @models("GETRANGE SUBSTR")
 def _getrange(call: ModelCall, key: bytes, first: bytes, last: bytes) -> object:
     data = call.read(key, "string")
+    if int(last) < int(first) < 0:
+        return b""
     return data[int(first) : 1 + (int(last) if int(last) >= 0 else max(0, len(data) + int(last)))]
 
 

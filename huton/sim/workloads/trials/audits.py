@@ -16,6 +16,7 @@ from huton.kv.backup import iter_backup_records
 from huton.kv.backup_records import SizeLimitRecord
 from huton.kv.queues.backup import JobsRecord, QueueBackupRecord
 from huton.kv.record_families import audit_state
+from huton.kv.size_limit import limited_buckets
 from huton.sim.violation import Violation
 from huton.statemachine import StateReader
 from huton.storage.memory import MemoryState
@@ -30,6 +31,9 @@ REQUIRED_BY: Final = {b"d": b"e", b"f": b"g", b"i": b"b", b"j": b"q", b"x": b"x\
 
 OWNED: Final = tuple(b"Sn St cl cm cp e jj jp jv k l pe pw r s u w x+".split())
 """The kinds of records that are a leak if they outlive their deletion."""
+
+COUNTERS: Final = {b"c": b"c", b"i": b"k\0", b"j": b"j"}
+"""The records with the last assigned number, each with the prefix that such numbers follow."""
 
 DERIVED: Final = tuple(b"Sn c cm cn d e f h i j jk jp n o pe pw v x x+".split())
 """The kinds of records that a repair can compute from the others."""
@@ -52,12 +56,18 @@ def damage_records(state: MemoryState, deleted: Mapping[bytes, bytes], below: Ca
         damaged, where = MemoryState(records, state.cluster_time), f"after {damage} of the record {key!r}"
         damaged.apply_changes([(key, new)])
         is_needed = kind in REFERENCED or any(other.startswith(REQUIRED_BY.get(key, ())) for other in records)
+        is_needed |= kind in (b"n", b"o") and any(size is None for _, _, size, _ in limited_buckets(state))
         if (new is not None or is_needed) and next(audit_state(damaged), None) is None:
             raise Violation("drills", f"{where}, the audit finds no defect")
         if new is None:
             losses = repair_state(damaged, damaged.apply_changes)
             for problem in audit_state(damaged):
                 raise Violation("drills", f"{where} and a repair, {problem}")
+            for counter, prefix in COUNTERS.items():
+                number = damaged.get(counter) or b""
+                is_reused = any(each[len(prefix) :][:8] > number for each, _ in damaged.scan(prefix, prefix + b"\1"))
+                if is_reused or (key != counter and number < records.get(counter, b"")):
+                    raise Violation("drills", f"{where} and a repair, the counter {counter!r} would repeat a number")
             is_intact = _user_data(damaged) == data
             if (losses or not is_intact) if kind in DERIVED else not (losses or is_intact):
                 raise Violation("drills", f"{where}, a repair reports {losses}; the data is intact: {is_intact}")
@@ -81,7 +91,7 @@ def _damage(key: bytes, value: bytes, records: Mapping[bytes, bytes]) -> Iterato
         yield "a rise", b"\xff" * 8
     elif kind in (b"b", b"cm"):
         yield "a flipped bit", value[:7] + bytes([value[7] ^ 1]) + value[8:]
-    elif kind == b"St":
+    elif kind in (b"Sn", b"St"):
         yield "an extension", value + b" "
     elif kind in (b"jj", b"m", b"q"):
         fields = msgspec.msgpack.decode(value)

@@ -33,11 +33,20 @@ def restore(state: StateReader) -> MemoryState:
 
 def damage_backup(state: StateReader, below: Callable[[int], int]) -> None:
     """Try each kind of damage on a random record of a backup of *state*."""
-    records = _read(_back_up(state))
+    restore(state)
+    records = _read(file := _back_up(state))
+    if state.get(b"c") is None and all(isinstance(each, tuple) for each in records) != file.startswith(
+        b"huton-backup 1"
+    ):
+        raise Violation("drills", f"a backup of {records} has the wrong format version")
     if _read(_write(records)) != records:
         raise Violation("drills", f"a backup with one block for each of {records} is read differently")
     copies: dict[str, list[list[BackupRecord]]] = {}
     for at, record in enumerate(records):
+        if isinstance(record, CollectionRecord) and record.value_type == "stream":
+            is_plain = (len(record.metadata), len(record.lengths)) == (16, 1)
+            if is_plain != (record.type_name == "stream"):
+                raise Violation("drills", f"an older release must be able to read exactly the plain streams: {record}")
         for damage, others in _damage(record, records[at + 1 :]):
             name = f"{damage} in a {getattr(record, 'type_name', type(record).__name__)}"
             copies.setdefault(name, []).append([*records[:at], *others])

@@ -55,6 +55,7 @@ class Trial:
         self.context = ApplyContext(1, self.now, 1, self.version)
         self.deleted: dict[bytes, bytes] = {}
         self._last_command: object = None
+        self._steps_per_moment = self.pick(3, 6, 15)
         self.start()
 
     def start(self) -> None:
@@ -98,7 +99,7 @@ class Trial:
 
     def pass_time(self) -> None:
         """Sometimes advance the clock. Sweeps lag behind it, so that commands meet expired records."""
-        if self.below(4) == 0:
+        if self.below(self._steps_per_moment) == 0:
             self.state.cluster_time = self.next_time()
         if self.below(8) == 0 and self.is_sweep_due():
             self.sweep()

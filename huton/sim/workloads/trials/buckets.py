@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, ClassVar, TypeVar
 
 from huton.api.bucket_view import BucketView
 from huton.api.transaction_bucket import TransactionBucket
 from huton.backend.transactions.transaction_buffer import TransactionBuffer
-from huton.errors import CommandFailed
+from huton.errors import CommandFailed, Conflict, InvalidRequest
 from huton.eventloop.coroutines import start_coroutine
-from huton.kv.commands import TransactionCommand, decode_command, encode_result
+from huton.kv.commands import Delete, MarkAbsent, Set, SetWithOptions, TransactionCommand, decode_command, encode_result
+from huton.kv.conditions import StayedAbsent
 from huton.kv.limits import VALUE_BYTES_MAX
-from huton.kv.queries import PageQuery, Query
+from huton.kv.queries import PageQuery, Query, ScanQuery
+from huton.sim.limits import LimitOptions, lowered_limits
 from huton.sim.rng import KeyedRandom
 from huton.sim.workloads.app.arguments import Draw
 from huton.sim.workloads.app.client import (
@@ -26,7 +29,7 @@ from huton.sim.workloads.app.client import (
 )
 from huton.sim.workloads.app.commands import CONDITIONS, OPERATIONS, execute
 from huton.sim.workloads.app.history import Failed, outcome_of
-from huton.sim.workloads.app.model import BUCKETS, BucketModel, StoreModel, TransactionModel, read_store
+from huton.sim.workloads.app.model import BUCKETS, KEYS, BucketModel, StoreModel, TransactionModel, read_store
 from huton.sim.workloads.trials.base import Trial
 
 __all__ = ["BucketTrial"]
@@ -34,14 +37,22 @@ __all__ = ["BucketTrial"]
 R = TypeVar("R")
 
 
+class _AimedDraw(Draw):
+    def ttl(self) -> int:
+        """Return a TTL that often ends together with that of the operation's key."""
+        left = self.stored().expiry - self._store.time
+        return left if 0 < left < 1 << 62 and self.below(2) else super().ttl()
+
+
 class BucketTrial(Trial):
     """Compares results and stored keys with ``StoreModel``. The trial is also the backend of its transactions."""
 
     check = "app-model"
+    steps = 70
     versions = (*Trial.versions, 5, 6, 7, 8)
     limit_choices: ClassVar[Mapping[str, Sequence[int]]] = {
         "range_expired_keys": (1, 100, 100),
-        "page_keys": (1, 2, 100),
+        "page_keys": (2, 3, 100),
         "page_bytes": (1, 1 << 20),
     }
     value_bytes_max = VALUE_BYTES_MAX
@@ -49,6 +60,11 @@ class BucketTrial(Trial):
     def start(self) -> None:
         self.data_version = self.version
         self._store, self._rng = StoreModel(), KeyedRandom(self.below(1 << 32))
+        if self.below(3) == 0:
+            self.version = 1  # Its records have another layout, which later versions must still read.
+            for key in KEYS:
+                self._execute(Set(BUCKETS[0], key, b"7"))
+            self.version = self.data_version
 
     def deadlines(self) -> Iterable[int]:
         keys = [stored.expiry for bucket in self._store.buckets.values() for stored in bucket.values()]
@@ -56,10 +72,16 @@ class BucketTrial(Trial):
 
     def step(self) -> None:
         self.pass_time()
-        draw = Draw(self._rng, (self.below(1 << 32),), self._copy(), self.version)
+        draw = _AimedDraw(self._rng, (self.below(1 << 32),), self._copy(), self.version)
+        if len(self._copy().live(draw.bucket)) < 3:
+            self._execute(SetWithOptions(draw.bucket, tuple([(key, b"1") for key in draw.some_keys(3)]), draw.ttl()))
+        if self.below(4) == 0:
+            self._execute(MarkAbsent(draw.bucket, draw.key, draw.ttl()))
+        for (bucket, key), (revision, _) in list(self._store.marks.items())[:1]:
+            self._execute(TransactionCommand((StayedAbsent(bucket, key, self.near(revision)),), ()))
         self._read(draw)
         if self.below(3) == 0 and self.limits.range_expired_keys > 1:
-            self._transact(draw)
+            self.pick(self._transact, self._transact, self._race)(draw)
         else:
             self._command(draw)
         found, expected = read_store(self.state), self._copy()
@@ -87,6 +109,9 @@ class BucketTrial(Trial):
             command = TransactionCommand(
                 some(CONDITIONS), (command, *some(OPERATIONS)), some(OPERATIONS), not self.below(2)
             )
+        self._execute(command)
+
+    def _execute(self, command: Any) -> None:
         outcome, store = self.apply(command), self._copy()
         expected = outcome_of(partial(execute, store, command, self.version, self.limits.range_expired_keys))
         self.expect(
@@ -98,7 +123,7 @@ class BucketTrial(Trial):
             self._store = store
 
     def _read(self, draw: Draw) -> None:
-        call = draw.call(BucketView, self.pick(*READS))
+        call = draw.call(BucketView, self.pick(*READS, "scan", "get", "ttl"))
         model = BucketModel(self._copy(), call.bucket)
         found, expected = call.on(BucketView(self, call.bucket)), call.on(model)
         if not equal_with_ttls(found := list(found) if call.method in ITERATORS else found, expected):
@@ -106,6 +131,13 @@ class BucketTrial(Trial):
         items, size = model.items(), min(self.limits.page_keys, self.limits.page_bytes)
         page = self.query(PageQuery(call.bucket, b"", None, None, reverse=False, keys_only=False))
         self.expect("the first page", page, (items[:size], len(items) > size))
+        total = sum([len(key + value) for key, value in items])
+        with lowered_limits(LimitOptions(query_bytes=(limit := max(1, self.near(total))))):
+            try:
+                count = len(self.query(ScanQuery(call.bucket, b"", None, None, None, reverse=False)))
+            except InvalidRequest:
+                count = None
+        self.expect(f"a scan within {limit} bytes", count, len(items) if total <= limit or len(items) == 1 else None)
 
     def _transact(self, draw: Draw) -> None:
         """Run a transaction while time stands still, so that it cannot conflict and its TTLs are exact."""
@@ -129,6 +161,26 @@ class BucketTrial(Trial):
         store.revision, self._store = self.context.revision, store
         for model in models.values():
             model.commit()
+
+    def _race(self, draw: Draw) -> None:
+        """Another client writes between two reads of a transaction."""
+        backend: Any = self
+        buffer, before = TransactionBuffer(backend, None), BucketModel(self._copy(), draw.bucket)
+        buffer.try_begin((self.context.revision, self.now), lambda _: None)
+        bucket = TransactionBucket(buffer, draw.bucket)
+        start, stop = sorted([draw.any_key(), self.pick(*KEYS)])
+        own, other = self.pick(*KEYS), self.pick(*KEYS)
+        bucket.scan(start=start, stop=stop + b"\0")
+        bucket.set(own, b"own")
+        subjects = [(draw.bucket, own), (draw.bucket, start, stop + b"\0")] * (start <= own <= stop)
+        self.expect("the list of overwritten reads", buffer.overwritten(), subjects)
+        self._execute(self.pick(Set(draw.bucket, other, b"other"), Delete(draw.bucket, (other,))))
+        has_changed = start <= other <= stop and before.find(other) != BucketModel(self._copy(), draw.bucket).find(
+            other
+        )
+        with suppress(Conflict):
+            bucket.get(b"absent")
+        self.expect("whether the next read conflicts", buffer.changed is not None, has_changed)
 
     def query_at(self, query: Query[R], revision: int = 0) -> R:
         return self.query(query)

@@ -49,7 +49,9 @@ class CacheTrial(Trial):
             self._execute(commands.Delete(CACHE_BUCKET, tuple(keys)) if self.below(6) else commands.Clear(CACHE_BUCKET))
         else:
             fits = all_fit(self.state, CACHE_BUCKET, items)
-            self.expect("all_fit", fits, self._execute(pick(write, commands.TransactionCommand((), (write,)))))
+            self.expect(
+                "all_fit", fits, self._execute(write if self.below(2) else commands.TransactionCommand((), (write,)))
+            )
 
     def sweep(self) -> None:
         self._execute(SWEEP)

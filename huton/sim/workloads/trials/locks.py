@@ -172,6 +172,8 @@ class RateLimitTrial(Trial):
     def step(self) -> None:
         self.pass_time()
         hit = Hit(NAME, *self._rate, self.pick(0, 1, 1, self._rate[2]))
+        too_costly = self.apply(Hit(NAME, *self._rate, self._rate[2] + 1))
+        self.require(isinstance(too_costly, CommandFailed), "a hit that can never succeed is accepted")
         expected = self._model.hit(hit, self.now)
         self.expect("the result", self.apply(hit), expected)
         self._times = [self.now + delay for delay in (expected.retry_after, expected.reset_after, 100 * SECOND)]

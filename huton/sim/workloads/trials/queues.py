@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import accumulate
 from typing import Any, ClassVar, Final
 
 from huton.errors import CommandFailed
@@ -42,6 +44,8 @@ class QueueTrial(Trial):
     def start(self) -> None:
         self._model = QueuesModel()
         self._used_at: dict[bytes, int] = {}
+        self._keys, self._tries = self.pick((b"", b"ada"), (b"ada",)), self.pick((1, 2), (2,), (1, 2, 3, 4))
+        self._lease_ns = self.pick(1, 10 * MS)
         self._actions = self.pick(("release",), ("ack", "renew", "retry", "retry", "fail", "release"))
 
     def _jobs(self) -> list[JobModel]:
@@ -52,11 +56,12 @@ class QueueTrial(Trial):
 
     def step(self) -> None:
         self.pass_time()
+        self.state.cluster_time += self._lease_ns == 1 and self.below(2)
         if any(job.is_due(self.now) for job in self._jobs()):
             self.require(self.is_sweep_due(), "a job is due, but no sweep is")
         name = self.pick(*NAMES)
         self._read(name)
-        if self.below(25) == 0:
+        if self.below(15) == 0:
             for difference in differences(stored_queues(restore(self.state)), self._model.restored(self.now)):
                 self.require(False, f"after a restore, {difference}")
         if self._model.queue(name).jobs:
@@ -69,6 +74,9 @@ class QueueTrial(Trial):
         outcome = self.apply(command)
         self.require(not isinstance(outcome, CommandFailed), "the command fails")
         self.expect("the result", outcome, self._model.execute(command, self.context, self.limits))
+        is_ready = self._model.queue(command.name).in_state("ready")
+        adds_none = isinstance(command, commands.DeleteJobs) or (isinstance(command, PutJobs) and command.delay)
+        self.require(not self.changes() or (is_ready and not adds_none), "consumers are woken without a new job")
         actions = [each.action for each in command.settlements] if isinstance(command, SettleJobs) else []
         renews = set(actions) == {"renew"} and all(outcome.settled)
         self.expect("the forecast", forecast and decode_result(forecast), outcome if renews else None)
@@ -94,6 +102,17 @@ class QueueTrial(Trial):
     def finish(self) -> None:
         super().finish()
         self.expect("the list of due jobs", [job for job in self._jobs() if job.is_due(self.now)], [])
+        for name in dict.fromkeys(NAMES):
+            self._execute(PutJobs(name, (b"",)))
+            self._execute(commands.DeleteJobs(name, tuple(self._model.queue(name).jobs)))
+            self._used_at[name] = self.now
+            self.state.cluster_time += self.limits.queue_idle // self.pick(1, 2)
+            super().finish()
+        self.state.cluster_time += self.limits.queue_idle
+        super().finish()
+        self.expect(
+            "the number of idle queues", len(self._model.queues), self.limits.queues_kept if self.version > 9 else 3
+        )
 
     def _id(self, name: bytes) -> int:
         return self.pick(0, *self._model.queue(name).jobs)
@@ -113,9 +132,9 @@ class QueueTrial(Trial):
     def _command(self, name: bytes) -> commands.QueueCommand:
         pick, kind = self.pick, self.below(10)
         if kind < 3 and len(self._model.queue(name).jobs) < 7:
-            key = pick(b"", b"ada")
+            key = pick(*self._keys)
             values = tuple([b"v" * pick(0, 5, 10, 11) for _ in range(1 if key else pick(1, 2, 4))])
-            settings = JobSettings(pick(10, 20) * MS, pick(1, 2, 3, 4), pick(0, 10) * MS, pick(10, 30) * MS)
+            settings = JobSettings(pick(1, 2) * self._lease_ns, pick(*self._tries), pick(0, 10) * MS, pick(10, 30) * MS)
             options = pick(0, 0, 10, 30) * MS, pick(0, 0, 1, -1), key, pick(b"", b"", b"", b"daily"), self.below(4)
             return PutJobs(name, values, settings, *options)
         settlements = tuple([self._settlement(name) for _ in range(pick(0, 1, 1, 1, 2))])
@@ -146,5 +165,15 @@ class QueueTrial(Trial):
         )
         page = self.query(query)
         items: Any = model.evaluate(query, self.now)
-        size = min(query.limit, max(1, len(page[0]))) if may_end_early else query.limit
+        size = query.limit
+        if may_end_early and isinstance(query, queries.QueuesQuery):
+            size = 1
+        elif may_end_early:
+            size = min(
+                size,
+                1
+                + bisect_left(
+                    [*accumulate([len(job.value) + len(job.reason) for job in items])], limits.dead_page_bytes
+                ),
+            )
         self.expect(query, page, (items[:size], len(items) > size))

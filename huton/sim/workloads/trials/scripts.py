@@ -15,6 +15,11 @@ from huton.sim.workloads.trials.base import Trial
 __all__ = ["ScriptTrial"]
 
 TEXTS: Final = tuple(b"return %d" % number for number in range(5))
+NEWER_STEPS: Final = tuple(
+    Step((b"EVAL", b"return " + text, b"0"), None)
+    for text in (b"redis.call('WAIT', 0, 0)", b"redis.call('XACK', 'none', 'g', 1)", b"cmsgpack.pack(1)")
+)
+"""Steps that must fail in data version 9."""
 
 
 class ScriptTrial(Trial):
@@ -39,6 +44,8 @@ class ScriptTrial(Trial):
         steps = [*self.pick(*CASES), self.pick(*TRIAL_STEPS)]
         if self.version > 9:
             steps += self.pick(SCAN_STEPS, *[(step,) for step in (*EXTENDED_API_STEPS, *REFUSALS)])
+        else:
+            self.require(isinstance(self._run(self.pick(*NEWER_STEPS)), FailureReply), "a newer feature is available")
         for step in steps:
             if not step.accepts(reply := self._run(step)):
                 self.require(False, f"the reply is {reply!r}, expected {step.expected!r}")

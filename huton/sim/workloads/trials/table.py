@@ -19,29 +19,38 @@ from huton.sim.workloads.trials.base import Trial
 from huton.sim.workloads.trials.buckets import BucketTrial
 from huton.sim.workloads.trials.cache import CacheTrial
 from huton.sim.workloads.trials.collections import CollectionTrial
+from huton.sim.workloads.trials.holders import HolderTrial
 from huton.sim.workloads.trials.locks import LockTrial, RateLimitTrial, SemaphoreTrial
+from huton.sim.workloads.trials.patterns import PatternTrial
 from huton.sim.workloads.trials.queues import QueueTrial
 from huton.sim.workloads.trials.ranges import RangeTrial
 from huton.sim.workloads.trials.scripts import ScriptTrial
 from huton.sim.workloads.trials.shippers import ShipperTrial
+from huton.sim.workloads.trials.watches import WatchTrial
 from huton.sim.workloads.trials.workers import WorkerTrial
 
 __all__ = ["TRIALS", "run_trial", "run_trials"]
 
 TRIALS: Final[Mapping[type[Trial], tuple[str, int]]] = {
-    QueueTrial: ("workers", 2_000),
-    WorkerTrial: ("workers", 600),
-    LockTrial: ("lockers", 2_000),
+    BucketTrial: ("apps", 1_500),
+    WatchTrial: ("watchers", 2_000),
+    CacheTrial: ("cachers", 800),
+    CollectionTrial: ("collection_users", 1_000),
+    PatternTrial: ("collection_users", 1_000),
+    RangeTrial: ("collection_users", 3_000),
+    ScriptTrial: ("scripters", 1_000),
+    LockTrial: ("lockers", 1_500),
+    HolderTrial: ("lockers", 1_000),
     SemaphoreTrial: ("limiters", 1_500),
     RateLimitTrial: ("limiters", 2_000),
-    ShipperTrial: ("archive", 1_000),
-    BucketTrial: ("apps", 1_500),
-    ScriptTrial: ("scripters", 2_000),
-    RangeTrial: ("collection_users", 2_000),
-    CacheTrial: ("cachers", 1_000),
-    CollectionTrial: ("collection_users", 1_000),
+    QueueTrial: ("workers", 1_500),
+    WorkerTrial: ("workers", 500),
+    ShipperTrial: ("archive", 700),
 }
 """For each kind of trial, the workload whose runs make it, and the number of a run's events that earn one trial."""
+
+EVENTS_MAX: Final = 8_000
+"""Further events earn no trials. The short runs of the shrinker earn few or none."""
 
 _LIMIT_CHOICES: Final = {
     # The models do not predict the sizes of results.
@@ -56,7 +65,7 @@ _LIMIT_CHOICES: Final = {
 def run_trials(options: Options, rng: KeyedRandom, events: int) -> None:
     """Make the trials of a run that has taken so many *events*."""
     for kind, (workload, events_per_trial) in TRIALS.items():
-        for number in range(events // events_per_trial if getattr(options.workload, workload) else 0):
+        for number in range(min(events, EVENTS_MAX) // events_per_trial if getattr(options.workload, workload) else 0):
             run_trial(kind, rng, number, options.limits)
 
 

@@ -1,0 +1,67 @@
+"""Trials pass on the real code, and each kind catches a small change of the code that it covers."""
+
+from __future__ import annotations
+
+from functools import reduce
+from importlib import import_module
+from inspect import getsource
+from textwrap import dedent
+from typing import Any
+
+import pytest
+
+from huton.sim.limits import LimitOptions
+from huton.sim.rng import KeyedRandom
+from huton.sim.violation import Violation
+from huton.sim.workloads.trials.table import TRIALS, run_trial
+
+pytestmark = pytest.mark.slow
+
+KINDS = {kind.__name__.removesuffix("Trial"): kind for kind in TRIALS}
+
+# fmt: off
+CHANGES = (
+    ("Bucket", "kv.absence_marks:stayed_absent", "revision <= since", "revision < since"),
+    ("Watch", "backend.waiting.watch_cursor:WatchCursor._track_dirty_keys", "not key or ", ""),
+    ("Cache", "kv.size_limit:SizeAccount.check_fits", "size > self.limit", "size >= self.limit"),
+    ("Collection", "kv.values.elements:scan_tree", "examined == count or ", ""),
+    ("Pattern", "kv.redis.patterns:GlobPattern.matches", "tail >= position and ", ""),
+    ("Range", "kv.values.streams:parse_id", "part <= PART_MAX", "part < PART_MAX"),
+    ("Script", "kv.scripts.store:add_script", "first >= QUEUE", "first > QUEUE"),
+    ("Lock", "kv.coordination.locks:is_held", "< lock.until", "<= lock.until"),
+    ("Holder", "backend.leases.lock_lease:LockLease.release", "< deadline", "<= deadline"),
+    ("Semaphore", "kv.coordination.semaphores:is_permit_held", "< holder.until", "<= holder.until"),
+    ("RateLimit", "kv.coordination.rate_limits:Hit.execute", "cost > capacity or ", ""),
+    ("Queue", "kv.queues.backup:_to_backup", "job.at > now", "job.at >= now + 2"),
+    ("Queue", "kv.queues.audit:_Audit._check_job", " or not 0 <= job.attempts <= job.tries", ""),
+    ("Queue", "kv.queues.backup:QueueRecordCheck.accepts", "job.at <= 0", "job.at < 0"),
+    ("Worker", "backend.leases.job_ledger:Isolation.offer", " and self._is_idle(ledger)", ""),
+    ("Shipper", "archive.shipper:Shipper._is_due", "since >= factor", "since > factor"),
+)
+# fmt: on
+
+
+def run_trials(kind: str, count: int) -> None:
+    for number in range(count):
+        run_trial(KINDS[kind], KeyedRandom(1), number, LimitOptions())
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_real_code_passes(kind: str) -> None:
+    run_trials(kind, 2)
+
+
+def test_each_kind_has_a_change() -> None:
+    assert {kind for kind, *_ in CHANGES} == set(KINDS)
+
+
+@pytest.mark.parametrize(("kind", "path", "old", "new"), CHANGES)
+def test_a_change_is_caught(kind: str, path: str, old: str, new: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    module, name = path.split(":")
+    function: Any = reduce(getattr, name.split("."), import_module(f"huton.{module}"))
+    namespace = dict(function.__globals__)
+    exec(dedent(getsource(function)).replace(old, new), namespace)  # compiles the changed function
+    monkeypatch.setattr(function, "__code__", namespace[function.__name__].__code__)
+
+    with pytest.raises(Violation):
+        run_trials(kind, 40)
