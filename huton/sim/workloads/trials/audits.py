@@ -26,7 +26,7 @@ __all__ = ["damage_records"]
 REFERENCED: Final = tuple(b"Sn St b cl cm cn cp e jj jp jv k l pe pw r s u v w x+".split())
 """The kinds of records whose loss contradicts another record."""
 
-REQUIRED_BY: Final = {b"d": b"e", b"f": b"g", b"i": b"b", b"j": b"q", b"x": b"x\0"}
+REQUIRED_BY: Final = {b"d": b"e", b"f": b"g", b"j": b"q", b"x": b"x\0"}
 """Single records, with the prefix of the records that need them."""
 
 OWNED: Final = tuple(b"Sn St cl cm cp e jj jp jv k l pe pw r s u w x+".split())
@@ -57,6 +57,7 @@ def damage_records(state: MemoryState, deleted: Mapping[bytes, bytes], below: Ca
         damaged.apply_changes([(key, new)])
         is_needed = kind in REFERENCED or any(other.startswith(REQUIRED_BY.get(key, ())) for other in records)
         is_needed |= kind in (b"n", b"o") and any(size is None for _, _, size, _ in limited_buckets(state))
+        is_needed |= kind == b"i" and any(value[8:10] == b"k\0" for _, value in state.scan(b"b", b"c"))
         if (new is not None or is_needed) and next(audit_state(damaged), None) is None:
             raise Violation("drills", f"{where}, the audit finds no defect")
         if new is None:
@@ -86,7 +87,9 @@ def _damage(key: bytes, value: bytes, records: Mapping[bytes, bytes]) -> Iterato
         if kind in OWNED:
             yield "the return", value
         return
-    yield "the loss", None
+    # Without this record, a cleared bucket of data version 1 looks like one that has lost only its count.
+    if not (key.startswith(b"gk") and key[2]):
+        yield "the loss", None
     if kind in (b"d", b"x") and any(other.startswith(REQUIRED_BY[key]) for other in records):
         yield "a rise", b"\xff" * 8
     elif kind in (b"b", b"cm"):

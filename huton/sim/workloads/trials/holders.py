@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import SimpleNamespace
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from huton.backend.leases.lock_lease import LockLease, local_lease
 from huton.errors import NoLeader
@@ -27,6 +27,7 @@ class HolderTrial(Trial):
     check = "lock-told"
     has_drills = False
     steps = 30
+    limit_choices: ClassVar[Mapping[str, Sequence[int]]] = {"lock_waiters": (2,)}
 
     def step(self) -> None:
         self._sent: list[int] = []
