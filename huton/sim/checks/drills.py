@@ -25,9 +25,9 @@ from huton.raft.validation import validate_message, validate_snapshot
 from huton.replica import Replica
 from huton.sim.base_check import Check
 from huton.sim.checks.disaster_recovery import DisasterRecovery
+from huton.sim.checks.trials.table import run_trials
 from huton.sim.consistency.history import Operation
 from huton.sim.options import Options
-from huton.sim.workloads.trials.table import run_trials
 from huton.statemachine import FIRST_KEY
 from huton.storage import layout
 from huton.storage.memory import MemoryState

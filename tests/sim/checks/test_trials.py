@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from huton.sim.checks.trials.table import TRIALS, run_trial
 from huton.sim.limits import LimitOptions
 from huton.sim.rng import KeyedRandom
 from huton.sim.violation import Violation
-from huton.sim.workloads.trials.table import TRIALS, run_trial
 
 pytestmark = pytest.mark.slow
 

@@ -9,25 +9,25 @@ from typing import Final
 import attrs
 
 from huton.sim.checks.reference_cache import BrokenRule
+from huton.sim.checks.trials.audits import damage_records
+from huton.sim.checks.trials.backups import damage_backup
+from huton.sim.checks.trials.base import Trial
+from huton.sim.checks.trials.buckets import BucketTrial
+from huton.sim.checks.trials.cache import CacheTrial
+from huton.sim.checks.trials.collections import CollectionTrial
+from huton.sim.checks.trials.holders import HolderTrial
+from huton.sim.checks.trials.locks import LockTrial, RateLimitTrial, SemaphoreTrial
+from huton.sim.checks.trials.patterns import PatternTrial
+from huton.sim.checks.trials.queues import QueueTrial
+from huton.sim.checks.trials.ranges import RangeTrial
+from huton.sim.checks.trials.scripts import ScriptTrial
+from huton.sim.checks.trials.shippers import ShipperTrial
+from huton.sim.checks.trials.watches import WatchTrial
+from huton.sim.checks.trials.workers import WorkerTrial
 from huton.sim.limits import LimitOptions, lowered_limits
 from huton.sim.options import Options
 from huton.sim.rng import KeyedRandom
 from huton.sim.workloads.datatypes.store import Mismatch
-from huton.sim.workloads.trials.audits import damage_records
-from huton.sim.workloads.trials.backups import damage_backup
-from huton.sim.workloads.trials.base import Trial
-from huton.sim.workloads.trials.buckets import BucketTrial
-from huton.sim.workloads.trials.cache import CacheTrial
-from huton.sim.workloads.trials.collections import CollectionTrial
-from huton.sim.workloads.trials.holders import HolderTrial
-from huton.sim.workloads.trials.locks import LockTrial, RateLimitTrial, SemaphoreTrial
-from huton.sim.workloads.trials.patterns import PatternTrial
-from huton.sim.workloads.trials.queues import QueueTrial
-from huton.sim.workloads.trials.ranges import RangeTrial
-from huton.sim.workloads.trials.scripts import ScriptTrial
-from huton.sim.workloads.trials.shippers import ShipperTrial
-from huton.sim.workloads.trials.watches import WatchTrial
-from huton.sim.workloads.trials.workers import WorkerTrial
 
 __all__ = ["TRIALS", "run_trial", "run_trials"]
 
