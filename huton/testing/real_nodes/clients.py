@@ -12,25 +12,30 @@ from typing import Final
 import attrs
 
 from huton import sync
-from huton.base.declined import Declined
+from huton.base.declined import DECLINED, Declined
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull, ViewExpired
 from huton.eventloop.thread_guard import Closed
+from huton.kv.keyspace import numbered_prefix
 from huton.rpc.mapped_reader import MappedReader
 from huton.sim.checks import LINEARIZABILITY_UNKNOWN
 from huton.sim.consistency.history import Operation, format_operation
 from huton.sim.consistency.linearizability import VerdictKind, check
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
+from huton.storage.long_keys import PLAIN_KEY_BYTES_MAX
 from huton.testing.real_nodes.host import NodeProcess
 from huton.testing.real_nodes.scheduler import Process
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, current
 
-__all__ = ["Client", "History", "ThreadClient", "WorkerClient"]
+__all__ = ["BUCKET", "KEYS", "Client", "History", "ThreadClient", "WorkerClient"]
 
 BUCKET: Final = b"b"
 
 HOT_KEYS: Final = (b"a", b"b", b"c")
-KEYS: Final = (*HOT_KEYS, b"long" * 150, *[b"cold %d" % number for number in range(8)])
+LONG_KEYS: Final = (b"long" * 150, b"e" * (PLAIN_KEY_BYTES_MAX - len(numbered_prefix(1))))
+"""One key is too long for LMDB, and the other just fits."""
+
+KEYS: Final = (*HOT_KEYS, *LONG_KEYS, *[b"cold %d" % number for number in range(7)])
 """Most writes go to the hot keys, so the others are usually read from a checkpoint."""
 
 VALUE_BYTES: Final = (*[10] * 10, *[300] * 6, 3_000, 9_000, 20_000, 40_000)
@@ -47,7 +52,7 @@ class History:
     """The operations of all clients.
 
     Attributes:
-        has_ttls: whether keys may have a TTL. Only the cluster time of a sole voter follows the clock exactly.
+        nodes: the size of the cluster. Keys expire only on a single node, whose cluster time follows the clock exactly.
         is_closing: tells the clients to end.
         writes: the ``index`` of an acknowledged set is its revision.
         reads: each client's reads, in order. The ``index`` is the least revision that the read had to include.
@@ -58,7 +63,7 @@ class History:
         exemptions: how often a check has used each exemption.
     """
 
-    has_ttls: bool
+    nodes: int
     is_closing: bool = False
     writes: list[Operation] = attrs.Factory(list)
     reads: list[list[Operation]] = attrs.Factory(list)
@@ -186,7 +191,18 @@ class WorkerClient(Client):
         self._reader = reader
 
     def get(self, key: bytes, min_revision: int | None) -> bytes | Declined | None:
-        return self._reader.try_get(BUCKET, key, min_revision)
+        if self.random.random() < 0.2:
+            self._reader.guess(BUCKET, key)  # Its result may be wrong, but it must not disturb other reads.
+        if self.random.random() < 0.7:
+            return self._reader.try_get(BUCKET, key, min_revision)
+        keys = [key, *self.history.recent_keys, key]
+        found = self._reader.try_entries(BUCKET, keys, min_revision)
+        if found is None:
+            return DECLINED
+        (revision, _), entries = found
+        if entries[0] != entries[-1] or any(entry.mod_revision > revision for entry in entries if entry):
+            raise Violation("stale-read", f"{self.name} read {keys} from several states at revision {revision}")
+        return None if entries[0] is None else entries[0].value
 
 
 class ThreadClient(Client):
@@ -215,9 +231,9 @@ class ThreadClient(Client):
     def act(self) -> None:
         """Make a random call."""
         keys = self.random.sample(self.random.choice((HOT_KEYS, KEYS)), self.random.choice((1, 1, 2, 3)))
-        actions: list[Callable[[], None]] = [partial(self.set, keys)] * 10
+        actions: list[Callable[[], None]] = [*[partial(self.set, keys)] * 8, *[partial(self.set, keys, 3_600)] * 2]
         actions += [self.read_some, self.read_some, self.read_all, self.read_view, partial(self.delete, keys[0])]
-        self.random.choice([*actions, self.set_expiring] if self.history.has_ttls else actions)()
+        self.random.choice([*actions, *[self.set_expiring] * 2] if self.history.nodes == 1 else actions)()
 
     def read_all(self) -> None:
         call = self.scheduler.timestamp()
@@ -245,7 +261,7 @@ class ThreadClient(Client):
             self.history.exemptions["acknowledged_before_applied"] += 1
 
     def set_expiring(self) -> None:
-        history, ttl_ns = self.history, 50 * MS
+        history, ttl_ns = self.history, self.random.choice((MS, 5 * MS, 50 * MS))
         key = history.expiring_key = b"expiring %d" % self.scheduler.timestamp()
         # The key expires at a later log entry, so its deletion has no latest time.
         self._start_write(key, None, self.scheduler.now + ttl_ns)

@@ -80,6 +80,8 @@ class Disk:
     Attributes:
         failing: the kind of operation that fails next, such as "journal sync", or "".
         has_failed: whether the current process has met a failed sync or damaged data.
+        has_failed_publication: whether a write for worker processes has failed since the last checkpoint.
+        failed_publications: how often that has happened.
     """
 
     def __init__(self, scheduler: Scheduler, path: Path) -> None:
@@ -87,7 +89,8 @@ class Disk:
         self.free_bytes = FREE_BYTES
         self.stalled_until = 0
         self.failing = ""
-        self.has_failed = False
+        self.has_failed = self.has_failed_publication = False
+        self.failed_publications = 0
         self._scheduler = scheduler
         self._latency_ns = scheduler.random.choice((MS, 3 * MS, 15 * MS))
         self._inodes: dict[int, _Inode] = {}
@@ -148,7 +151,8 @@ class Disk:
         if self.failing == "publication" and any(
             os.path.samestat(os.fstat(fd), path.stat()) for path in self.path.glob("shared.*")
         ):
-            self.failing = ""
+            self.failing, self.has_failed_publication = "", True
+            self.failed_publications += 1
             return real(fd, data[: len(data) // 2], offset)
         if (inode := self._inodes.get(os.fstat(fd).st_ino)) is not None:
             inode.dropped = [at for at in inode.dropped if not offset - SECTOR_BYTES < at < offset + len(data)]
@@ -185,7 +189,7 @@ class Disk:
         image = self._capture(self.path, self._inode(self.path), loses_power)
         yield
         self.close()
-        self.has_failed = False
+        self.has_failed = self.has_failed_publication = False
         for path in self.path.iterdir():
             (shutil.rmtree if path.is_dir() else os.unlink)(path)
         for path, data, synced, dropped in image:
@@ -239,3 +243,4 @@ class _Environment:
             if not self._disk.wait_for(self._operation):
                 raise lmdb.DiskError("the commit failed")
         calling_process().pause(f"after {self._operation}", MS // 2)
+        self._disk.has_failed_publication &= self._operation != "state commit"

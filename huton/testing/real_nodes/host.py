@@ -88,6 +88,7 @@ class NodeProcess(Process):
         self.storage: LmdbStorage
         self.core: NodeCore | None = None
         self.inbox: WriteInbox | None = None
+        self.has_acknowledged = False
         self._loop = SimulatedLoop(self.main, self.main, None)
         self._stop = trio.Event()
         self._handles = ExitStack()
@@ -100,12 +101,22 @@ class NodeProcess(Process):
         has_stopped = driver is not None and not driver.is_open  # The main thread raises the reason.
         return has_stopped or self.is_dead or self._stop.is_set() or self.host.disk.has_failed
 
+    @property
+    def is_at_rest(self) -> bool:
+        """Whether the node is open, has handled an event, and all its threads wait for input or for a timer."""
+        if not self.is_loop_idle or self.paused_count or self.inbox is None or self.is_stopping:
+            return False
+        driver = None if self.core is None else self.core.driver
+        has_started = driver is not None and driver.replica.raft.stepped_at is not None
+        return has_started and not any(thread.is_runnable for thread in self.threads)
+
     @contextmanager
     def timing_write(self) -> Iterator[None]:
         """Record that a client of this process waits for a write during the block."""
         self._writes_started_at.append(started_at := self.scheduler.now)
         try:
             yield
+            self.has_acknowledged = True
         finally:
             self._writes_started_at.remove(started_at)
             if self.scheduler.now - started_at >= APPLY_WAIT_NS:

@@ -26,6 +26,7 @@ from huton.testing.real_nodes.clients import KEYS, History, ThreadClient, Worker
 from huton.testing.real_nodes.damage import damage_journal, damage_values
 from huton.testing.real_nodes.disk import FREE_BYTES, Disk
 from huton.testing.real_nodes.host import Host, NodeProcess, patch_system
+from huton.testing.real_nodes.inspector import Inspector
 from huton.testing.real_nodes.network import PORT, ProcessNetwork
 from huton.testing.real_nodes.scheduler import SHARED_MODULES, Process, Scheduler
 from huton.testing.runtime.cooperative_thread import CooperativeThread
@@ -117,7 +118,7 @@ class _Cluster:
     """The machines of a run. With two *nodes*, the first starts as the sole voter, and the second joins it later."""
 
     def __init__(self, scheduler: Scheduler, directory: Path, nodes: int) -> None:
-        self.history: Final = History(has_ttls=nodes == 1)
+        self.history: Final = History(nodes)
         self._scheduler = scheduler
         self._random = scheduler.random
         listening: dict[str, ProcessNetwork] = {}
@@ -128,6 +129,7 @@ class _Cluster:
         self._clients: list[CooperativeThread] = []
         self._readers: dict[Host, list[CooperativeThread]] = {host: [] for host in self._hosts}
         self._mapped_readers: list[MappedReader] = []
+        self._inspectors = [Inspector(self.history, host) for host in self._hosts]
         self._awaited_moment = ""
         self._verified: list[NodeProcess] = []
 
@@ -197,7 +199,7 @@ class _Cluster:
             process.kill()
         for host in self._hosts:
             host.disk.close()
-        for reader in self._mapped_readers:
+        for reader in (*self._mapped_readers, *[inspector.reader for inspector in self._inspectors]):
             reader.close()
 
     def _run_until(self, is_done: Callable[[], bool], limit_ns: int) -> None:
@@ -210,6 +212,8 @@ class _Cluster:
             for host in self._hosts:
                 if host.process is not None:
                     host.process.check()
+            for inspector in self._inspectors:
+                inspector.poll()
 
     def _require(self, is_done: Callable[[], bool], what: str) -> None:
         self._run_until(is_done, RECOVERY_NS)
@@ -274,7 +278,7 @@ class _Cluster:
                 process.stop()
             case "disk error":
                 disk.failing = self._random.choice(
-                    ("journal sync", "journal sync", "log commit", "state commit", "publication")
+                    ("journal sync", "journal sync", "log commit", "state commit", "publication", "publication")
                 )
             case "stalled disk":
                 disk.stalled_until = until

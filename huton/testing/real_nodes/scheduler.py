@@ -120,7 +120,7 @@ class Process:
         self.on_moment: Final = on_moment
         self.threads: Final[list[CooperativeThread]] = []
         self.is_dead = self.is_suspended = self.is_loop_idle = False
-        self.preempted_count = 0
+        self.preempted_count = self.paused_count = 0
         self._thread_ids = count()
         scheduler.processes.append(self)
 
@@ -155,7 +155,9 @@ class Process:
         if thread is not None and not self.is_dead:
             self.scheduler.record(f"{thread.name} {moment} {detail}")
             self.on_moment(moment)
+            self.paused_count += moment != "view"
             thread.wait(thread.now + duration_ns, wake_on_callback=False)
+            self.paused_count -= moment != "view"
 
     def kill(self) -> None:
         """Unwind all threads. Their cleanup code runs, so the disk and the network must ignore a dead process."""

@@ -31,7 +31,7 @@ PACKAGE = Path(huton.__file__).parent
 
 ERRORS = (
     *("core-assertion", "unhandled-error", "sound-disk", "damage-unseen", "stale-read", "node-progress"),
-    *("copy-admitted", "honest-refused", "former-process", "stranger-heard", "bootstrap-once"),
+    *("copy-admitted", "honest-refused", "former-process", "stranger-heard", "bootstrap-once", "direct-reads"),
     *(name for workload in WORKLOADS for name in workload.violations),
 )
 """Failure names that have no check class: assertions, exceptions, corruption, peer admission and client errors."""

@@ -1,0 +1,154 @@
+"""Check that direct reads are answered exactly when the documentation says so, while their node is at rest.
+
+A reader that always declines is linearizable, so the history of the clients cannot show this.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from huton.base.declined import DECLINED
+from huton.kv.keyspace import get_entry, get_expiry
+from huton.replica import Replica
+from huton.rpc.mapped_reader import MappedReader
+from huton.sim.options import MS, SECOND
+from huton.sim.violation import Violation
+from huton.storage.mapped.layout import CHANGES_FILE
+from huton.testing.real_nodes.clients import BUCKET, KEYS, History
+from huton.testing.real_nodes.host import Host, NodeProcess
+from huton.testing.real_nodes.scheduler import Process
+from huton.testing.runtime.cooperative_thread import NEVER, current
+
+__all__ = ["Inspector"]
+
+COPIED_BYTES_MIN: Final = 16 << 10
+"""A read copies whole records, up to 32 KiB. On average, it therefore advances by at least half of that."""
+
+DAY_NS: Final = 86_400 * SECOND
+
+_Read = Callable[[bytes, bytes, int | None], object]
+
+
+class Inspector:
+    """A worker process that compares direct reads with the state of the node on *host*. It is never preempted."""
+
+    def __init__(self, history: History, host: Host) -> None:
+        self.reader: Final = MappedReader(host.disk.path)
+        self._history = history
+        self._host = host
+        self._scheduler = host.scheduler
+        self._process = Process(host.scheduler, f"{host.config.name}_inspector")
+        self._thread = self._process.start_thread(self._run)
+        self._due_at = self._seen_revision = 0
+        self._read_from: tuple[NodeProcess | None, int] | None = None
+
+    def poll(self) -> None:
+        """Inspect the node if that is due, and the node is down or at rest."""
+        process = self._host.process
+        if (
+            self._scheduler.now < self._due_at
+            or self._history.is_closing
+            or not (process is None or process.is_at_rest)
+        ):
+            return
+        self._due_at = self._scheduler.now + self._scheduler.draw_duration(5 * MS, 50 * MS, 400 * MS)
+        self._process.resume(self._thread)
+        if self._thread.error is not None:
+            raise self._thread.error
+
+    def _run(self) -> None:
+        assert current.thread is not None
+        sys.setprofile(None)
+        current.thread.wait(NEVER)
+        while not self._process.is_dead:
+            if self._host.process is None:
+                self._expect_no_worker_reads("the node is down")
+            else:
+                self._inspect(self._host.process)
+            current.thread.wait(NEVER)
+
+    def _expect(self, found: object, expected: object, when: str) -> None:
+        if found != expected:
+            evidence = f"a direct read on {self._host.config.name} gives {found!r:.80} instead of {expected!r:.80}"
+            raise Violation("direct-reads", f"{evidence}, although {when}")
+
+    def _expect_no_worker_reads(self, when: str) -> None:
+        # Only the first call meets the reader's old state.
+        if self._scheduler.random.random() < 0.5:
+            self._expect(self.reader.try_entries(BUCKET, KEYS[:1], 0), None, when)
+        self._expect(self.reader.try_get(BUCKET, KEYS[0], 0), DECLINED, when)
+
+    def _inspect(self, process: NodeProcess) -> None:
+        assert process.core is not None
+        assert process.core.driver is not None
+        replica, history = process.core.driver.replica, self._history
+        keys = [*history.recent_keys, history.expiring_key, *self._scheduler.random.sample(KEYS, 3)]
+        reads: list[_Read] = [process.core.direct_reads.try_get]
+        if self._host.disk.has_failed_publication:
+            history.exemptions["publication_failed"] += 1
+        elif replica.revision < self._seen_revision:
+            self._expect_no_worker_reads("the reader has seen a later state")
+        else:
+            self._seen_revision = replica.revision
+            self._catch_up(replica, keys[0])
+            reads += [self.reader.try_get, partial(self._read_entry, replica)]
+        for key in keys:
+            for read in reads:
+                self._check_key(process, replica, key, read)
+
+    def _catch_up(self, replica: Replica, key: bytes) -> None:
+        """Let one kind of call copy the node's changes. It may be declined until it has copied all of them."""
+        reader, entry = self.reader, get_entry(replica.state, BUCKET, key)
+        calls: list[tuple[Callable[[], object], object]] = [
+            (lambda: reader.try_get(b"no bucket", key, 0), None),
+            (lambda: reader.try_entries(BUCKET, (), 0), ((replica.revision, replica.state.cluster_time), [])),
+        ]
+        # A guess does not notice that the node has started a new file.
+        publisher = self._host.process, self._host.disk.failed_publications
+        if not get_expiry(replica.state, BUCKET, key) and self._read_from == publisher:
+            calls.append((lambda: reader.guess(BUCKET, key), entry and entry.value))
+        self._read_from = publisher
+        call, expected = self._scheduler.random.choice(calls)
+        attempts = (self._host.disk.path / CHANGES_FILE).stat().st_size // COPIED_BYTES_MIN
+        if not any(call() == expected for _ in range(attempts)):
+            self._expect(call(), expected, "the reader could copy all changes")
+
+    def _read_entry(self, replica: Replica, bucket: bytes, key: bytes, min_revision: int | None) -> object:
+        """Read *key* as a transaction does, or with ``try_get`` if it has a TTL."""
+        found, entry = self.reader.try_entries(bucket, [key], min_revision), get_entry(replica.state, bucket, key)
+        if get_expiry(replica.state, bucket, key):
+            self._expect(found, None, "only the node knows a remaining TTL")
+            return self.reader.try_get(bucket, key, min_revision)
+        if found is None:
+            return DECLINED
+        self._expect(found, ((replica.revision, replica.state.cluster_time), [entry]), "the node is at rest")
+        return entry and entry.value
+
+    def _check_key(self, process: NodeProcess, replica: Replica, key: bytes, read: _Read) -> None:
+        scheduler, state, revision = self._scheduler, replica.raft.state, replica.revision
+        entry, expiry = get_entry(replica.state, BUCKET, key), get_expiry(replica.state, BUCKET, key)
+        value, now = entry and entry.value, scheduler.now
+        self._expect(read(BUCKET, key, revision + 1), DECLINED, "the node lacks the required revision")
+        is_sole_voter = state.configuration.voters == (state.id,)
+        if not is_sole_voter:
+            self._expect(read(BUCKET, key, None), DECLINED, "other members vote")
+        # A sole voter that has acknowledged a write is elected, and has replayed its log.
+        is_alone = len(state.configuration.members) == 1 and process.has_acknowledged
+        try:
+            # The clock shows what a reader would see if the node were suspended until then.
+            if not expiry or self._history.nodes > 2:
+                scheduler.now += DAY_NS
+            elif is_alone and state.clock.offset is not None:
+                scheduler.now = expiry - state.clock.offset
+                self._expect(read(BUCKET, key, 0), DECLINED, "the key expires now")
+                scheduler.now -= 1
+            else:
+                return
+            self._expect(read(BUCKET, key, revision), value, "the node has the required revision")
+            if is_alone:
+                self._expect(read(BUCKET, key, None), value, "the node is the only member")
+        finally:
+            scheduler.now = now
