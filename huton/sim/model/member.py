@@ -50,6 +50,7 @@ from huton.replica.outbox.outbox import Outbox
 from huton.sim.model.clock import SimClock
 from huton.sim.model.disk import SimDisk
 from huton.sim.model.interfaces import Environment
+from huton.sim.model.outbox_rules import CheckedOutbox
 from huton.sim.model.replica import make_replica
 from huton.sim.model.snapshot_transfer import SimSnapshotTransfer
 from huton.sim.options import NEWEST_PROTOCOL
@@ -132,7 +133,10 @@ class SimOutbox:
     def __init__(self, member: SimMember, replica: Replica, deliver: Callable[[NodeId, PeerMessage], None]) -> None:
         self._member = member
         self._replica = replica
-        self._outbox: Final = Outbox(replica.raft, deliver)
+        is_checked = member.world.options.thorough
+        self._outbox: Final[CheckedOutbox | Outbox] = (
+            CheckedOutbox(member.name, replica.raft, deliver) if is_checked else Outbox(replica.raft, deliver)
+        )
         self._timer_is_set = False
         self._thrifty: Final = member.world.options.thrifty
         self._batches_steps: Final = member.world.options.turns
