@@ -34,9 +34,10 @@ from huton.bootstrap import (
 from huton.bootstrap.protocol import cluster_info_from, decode_promise
 from huton.raft.types import Member, MemberRole, NodeId
 from huton.sim.fault_kinds import Fault
+from huton.sim.faults.bootstrap_rules import CheckedProcess
 from huton.sim.options import MS, SECOND
 from huton.sim.rng import KeyedRandom
-from huton.sim.violation import Violation
+from huton.sim.violation import BrokenStepRule, Violation
 from huton.storage.interface import ClusterInfo, Identity
 from huton.wire import BootstrapMessage, decode_bootstrap, encode_bootstrap
 
@@ -84,6 +85,7 @@ class BootstrapNode:
     promise: bytes | None = None
     cluster_info: ClusterInfo | None = None
     process: BootstrapProtocol | JoinProtocol | BootstrapResponder | None = None
+    checked: CheckedProcess | None = None
     write: SavePromise | SaveClusterInfo | None = None
     incarnation: int = 0
     joins: bool = False
@@ -228,9 +230,16 @@ class BootstrapRun:
             self._call_in_process(node, node.process.deadline() - self._now, self._tick)
 
     def _step(self, node: BootstrapNode, event: Event) -> None:
-        if node.process is not None:
-            for effect in node.process.step(self._now, event):
-                self._execute(node, effect)
+        if node.process is None:
+            return
+        if node.checked is None or node.checked.process is not node.process:
+            node.checked = CheckedProcess(node.process, node.member, autopilot=self.autopilot)
+        try:
+            effects = node.checked.step(self._now, event, node.promise, is_writing=node.write is not None)
+        except BrokenStepRule as rule:
+            raise Violation("bootstrap-once", self._describe(node, f"breaks a rule: {rule}")) from None
+        for effect in effects:
+            self._execute(node, effect)
 
     def _execute(self, node: BootstrapNode, effect: Effect) -> None:
         if isinstance(effect, SendMessage):
