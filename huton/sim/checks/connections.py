@@ -10,19 +10,21 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, cast
 
 from huton.peers import PeerConnection
+from huton.raft.messages import AppendEntriesReply, RequestVote, RequestVoteReply
 from huton.raft.state import RaftState
-from huton.raft.types import HardState
+from huton.raft.types import HardState, Index, NodeId, Term
+from huton.replica import Receive
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
-from huton.wire import DurableState, Hello, ProcessId
+from huton.wire import DurableState, Hello, PeerMessage, ProcessId
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
     from huton.sim.tcp.member import TcpNetwork
 
-__all__ = ["ConnectionAccounting", "RestartWouldBeAdmitted"]
+__all__ = ["ConnectionAccounting", "OldCopyWouldBeRefused", "RestartWouldBeAdmitted"]
 
 CONNECTIONS_PER_SENDER_MAX: Final = 8
 """Maximum number of open incoming connections from one peer. All but the newest are about to be closed.
@@ -51,6 +53,8 @@ class ConnectionAccounting(Check):
         orphaned: dict[PeerConnection, None] = {}
         for host, process in network.processes.items():
             connections = process.connections
+            if problem := process.link_problem():
+                raise self.violation(f"{host} {problem}")
             for connection in connections.open:
                 actual = sum(map(len, connection.queued_frames))
                 if connection.queued_bytes != actual:
@@ -103,15 +107,45 @@ class RestartWouldBeAdmitted(Check):
             if member.name in self._rolled_back or member.lost_reason or storage.is_damaged:
                 continue
             hard_state = storage.durable_hard_state
-            hello = Hello(
-                cluster_id=None,
-                node=storage.identity.node_id,
-                expected=None,
-                address="",
-                run=ProcessId(0, b"new"),
-                standing=DurableState(hard_state.term, hard_state.voted_for, storage.durable_last_index),
+            hello = _hello_after_restart(
+                storage.identity.node_id, hard_state.term, hard_state.voted_for, storage.durable_last_index
             )
             for host, process in cast("TcpNetwork", self.world.network).processes.items():
                 lost = process.find_lost_state(hello)
                 if lost is not None:
                     raise self.violation(f"{host} would refuse {member.name} after a restart: {lost}")
+
+
+class OldCopyWouldBeRefused(Check):
+    """A member would refuse a copy of a peer's disk that lacks the term, vote or entry that it has just heard of."""
+
+    name = "drills"
+    source = "huton/peers/clone_detection.py"
+    received_types = (AppendEntriesReply, RequestVote, RequestVoteReply)
+
+    @classmethod
+    def applies_to(cls, options: Options) -> bool:
+        return options.tier == "wire" and options.thorough
+
+    def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
+        message, sender = event.message, self.world.members[self.world.names[event.sender]]
+        process = cast("TcpNetwork", self.world.network).processes.get(member.name)
+        if process is None or process.arriving is not message:
+            return
+        stored, last_index = sender.storage.durable_hard_state, sender.storage.durable_last_index
+        if isinstance(message, AppendEntriesReply) and message.success and message.index:
+            lacking = _hello_after_restart(event.sender, message.term, stored.voted_for, message.index - 1)
+        elif (isinstance(message, RequestVote) and state.voted_for == event.sender) or (
+            isinstance(message, RequestVoteReply) and message.granted
+        ):
+            lacking = _hello_after_restart(event.sender, message.term, None, last_index)
+        else:
+            return
+        for hello in (lacking, _hello_after_restart(event.sender, message.term - 1, stored.voted_for, last_index)):
+            if process.find_lost_state(hello) is None:
+                raise self.violation(f"{member.name} would admit {sender.name} with {hello.standing} after {message}")
+
+
+def _hello_after_restart(node: NodeId, term: int, vote: NodeId | None, last_index: int) -> Hello:
+    standing = DurableState(Term(term), vote, Index(last_index))
+    return Hello(cluster_id=None, node=node, expected=None, address="", run=ProcessId(0, b"new"), standing=standing)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from huton.raft.state import RaftState
-from huton.raft.types import Index
+from huton.raft.types import LEADER, Index
 from huton.replica import Event
 from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
@@ -34,6 +34,10 @@ class ReadAloneFreshness(Check):
     def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
         if member.replica is not None and member.replica.raft.may_read_alone:
             self._permitted[member.name] = member
+        elif state.role is LEADER and state.applied == state.log.last_index and member.replica is not None:
+            configurations = state.log.configurations.since(state.log.base_index)
+            if all(each.voters == (state.id,) and not each.is_joint for each in configurations):
+                raise self.violation(f"{member.name} is the only voter and has applied its log, but may not read alone")
         self._check_permitted()
 
     def on_commit(self, member: SimMember, state: RaftState, previous_commit: Index) -> None:

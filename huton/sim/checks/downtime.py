@@ -6,12 +6,14 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from huton.raft.cluster_clock import TOLERANCE_NS
+from huton.raft import Raft
+from huton.raft.cluster_clock import DOWNTIME_SINCE, GAP_NS_MIN, TOLERANCE_NS
 from huton.raft.effects import Persist
 from huton.raft.quorum import vote_result
 from huton.raft.state import RaftState
-from huton.raft.types import Index, Term
+from huton.raft.types import LEADER, Index, Term
 from huton.replica import Event, Receive
+from huton.replica.clock_record import changed_record
 from huton.sim.base_check import Check
 from huton.sim.options import MS
 from huton.sim.run_state import ObservedRaftState, RunState
@@ -42,6 +44,7 @@ class DowntimeCheck(Check):
         faults, clocks = world.schedule.faults, world.options.clocks
         self._is_enabled = clocks.downtime
         self._has_exact_clocks = not clocks.drift and not any(f.do in ("clock_jump", "clock_drift") for f in faults)
+        self._drills_suspends = clocks.downtime and not (world.options.operators or world.options.deployments)
         self._only_crashes = all(fault.do == "crash" for fault in faults)
         # By index and term: an entry's cluster time and lag, and whether its leader counted downtime.
         self._entries: dict[tuple[int, Term | None], tuple[int, int, bool]] = {}
@@ -78,6 +81,34 @@ class DowntimeCheck(Check):
                 or abs(record.wall_offset + member.clock.wall_offset - clock.offset) > TOLERANCE_NS
             ):
                 raise self.violation(f"{member.name} has stored {record}, but its clock is {clock}")
+            assert member.replica is not None
+            self._drill_record(member, member.replica.raft, record)
+        if (
+            member.replica is not None
+            and state.role is LEADER
+            and state.stepped_at is not None
+            and self._drills_suspends
+        ):
+            self._drill_suspend(member, member.replica.raft, state.stepped_at)
+
+    def _drill_record(self, member: SimMember, raft: Raft, record: ClockRecord) -> None:
+        """Check that the member rewrites its record exactly if one of its clocks has moved beyond the tolerance."""
+        offset, now = raft.clock.offset or 0, member.now()
+        for shift in (TOLERANCE_NS, TOLERANCE_NS + 1):
+            for offsets in ((offset + shift, offset), (offset, offset - shift)):
+                moved = ClockRecord(record.term, record.steady_since, offsets[0], offsets[1], record.boot_id)
+                if (changed_record(raft, moved, now, now, record.boot_id) is None) != (shift == TOLERANCE_NS):
+                    raise self.violation(f"{member.name} misjudges a clock that has moved by {shift} ns")
+
+    def _drill_suspend(self, member: SimMember, raft: Raft, now: int) -> None:
+        """Check the time that a local read would see if the leader were suspended now, briefly or for long."""
+        state, brief_ns = raft.state, max(GAP_NS_MIN, raft.config.election_timeout_ns)
+        brief, long = raft.time_after_gap(now + brief_ns), raft.time_after_gap(now + brief_ns + 1)
+        is_alone = not state.peers and state.configuration.version >= DOWNTIME_SINCE
+        if brief > (state.cluster_time if is_alone and state.applied < state.log.last_index else 0):
+            raise self.violation(f"{member.name} would correct the time of reads, although it has missed none")
+        if (long > state.cluster_time + brief_ns) != is_alone or (raft.trusted_clock_offset is not None) != is_alone:
+            raise self.violation(f"{member.name} must count a suspend by its own clock exactly if it is the only voter")
 
     def _may_gain(self, leader: SimMember, state: RaftState, gain_ns: int) -> bool:
         """Return whether wrong wall clocks excuse that cluster time has gained *gain_ns* on real time."""

@@ -3,21 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import product
 from typing import TYPE_CHECKING, Any, Final, get_args
 
 import attrs
 import msgspec
 
 from huton.errors import FrameError
-from huton.raft.types import DATA_VERSION, Configuration, Index, NodeId, Snapshot, Term
+from huton.raft import validation
+from huton.raft.configurations import encode_configuration
+from huton.raft.messages import AppendEntries, Message, PreVoteReply, TimeoutNow
+from huton.raft.state import RaftState
+from huton.raft.types import DATA_VERSION, Configuration, Entry, EntryKind, Index, Member, NodeId, Snapshot, Term
 from huton.replica import Send
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
 from huton.statemachine import StateReader
-from huton.wire import PeerMessage
-from huton.wire.bootstrap import BootstrapDecided, decode_bootstrap, encode_bootstrap
-from huton.wire.messages import decode_message, encode_message
+from huton.wire import PeerMessage, WriteAnswers
+from huton.wire.bootstrap import BootstrapDecided, BootstrapNotice, decode_bootstrap, encode_bootstrap
+from huton.wire.frames import FrameKind, FrameReader, encode_frame
+from huton.wire.messages import APPLIED_SINCE, RELAYED_APPLIED_SINCE, decode_message, downgrade_message, encode_message
 from huton.wire.snapshots import SnapshotHeader, decode_snapshot_message, encode_snapshot_message
 
 if TYPE_CHECKING:
@@ -59,6 +66,53 @@ class MessageDrills(Check):
         fields = msgspec.msgpack.decode(payload[1:])
         for damaged in [*_with_impossible_number(fields), *_with_wrong_order(fields)]:
             self._expect_refusal(decode_message, payload[:1] + msgspec.msgpack.encode(damaged))
+        if count == 1:
+            self._drill_frame(payload)
+        if type(message) is WriteAnswers and message.applied is not None:
+            for protocol, version in product(
+                (APPLIED_SINCE - 1, APPLIED_SINCE), (RELAYED_APPLIED_SINCE - 1, RELAYED_APPLIED_SINCE)
+            ):
+                is_old = protocol != APPLIED_SINCE and version != RELAYED_APPLIED_SINCE
+                if (downgrade_message(message, protocol, version) != message) != is_old:
+                    raise self.violation(
+                        f"a peer with protocol {protocol} and data version {version} gets wrong fields"
+                    )
+
+    def _drill_frame(self, payload: bytes) -> None:
+        """Read the frame of *payload* on both paths, with a size limit that it just meets and one that it exceeds."""
+        frame, kind = encode_frame(FrameKind.MESSAGE, payload), FrameKind.MESSAGE
+        reader, small = FrameReader(len(payload)), FrameReader(len(payload) - 1)
+        found = [reader.whole_payload(frame, kind), small.whole_payload(frame, kind), _feed(reader, frame[:3])]
+        found += [reader.whole_payload(frame, kind), _feed(reader, frame[3:])]
+        if found != [payload, None, None, None, payload]:
+            raise self.violation(f"a frame at the size limit is read as {found}")
+        self._expect_refusal(partial(_feed, small), frame[: -len(payload)])
+        self._expect_refusal(partial(_feed, reader), frame[1:3])
+
+    def on_elected(self, member: SimMember, state: RaftState) -> None:
+        """Check that each limit on a plausible number is exact, because all members must agree on it."""
+        time = max(state.cluster_time, state.log.last_cluster_time)
+        time_max = time + validation.CLUSTER_TIME_STEP_MAX if time else validation.CLUSTER_TIME_MAX
+        term, index = state.current_term, state.log.last_index
+        append = partial(
+            AppendEntries, term=term, prev_log_index=index, prev_log_term=term, leader_commit=index, round=0
+        )
+        for excess in (0, 1):
+            messages: list[Message] = [
+                TimeoutNow(term=Term(validation.COUNTER_JUMP_LIMIT + excess)),
+                PreVoteReply(
+                    term=term, granted=False, removed_at=Index(index + validation.ENTRIES_MISSED_MAX + excess)
+                ),
+                append(entries=(), stamp=time_max + excess),
+                append(entries=(Entry(term, EntryKind.NOOP, time_max + excess, b""),), stamp=time),
+            ]
+            for message in messages if term < validation.COUNTER_STEP_MAX else []:
+                if (validation.validate_message(state, message) is not None) != bool(excess):
+                    raise self.violation(f"{member.name} misjudges {message}, which exceeds a limit by {excess}")
+        data = encode_configuration(state.configuration)
+        for damaged in (data[:-1], data + b"\0"):
+            entries = (Entry(term, EntryKind.CONFIGURATION, time, damaged),)
+            self._expect_refusal(decode_message, encode_message(append(entries=entries, stamp=time)))
 
     def on_snapshot_restore(self, member: SimMember, snapshot: Snapshot, state: StateReader) -> None:
         configurations = _impossible_configurations(snapshot.configuration)
@@ -73,6 +127,15 @@ class MessageDrills(Check):
                 cluster_id=bytes(16), members=configuration.members, data_version=configuration.version
             )
             self._expect_refusal(decode_bootstrap, encode_bootstrap(decided))
+        valid = Member(snapshot.configuration.members[0].id, "host:7420")
+        nameless = attrs.evolve(valid, id=NodeId(""))
+        notice = BootstrapNotice(
+            member=valid, expect=1, known=(), pledged=None, proposer=None, data_version=DATA_VERSION
+        )
+        notices = [attrs.evolve(notice, expect=expect) for expect in (0, 1 << validation.COUNT_BITS)]
+        notices += [attrs.evolve(notice, member=sender) for sender in (nameless, attrs.evolve(valid, address="a:b:c"))]
+        for invalid in (*notices, attrs.evolve(notice, known=(nameless,))):
+            self._expect_refusal(decode_bootstrap, encode_bootstrap(invalid))
 
     def _expect_refusal(self, decode: Callable[[bytes], object], payload: bytes) -> None:
         try:
@@ -80,6 +143,12 @@ class MessageDrills(Check):
         except FrameError:
             return
         raise self.violation(f"{decoded} is accepted, although no correct member sends it")
+
+
+def _feed(reader: FrameReader, data: bytes) -> bytes | None:
+    reader.feed(data)
+    frame = reader.next_frame()
+    return None if frame is None else frame.payload
 
 
 def _impossible_configurations(valid: Configuration) -> list[Configuration]:

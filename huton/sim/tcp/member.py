@@ -9,6 +9,7 @@ from huton.bootstrap import BootstrapResponder, BootstrapTimeout, PeerSeen
 from huton.errors import OutdatedCopy, RemoteError, RunsElsewhere
 from huton.peers import AddressBook, PeerConnection, Peers
 from huton.peers.connections import ConnectionTable
+from huton.peers.peers import DIAL_BACK_TIMEOUT_NS
 from huton.raft.events import PeerRestarted
 from huton.raft.messages import PreVote
 from huton.raft.types import Configuration, Member, NodeId, RecoveredState
@@ -160,6 +161,8 @@ class MemberProcess:
         self._durable_state = DurableState(
             recovered.hard_state.term, recovered.hard_state.voted_for, recovered.last_index
         )
+        # The message that a member's own connection is delivering at this moment.
+        self.arriving: PeerMessage | None = None
         self._draw_count = 0
         # Per peer, the incarnation (process number) that has sent messages since the peer's last reported restart.
         self._peer_incarnations: dict[str, int] = {}
@@ -217,6 +220,19 @@ class MemberProcess:
     def find_lost_state(self, hello: Hello) -> str | None:
         """Return why this process would take the sender of *hello* for an outdated copy, or None."""
         return self._process.peers._clone_detector.find_lost_state(hello)
+
+    def link_problem(self) -> str:
+        """Return what the peer layer reports wrongly about its links, or ""."""
+        peers, later = self._process.peers, self._world.now + DIAL_BACK_TIMEOUT_NS
+        direct = [node for node, link in peers._links.items() if link.hello is not None]
+        senders = [connection.sender for connection in self.connections.open]
+        if peers.is_port_closed(later) != (bool(direct) and not any(node in senders for node in direct)):
+            return "misjudges whether its peers can reach it"
+        if peers.is_port_closed(self._started_at + DIAL_BACK_TIMEOUT_NS - 1):
+            return "gives its peers no time to dial back"
+        if peers.is_reachable(self.member_id) or not all(peers.is_reachable(node) for node in direct):
+            return "misjudges which peers it can reach"
+        return ""
 
     @property
     def connections(self) -> ConnectionTable:
@@ -426,7 +442,9 @@ class MemberProcess:
             raise Violation("former-process", f"{self._host} accepts messages from two processes of {name} at once")
         if not self._is_clone and self._member.replica is not None:
             self._network.delivered += 1
+            self.arriving = message if sender_socket is not None and sender_socket.host == name else None
             self._member.receive(Receive(sender, message), name)
+            self.arriving = None
 
     def receive_bootstrap(self, sender: NodeId, message: BootstrapMessage) -> None:
         """Ignore the message: all simulated members are already bootstrapped."""

@@ -12,6 +12,7 @@ from typing import Final
 from huton.peers import Close, Detach, Dial, Flush, PeerConnection, PeerReport, Peers, SaveAddresses
 from huton.raft.types import NodeId
 from huton.sim.tcp.streams import CallLater, SimSocket, SimTcp
+from huton.sim.violation import Violation
 from huton.wire import PeerMessage
 
 __all__ = ["PeerDriver", "run_immediately"]
@@ -166,6 +167,10 @@ class PeerDriver:
     def _set_timer(self) -> None:
         """Set a timer for the next deadline of ``peers``. If the timer fires too early, it only sets a new timer."""
         deadline = self.peers.deadline()
+        timers = [link.next_dial_at for link in self.peers._links.values()]
+        for timer in (*timers, *[connection.deadline for connection in self.peers.connections.open]):
+            if timer is not None and (deadline is None or timer < deadline):
+                raise Violation("pacing", f"{self._host} does not wake up for the first timer of its connections")
         if deadline is not None and (self._timer_at is None or deadline < self._timer_at):
             self._timer_at = deadline
             self._schedule(max(0, deadline - self._clock()), lambda: self._on_timer(deadline))
@@ -176,6 +181,10 @@ class PeerDriver:
         self._timer_at = None
         deadline = self.peers.deadline()
         if deadline is not None and deadline <= self._clock():
-            self.peers.on_timeout(self._clock())
+            links, now = self.peers._links.values(), self._clock()
+            waiting = [link for link in links if (link.next_dial_at or 0) > now]
+            self.peers.on_timeout(now)
+            if any(link.connection is not None for link in waiting):
+                raise Violation("pacing", f"{self._host} dials a peer before its backoff has ended")
             self.execute_effects()
         self._set_timer()

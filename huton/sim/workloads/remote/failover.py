@@ -23,7 +23,16 @@ from huton.kv.commands import Set, encode_command
 from huton.kv.queries import ValueQuery, encode_query
 from huton.replica import Answer
 from huton.rpc.client_protocol import PendingCalls
-from huton.rpc.failover import TICK_NS, Failover, MemberLink
+from huton.rpc.failover import (
+    IDLE_TICK_NS,
+    LAST_RESORT_NS,
+    PROBE_AFTER_NS,
+    REDIAL_NS,
+    STAGGER_NS,
+    TICK_NS,
+    Failover,
+    MemberLink,
+)
 from huton.rpc.known_members import KnownMembers
 from huton.sim.liveness import format_pending_work
 from huton.sim.options import MS, SECOND
@@ -246,6 +255,8 @@ class _FailoverClient:
         self._knows_all = world.rng.chance(0.5, "knows all", name)
         self._failover = Failover(self.calls, KnownMembers(addresses if self._knows_all else addresses[:1]), self)
         self._sockets: dict[MemberLink, SimSocket | None] = {}
+        self._dialed_at = self._probed_at = self._not_searching_at = -IDLE_TICK_NS
+        self._failed_at: dict[str, int] = {}
         world.call_later(TICK_NS, self._tick)
 
     async def ready(self) -> None:
@@ -269,14 +280,46 @@ class _FailoverClient:
             return None
 
     def _tick(self) -> None:
-        self._failover.tick(self._world.now)
+        failover, now, pending = self._failover, self._world.now, len(self.calls)
+        link, was_searching = failover.current, failover.is_searching
+        probe_deadline = None if link is None else link.probe_deadline
+        self._not_searching_at = self._not_searching_at if was_searching else now
+        delay_ns = failover.tick(now)
+        has_reason = link is None or len(self.calls) < pending or now >= (probe_deadline or now + 1)
+        self._require(failover.is_searching == (was_searching or has_reason), "a search starts exactly at a timeout")
+        is_probing = link is not None and link.probe_deadline is not None
+        if link is not None and probe_deadline is None:
+            self._require(is_probing or not failover.is_searching, "a search must test the current member too")
+            if is_probing and not failover.is_searching:
+                self._require(now >= self._probed_at + PROBE_AFTER_NS, "a member that serves needs no probe")
+                self._probed_at = now
+        is_idle = not (len(self.calls) or is_probing or failover.is_searching)
+        self._require((delay_ns == IDLE_TICK_NS) == is_idle, "exactly an idle client may tick slowly")
+        self._require(all(now < each.deadline for each in self._sockets if each is not link), "a dial must time out")
         self._world.call_later(TICK_NS, self._tick)
+
+    def _require(self, holds: bool, rule: str) -> None:
+        if not holds:
+            raise Violation("pacing", f"the client {self.name} breaks a rule: {rule}")
+
+    def _check_dial(self, address: str, now: int) -> None:
+        self._require(self._failover.is_searching, "only a search may dial")
+        is_first = all(each is self._failover.current for each in self._sockets)
+        self._require(is_first or now >= self._dialed_at + STAGGER_NS, "dials must be staggered until one ends")
+        self._require(now >= self._failed_at.get(address, -REDIAL_NS) + REDIAL_NS, "a failed address must get a pause")
+        for other in [each for each in self._sockets if each.address == address]:
+            is_last_resort = other is self._failover.current and now >= self._not_searching_at + LAST_RESORT_NS
+            self._require(is_last_resort, "a second connection to a member is the last resort")
+        self._dialed_at = now
 
     def dial(self, link: MemberLink) -> None:
         world, failover = self._world, self._failover
+        self._check_dial(link.address, world.now)
         self._sockets[link] = None
 
         def on_failed(reason: str) -> None:
+            if link in self._sockets:
+                self._failed_at[link.address] = world.now
             failover.on_failed(world.now, link, reason)
 
         def on_connected(sock: SimSocket) -> None:
@@ -296,6 +339,7 @@ class _FailoverClient:
         self._streams.write(sock, data)
 
     def close(self, link: MemberLink) -> None:
+        self._dialed_at = self._probed_at = -IDLE_TICK_NS
         sock = self._sockets.pop(link)
         if sock is not None:
             self._streams.close(sock)
