@@ -60,6 +60,7 @@ class RunState:
         exemptions: how often a check has used each exemption. docs/internals/simulator.md lists them.
         previous: the previously observed state of the member whose step is being checked.
         event, effects: the input and the output of that step.
+        step_count: the number of steps so far, on all members.
     """
 
     initial_state: dict[bytes, bytes] = attrs.Factory(dict)
@@ -83,6 +84,7 @@ class RunState:
     previous: ObservedRaftState | None = None
     event: Event | None = None
     effects: Sequence[Effect] = ()
+    step_count: int = 0
     _shared: dict[object, Any] = attrs.Factory(dict)
 
     def shared(self, kind: Callable[[], T]) -> T:

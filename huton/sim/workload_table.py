@@ -15,6 +15,7 @@ from huton.sim.base_check import Check
 from huton.sim.base_world import BaseWorld
 from huton.sim.checks.app import AppModelCheck
 from huton.sim.checks.autopilot import AutopilotFinishes, AutopilotRules
+from huton.sim.checks.autopilot_timing import AutopilotTiming
 from huton.sim.checks.clients import Linearizability, LogOrderCheck
 from huton.sim.checks.consumers import GroupDelivery
 from huton.sim.checks.limiters import RateLimitSafety, SemaphoreSafety
@@ -286,7 +287,14 @@ WORKLOADS: Final = (
         label="rolling deployment",
         guarantee="autopilot's decisions",
         start=lambda world, _: [Fleet(world)],
-        checks=(AutopilotRules, AutopilotFinishes, QuorumPreserved, RemovalNoticeTimely, ReplicatesOnlyToMembers),
+        checks=(
+            AutopilotRules,
+            AutopilotTiming,
+            AutopilotFinishes,
+            QuorumPreserved,
+            RemovalNoticeTimely,
+            ReplicatesOnlyToMembers,
+        ),
         is_awaited=False,
     ),
     Workload(

@@ -5,20 +5,26 @@ Acting at the wrong time is safe, so no other check notices it. It costs electio
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from huton.errors import NoLeader
-from huton.raft.events import Timeout
-from huton.raft.messages import AppendEntries
-from huton.raft.progress import ProgressState
+from huton.raft.events import PeerRestarted, PeerUnreachable, Persisted, Timeout
+from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVote, PreVoteReply, Stored, TimeoutNow
+from huton.raft.progress import Progress, ProgressState
 from huton.raft.replication import proposal_capacity_bytes
 from huton.raft.state import RaftState
-from huton.raft.types import LEADER, NodeId, RecoveredState, RequestId
-from huton.replica import Answer, Effect, Event, LocalReadReady, Replica, Send, SubmitReads
+from huton.raft.types import COMMAND, LEADER, NodeId, RecoveredState, Role
+from huton.replica import Event, PeerReachable, Replica, Send
 from huton.sim.base_check import Check
+from huton.sim.checks.contact_rules import ContactRules, WakeupRules
+from huton.sim.checks.leader_decisions import check_decisions, was_busy
+from huton.sim.checks.raft_copies import FollowerCopy, RaftCopy, RaftStep, RaftSteps
+from huton.sim.checks.request_rules import RequestRules
+from huton.sim.checks.upkeep_rules import UpkeepRules
 from huton.sim.options import Options
+from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import RunState
 from huton.sim.violation import BrokenStepRule, require
+from huton.wire import ForwardReads, ReadAnswers
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,29 +35,28 @@ if TYPE_CHECKING:
 __all__ = ["PacingRules"]
 
 
-UNREACHED_LOG_BYTES: Final = 16 << 20
-"""A size that the log of no run reaches."""
+class _Process:
+    """The rules that follow one process of *member*."""
 
+    def __init__(self, member: SimMember, replica: Replica, run_state: RunState) -> None:
+        options = member.world.options
+        self.replica = replica
+        self.reachable: dict[NodeId, None] = {}
+        self.requests = RequestRules(replica, options, member.incarnation, self.reachable)
+        self.upkeep = UpkeepRules(replica, run_state)
+        self.contact = ContactRules(replica)
+        self.wakeups = WakeupRules(replica) if options.workload.watchers else None
 
-class _Copy:
-    """The fields of a Raft state that the rules compare. ``sent`` has the last round and commit index by follower."""
-
-    def __init__(self, state: RaftState) -> None:
-        self.term = state.current_term
-        self.role = state.role
-        self.election_deadline = state.election_deadline
-        self.heartbeat_deadline = state.heartbeat_deadline
-        self.quorum_deadline = state.quorum_deadline
-        self.suspended_after = state.clock.suspended_after
-        self.base_index = state.log.base_index
-        self.keeps_log = not state.disk_full and state.restoring is None
-        self.transfer = state.transfer
-        self.pending_change = state.pending_change
-        self.sent = {
-            peer: (progress.round_sent, progress.commit_sent)
-            for peer, progress in state.progress.items()
-            if progress.state is ProgressState.REPLICATE
-        }
+    def check(self, step: RaftStep) -> None:
+        if type(step.input) is PeerReachable:
+            self.reachable[step.input.peer] = None
+        elif type(step.input) is PeerUnreachable:
+            self.reachable.pop(step.input.peer, None)
+        self.requests.check(step)
+        self.upkeep.check(step)
+        self.contact.check(step)
+        if self.wakeups is not None:
+            self.wakeups.check(step.now)
 
 
 class PacingRules(Check):
@@ -66,52 +71,41 @@ class PacingRules(Check):
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
-        self._copies: dict[str, _Copy] = {}
-        # Per member, when each pending read started.
-        self._reads: dict[str, dict[RequestId, int]] = {}
+        self._steps = run_state.shared(RaftSteps)
+        self._processes: dict[str, _Process] = {}
 
     def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
-        self._copies.pop(member.name, None)
-        self._reads[member.name] = {}
+        assert member.replica is not None
+        self._processes[member.name] = _Process(member, member.replica, self.run_state)
 
     def on_step(self, member: SimMember, state: RaftState, event: Event) -> None:
-        now, replica = member.now(), member.replica
+        step, process = (
+            self._steps.current(self.run_state, member.name, state, member.now()),
+            self._processes[member.name],
+        )
+        if state.halted:
+            return
         try:
-            self._check_reads(self._reads[member.name], event, now)
-            if replica is None or state.stepped_at is None or state.halted:
-                return
-            old, new = self._copies.get(member.name), _Copy(state)
-            self._copies[member.name] = new
-            if old is None or now > old.suspended_after:
+            process.check(step)
+            if step.is_first or step.was_suspended:
                 return
             if type(event) is Timeout:
-                _check_wakeup(replica, state)
-                self._check_timeout(old, new, now)
-            if new.base_index > old.base_index and old.keeps_log and new.keeps_log:
-                _check_compaction(state)
-            if old.role is LEADER and new.role is LEADER and old.term == new.term:
-                _check_replication(state, old, new, self.run_state.effects)
+                _check_wakeup(process.replica, state)
+                self._check_timeout(step.old, step.new, step.now)
+            if step.keeps_leading:
+                _check_replication(step)
+                if type(step.cause) is ForwardReads:
+                    _check_forwarded_reads(step, step.cause)
+                check_decisions(step, has_autopilot=self.world.options.deployments > 0)
+            if step.old.role is LEADER:
+                _check_notices(step)
+            else:
+                _check_follower(step)
+                _check_replies(step)
         except BrokenStepRule as rule:
-            raise self.violation(
-                f"{member.name} handles {type(event).__name__} in term {state.current_term}: {rule}"
-            ) from None
+            raise self.violation(f"{step.describe(member.name)}: {rule}") from None
 
-    def _check_reads(self, reads: dict[RequestId, int], event: Event, now: int) -> None:
-        if type(event) is SubmitReads:
-            for id in event.requests:
-                reads[id] = now
-        if not reads:
-            return
-        options = self.world.options
-        for effect in self.run_state.effects:
-            if isinstance(effect, Answer | LocalReadReady) and effect.id in reads:
-                is_due = now - reads.pop(effect.id) >= options.request_timeout_ns
-                if isinstance(effect, Answer) and isinstance(effect.result, NoLeader) and type(event) is Timeout:
-                    require(is_due, "a read must not fail before its timeout")
-        if type(event) is Timeout and not options.long_commands:
-            require(now - min(reads.values(), default=now) < options.request_timeout_ns, "a read must time out")
-
-    def _check_timeout(self, old: _Copy, new: _Copy, now: int) -> None:
+    def _check_timeout(self, old: RaftCopy, new: RaftCopy, now: int) -> None:
         if old.role is not LEADER:
             is_kept = (old.role, old.term, old.election_deadline) == (new.role, new.term, new.election_deadline)
             require(is_kept == (now < old.election_deadline), "the election timer must act exactly when it is due")
@@ -143,28 +137,127 @@ def _check_wakeup(replica: Replica, state: RaftState) -> None:
     require(wakeup is not None and wakeup <= first, "a member must wake up for its first timer")
 
 
-def _check_compaction(state: RaftState) -> None:
-    """A log that is compacted too early makes followers need snapshots."""
-    if state.config.log_bytes_kept >= UNREACHED_LOG_BYTES:
-        kept = state.log.last_index - state.log.base_index
-        require(kept >= state.config.log_entries_kept, "a compaction must keep the newest entries")
+def _check_follower(step: RaftStep) -> None:
+    state, old, new, cause, config = step.state, step.old, step.new, step.cause, step.state.config
+    if isinstance(cause, (PeerUnreachable, PeerRestarted)):
+        require(new.election_deadline <= old.election_deadline, "a disconnect must not delay an election")
+        if cause.peer == old.leader and not state.disk_full:
+            wait_ns = new.election_deadline - step.now - config.election_timeout_ns // 8
+            is_soon = wait_ns <= 2 * config.heartbeat_interval_ns and wait_ns <= 0.4 * config.silence_ns + 1
+            require(is_soon, "a follower must campaign soon after it has lost its leader")
+    elif type(cause) is PreVote:
+        is_granted = any(type(reply) is PreVoteReply and reply.granted for reply in _messages(step))
+        is_better = (cause.last_log_index, cause.last_log_term) != old.last_entry or step.sender < state.id
+        yields = old.role is Role.PRE_CANDIDATE and is_granted and is_better and step.sender in state.voters
+        is_kept = (old.allegiance, old.election_deadline) == (new.allegiance, new.election_deadline)
+        require(is_kept != yields, "exactly the worse of two pre-candidates must give way")
+    elif type(cause) is TimeoutNow and old.role is Role.FOLLOWER and cause.term == old.term and new.term > old.term:
+        require(state.id in state.voters and old.leader in (None, step.sender), "only its leader can appoint a voter")
+    if type(cause) is Stored and step.sender == state.leader and cause.index <= state.matched:
+        require(new.leader_durable_index >= cause.index, "a follower must note what its leader has stored")
+    index = min(new.leader_durable_index, new.durable_index)
+    if index > max(new.commit_index, min(old.leader_durable_index, old.durable_index)) and state.leader is not None:
+        is_settled = new.configuration_index <= old.commit_index and state.log.term_at(index) == new.term
+        require(not (is_settled and is_quorum(new.configuration, (state.id, state.leader))), "two of three must commit")
+    if new.applied < min(new.commit_index, new.durable_index) and new.restoring is None:
+        is_applying = state.applying_index > new.applied or state.apply_reading_from is not None
+        require(is_applying or not state.durability.hard_state_durable, "a committed entry must be applied at once")
 
 
-def _check_replication(state: RaftState, old: _Copy, new: _Copy, effects: Sequence[Effect]) -> None:
+def _check_replies(step: RaftStep) -> None:
+    state, old, new, cause = step.state, step.old, step.new, step.cause
+    if not (old.has_durable_vote and old.allegiance == new.allegiance):
+        return  # Replies wait for the term to be on disk.
+    replies = [message for message in _messages(step) if type(message) is AppendEntriesReply]
+    if type(cause) is AppendEntries:
+        last = cause.prev_log_index + len(cause.entries)
+        require(state.cluster_time >= cause.stamp, "a follower must adopt its leader's time")
+        if not state.disk_full and not any(not reply.success for reply in replies):
+            must_sync = bool(cause.entries) and last > max(new.durable_index, old.commit_index)
+            require(len(replies) == (not must_sync), "a follower must reply at once, unless it has to sync the entries")
+        elif state.disk_full and (cause.prev_log_index, cause.prev_log_term) == old.last_entry:
+            _check_full_follower(step, cause)
+    elif type(cause) is Persisted and state.leader is not None and old.restoring is None:
+        has_news = old.durable_index < min(old.matched, new.durable_index)
+        require(bool(replies) or not has_news, "a follower must acknowledge entries as soon as they are synced")
+
+
+def _check_full_follower(step: RaftStep, message: AppendEntries) -> None:
+    """A full follower stops at the first ordinary command beyond its allowance, unless that blocks the leader."""
+    state, used = step.state, 0
+    recent_since = message.stamp - state.config.election_timeout_ns
+    for index, entry in enumerate(message.entries, message.prev_log_index + 1):
+        is_ordinary = entry.kind is COMMAND and entry.term == message.term and not state.frees_space(entry.data)
+        if is_ordinary and (index <= message.leader_commit or entry.stamp > recent_since):
+            if used >= step.old.reserve_bytes:
+                require(state.log.last_index < index, "a full follower must keep its reserve")
+                return
+            used += len(entry.data)
+        require(state.log.last_index >= index, "a full follower must accept what the cluster needs")
+
+
+def _check_forwarded_reads(step: RaftStep, message: ForwardReads) -> None:
+    state, old = step.state, step.old
+    is_idle = old.commit_index == old.last_entry[0] and message.term == old.term
+    if is_idle and is_quorum(old.configuration, (state.id, step.sender)):
+        require(ReadAnswers in [type(each) for each in _messages(step)], "a read that proves a quorum needs no round")
+
+
+def _messages(step: RaftStep) -> list[object]:
+    return [effect.message for effect in step.effects if type(effect) is Send]
+
+
+def _check_notices(step: RaftStep) -> None:
+    state = step.state
+    for effect in step.effects:
+        if type(effect) is not Send:
+            continue
+        if type(effect.message) is TimeoutNow and type(step.cause) is not Timeout:
+            require(not step.old.has_handed_over, "a leader must appoint one successor, once")
+        elif type(effect.message) is Stored and effect.to in state.progress:
+            is_useful = effect.message.index > step.old.commit_index and not state.progress[effect.to].disk_full
+            is_majority = is_quorum(step.old.configuration, (state.id, effect.to)) or was_busy(step)
+            require(is_useful and is_majority, "only a follower that can commit an entry needs to hear of its sync")
+    if step.new.durable_index > step.old.durable_index:
+        is_told = all(index > step.new.durable_index for index in state.durable_subscribers.values())
+        require(is_told, "a follower must hear of a sync at once")
+
+
+def _check_probes(
+    sent: Sequence[AppendEntries], before: FollowerCopy, progress: Progress, *, is_heartbeat: bool
+) -> None:
+    with_entries = len([message for message in sent if message.entries])
+    require(with_entries <= 1, "a probe must wait for the reply to the last one")
+    if before.state is progress.state is ProgressState.SNAPSHOT and before.next_index == progress.next_index:
+        is_needed = is_heartbeat or sent[-1].round > before.round_sent
+        require(is_needed and not with_entries, "a follower that waits for a snapshot needs only heartbeats")
+
+
+def _check_replication(step: RaftStep) -> None:
+    state, old, new = step.state, step.old, step.new
     appends: dict[NodeId, list[AppendEntries]] = {}
-    for effect in effects:
+    for effect in step.effects:
         if type(effect) is Send and type(effect.message) is AppendEntries:
             appends.setdefault(effect.to, []).append(effect.message)
-    for peer, (round_sent, commit_sent) in new.sent.items():
-        progress = state.progress[peer]
+            sizes = [len(entry.data) for entry in effect.message.entries]
+            require(len(sizes) < 2 or sum(sizes) <= state.config.append_bytes_max, "a message must keep its size limit")
+    for peer, progress in state.progress.items():
+        before, round_sent, commit_sent = old.followers.get(peer), progress.round_sent, progress.commit_sent
+        if progress.state is not ProgressState.REPLICATE:
+            has_matched = type(step.cause) is AppendEntriesReply and step.cause.success
+            if peer in appends and before is not None and not (before.is_replicating or has_matched):
+                _check_probes(
+                    appends[peer], before, progress, is_heartbeat=old.heartbeat_deadline != new.heartbeat_deadline
+                )
+            continue
         require(round_sent == state.round, "a new round must be sent at once")
         require(
             bool(progress.inflights) or commit_sent == state.commit_index, "an idle follower must learn of a commit"
         )
         is_blocked = progress.inflights.full or progress.reading_from is not None
         require(is_blocked or progress.next_index > state.log.last_index, "entries must be sent as early as possible")
-        if peer in appends and peer in old.sent and old.heartbeat_deadline == new.heartbeat_deadline:
-            first, (round_before, commit_before) = appends[peer][0], old.sent[peer]
+        if peer in appends and before and before.is_replicating and old.heartbeat_deadline == new.heartbeat_deadline:
+            first, round_before, commit_before = appends[peer][0], before.round_sent, before.commit_sent
             if not first.entries and first.round == round_before:
                 require(
                     first.leader_commit > commit_before, "an empty message must have news, unless it is a heartbeat"

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from huton.raft.effects import MessageRefused
 from huton.raft.events import PeerRestarted, SnapshotReceived, Timeout
 from huton.raft.messages import (
     AppendEntries,
@@ -17,9 +16,10 @@ from huton.raft.messages import (
     TimeoutNow,
 )
 from huton.raft.state import RaftState
-from huton.raft.types import LEADER, Index, NodeId, RecoveredState, Role
-from huton.replica import Event, Receive
+from huton.raft.types import LEADER, Index, NodeId, Role
+from huton.replica import Event
 from huton.sim.base_check import Check
+from huton.sim.checks.raft_copies import RaftCopy, RaftSteps
 from huton.sim.options import Options
 from huton.sim.reference_quorum import is_quorum, voter_sets
 from huton.sim.run_state import RunState
@@ -30,39 +30,6 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
 __all__ = ["RaftStepRules"]
-
-_WITH_SENDERS_TERM: Final = (
-    *(AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply, Stored, TimeoutNow, SnapshotReceived),
-)
-_NOBODY: Final = NodeId("")
-
-
-class _Copy:
-    """The fields of a Raft state that the rules compare."""
-
-    def __init__(self, state: RaftState) -> None:
-        self.term = state.current_term
-        self.role = state.role
-        self.allegiance = state.current_term, state.role, state.voted_for, state.leader
-        self.election_deadline = state.election_deadline
-        self.quorum_deadline = state.quorum_deadline
-        self.suspended_after = state.clock.suspended_after
-        self.votes = dict(state.votes)
-        self.commit_index = state.commit_index
-        self.last_entry = state.log.last_index, state.log.last_term
-        self.durable_index = state.durability.index
-        self.configuration = state.configuration
-        self.restoring = state.restoring
-        self.matched = state.matched
-        self.round_seen = state.round_seen
-        self.leader_durable_index = state.leader_durable_index
-        self.round = state.round
-        self.read_round = state.read_rounds[0] if state.read_rounds else None
-        self.announced_durable_index = state.announced_durable_index
-        self.peers = {
-            peer: (progress.match_index, progress.round_acknowledged, progress.active)
-            for peer, progress in state.progress.items()
-        }
 
 
 class RaftStepRules(Check):
@@ -77,26 +44,13 @@ class RaftStepRules(Check):
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
-        self._copies: dict[str, _Copy] = {}
-
-    def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
-        self._copies.pop(member.name, None)
+        self._steps = run_state.shared(RaftSteps)
 
     def on_step(self, member: SimMember, state: RaftState, event: Event) -> None:
-        if state.stepped_at is None:
-            return  # The core starts its timers in its first step.
-        old, new = self._copies.get(member.name), _Copy(state)
-        self._copies[member.name] = new
-        if old is None:
+        step = self._steps.current(self.run_state, member.name, state, member.now())
+        old, new, sender, cause, now = step.old, step.new, step.sender, step.cause, step.now
+        if step.is_first or (old.role is LEADER and step.was_suspended):
             return
-        cause: object = event.message if isinstance(event, Receive) else event
-        sender = event.sender if isinstance(event, Receive | SnapshotReceived) else _NOBODY
-        now, kind = member.now(), type(cause).__name__
-        is_stale = type(cause) in _WITH_SENDERS_TERM and not old.term <= getattr(cause, "term", 0) <= new.term
-        if is_stale or MessageRefused in [type(effect) for effect in self.run_state.effects]:
-            cause = None
-        if old.role is LEADER and now > old.suspended_after:
-            return  # A leader that was suspended handles a timeout first, so this step has two causes.
         try:
             if cause is None:
                 require(old.allegiance == new.allegiance, "a stale message must not change the role or the leader")
@@ -109,10 +63,10 @@ class RaftStepRules(Check):
                 _check_election(state, old, sender, cause, now)
                 _check_follower(state, old, new, cause)
         except BrokenStepRule as rule:
-            raise self.violation(f"{member.name} handles {kind} in term {new.term}: {rule}") from None
+            raise self.violation(f"{step.describe(member.name)}: {rule}") from None
 
 
-def _check_election(state: RaftState, old: _Copy, sender: NodeId, cause: object, now: int) -> None:
+def _check_election(state: RaftState, old: RaftCopy, sender: NodeId, cause: object, now: int) -> None:
     is_same_role = old.term == state.current_term and old.role is state.role
     is_timer_kept = old.election_deadline == state.election_deadline
     if isinstance(cause, AppendEntries | SnapshotReceived):
@@ -140,7 +94,7 @@ def _check_election(state: RaftState, old: _Copy, sender: NodeId, cause: object,
         require(not state.disk_full, "a member with a full disk must not take over")
 
 
-def _check_follower(state: RaftState, old: _Copy, new: _Copy, cause: object) -> None:
+def _check_follower(state: RaftState, old: RaftCopy, new: RaftCopy, cause: object) -> None:
     is_same_term = old.term == new.term
     matched: int = old.matched if is_same_term else 0
     round_seen: int = old.round_seen if is_same_term else 0
@@ -171,7 +125,7 @@ def _check_follower(state: RaftState, old: _Copy, new: _Copy, cause: object) -> 
     require(new.leader_durable_index <= announced, "only the leader of this term can announce matched entries")
 
 
-def _check_progress(state: RaftState, old: _Copy, new: _Copy, sender: NodeId, cause: object) -> None:
+def _check_progress(state: RaftState, old: RaftCopy, new: RaftCopy, sender: NodeId, cause: object) -> None:
     for peer, (match_index, round, is_active) in new.peers.items():
         expected_index, expected_round, was_active = old.peers.get(peer, (Index(0), 0, False))
         restart_round = state.progress[peer].restart_round
@@ -189,7 +143,7 @@ def _check_progress(state: RaftState, old: _Copy, new: _Copy, sender: NodeId, ca
         require(isinstance(cause, Timeout), "only the check of the quorum may start a new period")
 
 
-def _check_leader(state: RaftState, old: _Copy, new: _Copy) -> None:
+def _check_leader(state: RaftState, old: RaftCopy, new: RaftCopy) -> None:
     if old.role is not LEADER:
         require(old.commit_index == new.commit_index, "an election must not commit entries")
         return

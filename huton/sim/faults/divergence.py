@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from huton.sim.checks.comparison_rules import ComparisonRules
 from huton.sim.checks.divergence import PLANTED_KEY, DivergenceCheck, planted_value
 from huton.sim.fault_kinds import Fault
 from huton.sim.options import MS
@@ -75,5 +76,7 @@ def verify(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
     if member.replica is None:
         return False
     member.replica.comparison.request_scan(member.now())
+    if (rules := world.checks.find(ComparisonRules)) is not None:
+        rules.note_request(member)
     member.reset_timer()
     return True

@@ -41,7 +41,6 @@ class CheckEngine:
         self.checks: Final = list(checks)
         self._world = world
         self._previous: dict[str, ObservedRaftState] = {}
-        self._steps = 0
         self._full_check_every = world.options.survey_every
         self._deferred_violation: Violation | None = None
         self._start_hooks = self._collect_hooks("on_start")
@@ -125,6 +124,7 @@ class CheckEngine:
             raise self._deferred_violation
         run_state, previous = self.run_state, self._previous[member.name]
         run_state.previous, run_state.event, run_state.effects = previous, event, effects
+        run_state.step_count += 1
         refused = False
         for effect in effects:
             kind = type(effect)
@@ -160,8 +160,7 @@ class CheckEngine:
             self._dispatch_state_change(member, state, previous, event)
         for hook in self._step_hooks:
             hook(member, state, event)
-        self._steps += 1
-        if self._steps % self._full_check_every == 0:
+        if run_state.step_count % self._full_check_every == 0:
             self.run_full_check()
 
     def _dispatch_state_change(

@@ -5,12 +5,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from huton.raft.cluster_clock import NEVER
+from huton.raft.events import PeerUnreachable, Timeout
+from huton.raft.messages import PreVote
 from huton.raft.state import RaftState
-from huton.replica import Event
+from huton.raft.types import Index, NodeId, RecoveredState, Role
+from huton.replica import Event, PeerReachable, Replica, Send
+from huton.replica.patience import NOTICE_TIMEOUTS, PATIENCE_TIMEOUTS
 from huton.sim.base_check import Check
+from huton.sim.checks.raft_copies import RaftStep, RaftSteps
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
+from huton.sim.violation import BrokenStepRule, require
 from huton.statemachine import ApplyContext
+from huton.wire.forwarding import LONG_WORK_SINCE, LongWork
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -36,6 +44,12 @@ class LongCommandsCheck(Check):
         super().__init__(world, run_state)
         self._applied: set[tuple[int, bytes, bytes]] = set()
         self._applied_until = 0
+        self._steps = run_state.shared(RaftSteps)
+        self._processes: dict[str, _LongWork] = {}
+
+    def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
+        assert member.replica is not None
+        self._processes[member.name] = _LongWork(member.replica)
 
     def on_apply(self, member: SimMember, context: ApplyContext, command: bytes, result: bytes) -> None:
         self._applied.add((context.cluster_time, command, result))
@@ -59,6 +73,11 @@ class LongCommandsCheck(Check):
             raise self.violation(f"{member.name} must report a delay exactly during long work, while it is in contact")
         if (long_entries.is_only_delay(now) and not is_delaying) or long_entries.was_delayed_since(now + 1):
             raise self.violation(f"{member.name} reports a delay that does not exist")
+        step = self._steps.current(self.run_state, member.name, state, now)
+        try:
+            self._processes[member.name].check(step)
+        except BrokenStepRule as rule:
+            raise self.violation(f"{step.describe(member.name)}: {rule}") from None
 
     def on_elected(self, member: SimMember, state: RaftState) -> None:
         if self._applied:
@@ -70,3 +89,78 @@ class LongCommandsCheck(Check):
         if not self.run_state.started_faults and self.world.options.network.loss < 1:
             raise self.violation(f"{what}, although long commands were the only disturbance")
         self.run_state.count_exemption("long_command_after_fault")
+
+
+class _LongWork:
+    """The rules for when one process announces long work, pauses its timeouts, and is patient with its leader."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._reachable: dict[NodeId, None] = {}
+        # When it last announced long work, heard of some, may have done some, and had no peer to tell.
+        self._announced_at = self._heard_at = self._worked_at = self._alone_at = -NEVER
+        self._started_at, self._due_at = NEVER, NEVER
+        self._is_delayed = self._had_long_entry = False
+
+    def check(self, step: RaftStep) -> None:
+        replica, event, now, timeout_ns = self._replica, step.input, step.now, step.state.config.election_timeout_ns
+        sent = [type(effect.message) for effect in step.effects if type(effect) is Send]
+        if type(event) is PeerReachable:
+            self._reachable[event.peer] = None
+        elif type(event) is PeerUnreachable:
+            self._reachable.pop(event.peer, None)
+        elif type(event) is LongWork:
+            self._heard_at = now
+        elif type(event) is Timeout and not step.is_first:
+            self._check_patience(step, campaigns=PreVote in sent)
+            self._check_timeout(step, announces=LongWork in sent)
+        if LongWork in sent:
+            require(
+                self._worked_at == now and now >= self._announced_at + timeout_ns, "an announcement needs long work"
+            )
+            self._announced_at = self._heard_at = now
+        if not replica.is_applying:
+            self._started_at = NEVER
+        elif self._started_at == NEVER or step.new.applied != step.old.applied:
+            self._started_at = now
+            if not self._is_delayed and step.state.log.term_at(Index(step.new.applied + 1)) != step.new.term:
+                require(not replica.long_entries.is_only_delay(now), "an entry of an old term shows that a member lags")
+            self._is_delayed = self._had_long_entry = True
+        require(self._is_delayed or not replica.long_entries.is_only_delay(now), "only a long entry delays a member")
+        self._due_at = replica.long_entries.due_at or NEVER
+
+    def _check_timeout(self, step: RaftStep, *, announces: bool) -> None:
+        long_entries, now, config = self._replica.long_entries, step.now, step.state.config
+        # A wait for a checkpoint counts as long work too, soon after a long entry.
+        if self._started_at != NEVER or (self._had_long_entry and not self._replica.has_checkpoint_headroom()):
+            self._worked_at = now
+        else:
+            self._is_delayed = False
+        if not step.state.peers:
+            self._alone_at = now
+        if long_entries.is_delaying(now) and self._due_at != NEVER:
+            require(long_entries.was_delayed_since(now), "long work must pause the timeouts")
+        if now >= max(self._due_at, self._started_at + config.heartbeat_interval_ns):
+            is_known = now < max(self._announced_at, self._alone_at) + config.election_timeout_ns
+            require(
+                announces or is_known or step.state.configuration.version < LONG_WORK_SINCE, "long work is announced"
+            )
+        valid_since = now - NOTICE_TIMEOUTS * config.election_timeout_ns
+        if self._heard_at > valid_since or self._worked_at <= valid_since:
+            is_paused = long_entries.due_at is not None
+            require(is_paused == (self._heard_at > valid_since), "timeouts pause exactly while a notice is valid")
+
+    def _check_patience(self, step: RaftStep, *, campaigns: bool) -> None:
+        old, timeout_ns = step.old, step.state.config.election_timeout_ns
+        if old.role is not Role.FOLLOWER or step.now < old.election_deadline or not step.state.other_voters:
+            return
+        valid_since = step.now - NOTICE_TIMEOUTS * timeout_ns
+        may_wait = (
+            old.leader in self._reachable and step.now < step.state.leader_contact_at + PATIENCE_TIMEOUTS * timeout_ns
+        )
+        if may_wait and self._heard_at > valid_since:
+            require(not campaigns, "a follower must be patient during long work")
+        elif (not may_wait or self._worked_at <= valid_since) and step.state.id in step.state.voters:
+            require(
+                campaigns, "patience needs long work, and a leader that is connected and has not been silent for long"
+            )
