@@ -88,7 +88,6 @@ class NodeProcess(Process):
         self.storage: LmdbStorage
         self.core: NodeCore | None = None
         self.inbox: WriteInbox | None = None
-        self.has_acknowledged = False
         self._loop = SimulatedLoop(self.main, self.main, None)
         self._stop = trio.Event()
         self._handles = ExitStack()
@@ -116,7 +115,6 @@ class NodeProcess(Process):
         self._writes_started_at.append(started_at := self.scheduler.now)
         try:
             yield
-            self.has_acknowledged = True
         finally:
             self._writes_started_at.remove(started_at)
             if self.scheduler.now - started_at >= APPLY_WAIT_NS:

@@ -12,6 +12,7 @@ from typing import Final
 
 from huton.base.declined import DECLINED
 from huton.kv.keyspace import get_entry, get_expiry
+from huton.raft.types import LEADER
 from huton.replica import Replica
 from huton.rpc.mapped_reader import MappedReader
 from huton.sim.options import MS, SECOND
@@ -97,7 +98,7 @@ class Inspector:
             reads += [self.reader.try_get, partial(self._read_entry, replica)]
         for key in keys:
             for read in reads:
-                self._check_key(process, replica, key, read)
+                self._check_key(replica, key, read)
 
     def _catch_up(self, replica: Replica, key: bytes) -> None:
         """Let one kind of call copy the node's changes. It may be declined until it has copied all of them."""
@@ -127,7 +128,7 @@ class Inspector:
         self._expect(found, ((replica.revision, replica.state.cluster_time), [entry]), "the node is at rest")
         return entry and entry.value
 
-    def _check_key(self, process: NodeProcess, replica: Replica, key: bytes, read: _Read) -> None:
+    def _check_key(self, replica: Replica, key: bytes, read: _Read) -> None:
         scheduler, state, revision = self._scheduler, replica.raft.state, replica.revision
         entry, expiry = get_entry(replica.state, BUCKET, key), get_expiry(replica.state, BUCKET, key)
         value, now = entry and entry.value, scheduler.now
@@ -135,8 +136,9 @@ class Inspector:
         is_sole_voter = state.configuration.voters == (state.id,)
         if not is_sole_voter:
             self._expect(read(BUCKET, key, None), DECLINED, "other members vote")
-        # A sole voter that has acknowledged a write is elected, and has replayed its log.
-        is_alone = len(state.configuration.members) == 1 and process.has_acknowledged
+        # A full disk can make even a sole voter step down, and then it must apply an entry of its next term.
+        has_current_state = state.role is LEADER and state.applied == state.log.last_index
+        is_alone = len(state.configuration.members) == 1 and has_current_state
         try:
             # The clock shows what a reader would see if the node were suspended until then.
             if not expiry or self._history.nodes > 2:
