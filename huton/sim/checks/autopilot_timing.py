@@ -13,7 +13,7 @@ from huton.replica import Event, PeerReachable, PrepareStop, Replica, Send
 from huton.sim.base_check import Check
 from huton.sim.checks.autopilot import REPLACE_AFTER_TIMEOUTS
 from huton.sim.checks.leader_decisions import caught_up_learners, have_quorums, responsive_followers, was_busy
-from huton.sim.checks.raft_copies import RaftStep, RaftSteps
+from huton.sim.observation.raft_copies import RaftStep, RaftSteps
 from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import RunState
 from huton.sim.violation import BrokenStepRule, require

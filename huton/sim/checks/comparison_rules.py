@@ -16,7 +16,7 @@ from huton.replica import Event, PeerReachable, Replica, Send, StatesDiffer
 from huton.replica.comparison.controller import EXPIRY_INTERVALS, REPEAT_INTERVALS, SLICE_INTERVAL_NS
 from huton.replica.comparison.scan import SCAN_ENTRY
 from huton.sim.base_check import Check
-from huton.sim.checks.raft_copies import RaftStep, RaftSteps
+from huton.sim.observation.raft_copies import RaftStep, RaftSteps
 from huton.sim.options import Options
 from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import RunState

@@ -11,7 +11,7 @@ from huton.raft.types import LEADER
 from huton.replica import Replica
 from huton.replica.contact import TIMEOUT_NS_MIN
 from huton.replica.watchers import COALESCE_NS, COALESCE_THRESHOLD_NS, Watchers
-from huton.sim.checks.raft_copies import RaftStep
+from huton.sim.observation.raft_copies import RaftStep
 from huton.sim.reference_quorum import is_quorum
 from huton.sim.violation import require
 from huton.sim.workloads.kv import BUCKET

@@ -15,7 +15,7 @@ from huton.raft.messages import AppendEntriesReply
 from huton.raft.progress import ProgressState
 from huton.raft.state import RaftState
 from huton.raft.types import MemberRole, NodeId, RequestId
-from huton.sim.checks.raft_copies import RaftCopy, RaftStep
+from huton.sim.observation.raft_copies import RaftCopy, RaftStep
 from huton.sim.reference_quorum import voter_sets
 from huton.sim.violation import require
 

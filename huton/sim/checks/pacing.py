@@ -17,9 +17,9 @@ from huton.replica import Event, PeerReachable, Replica, Send
 from huton.sim.base_check import Check
 from huton.sim.checks.contact_rules import ContactRules, WakeupRules
 from huton.sim.checks.leader_decisions import check_decisions, was_busy
-from huton.sim.checks.raft_copies import FollowerCopy, RaftCopy, RaftStep, RaftSteps
 from huton.sim.checks.request_rules import RequestRules
 from huton.sim.checks.upkeep_rules import UpkeepRules
+from huton.sim.observation.raft_copies import FollowerCopy, RaftCopy, RaftStep, RaftSteps
 from huton.sim.options import Options
 from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import RunState

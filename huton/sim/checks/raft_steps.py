@@ -19,7 +19,7 @@ from huton.raft.state import RaftState
 from huton.raft.types import LEADER, Index, NodeId, Role
 from huton.replica import Event
 from huton.sim.base_check import Check
-from huton.sim.checks.raft_copies import RaftCopy, RaftSteps
+from huton.sim.observation.raft_copies import RaftCopy, RaftSteps
 from huton.sim.options import Options
 from huton.sim.reference_quorum import is_quorum, voter_sets
 from huton.sim.run_state import RunState

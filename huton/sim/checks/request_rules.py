@@ -12,8 +12,8 @@ from huton.replica import Answer, LocalReadReady, Replica, Send, Submit, SubmitR
 from huton.replica.requests import router
 from huton.replica.sessions.encoding import REGISTER_SESSION, decode_commands
 from huton.replica.sessions.table import CLIENT_SESSION_ID_BASE
-from huton.sim.checks.raft_copies import RaftStep
 from huton.sim.model.member import END_OF_BATCH
+from huton.sim.observation.raft_copies import RaftStep
 from huton.sim.options import Options
 from huton.sim.violation import require
 from huton.wire import ForwardReads, ForwardWrites, OutcomeStatus, ReadAnswers, WriteAnswers

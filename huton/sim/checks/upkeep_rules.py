@@ -13,7 +13,7 @@ from huton.raft.types import COMMAND
 from huton.replica import Checkpoint, CheckpointPersisted, Replica, applier, maintenance
 from huton.replica.comparison.scan import SCAN_ENTRY
 from huton.replica.sessions.encoding import NO_SESSION, decode_commands
-from huton.sim.checks.raft_copies import RaftStep
+from huton.sim.observation.raft_copies import RaftStep
 from huton.sim.run_state import RunState
 from huton.sim.violation import require
 

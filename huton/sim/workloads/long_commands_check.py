@@ -13,7 +13,7 @@ from huton.raft.types import Index, NodeId, RecoveredState, Role
 from huton.replica import Event, PeerReachable, Replica, Send
 from huton.replica.patience import NOTICE_TIMEOUTS, PATIENCE_TIMEOUTS
 from huton.sim.base_check import Check
-from huton.sim.checks.raft_copies import RaftStep, RaftSteps
+from huton.sim.observation.raft_copies import RaftStep, RaftSteps
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
 from huton.sim.violation import BrokenStepRule, require
