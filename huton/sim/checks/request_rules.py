@@ -87,8 +87,9 @@ class RequestRules:
             self._lose_attempts()
         elif type(event) is ReadAnswers and event.epoch == self._epoch:
             for id, index in event.answers:
-                if id in self._reads and self._reads[id].index is None and not self._reads[id].was_local:
-                    self._reads[id].index, self._reads[id].was_rejected = index, index is None
+                if (read := self._reads.get(id)) is not None and read.index is None:
+                    # A read that this member has served as the leader may have an index that no message shows.
+                    read.index, read.was_rejected = None if read.was_local else index, index is None
         elif type(event) is WriteAnswers and event.epoch == self._epoch:
             outcomes = dict(event.answers)
             self._attempts = {write: id for write, id in self._attempts.items() if id not in outcomes}

@@ -233,7 +233,7 @@ class SimMember:
         self.clock: Final = clock
         self.disk: Final[SimDisk[SimMember]] = SimDisk(world, self, storage)
         self.replica: Replica | None = None
-        self.incarnation = 0
+        self.incarnation: int = 0
         self.lost_reason = ""
         self.removal: Removed | None = None
         self.paused_until = 0
@@ -241,7 +241,7 @@ class SimMember:
         self._sole_attempts = 0
         self.build_version = world.options.build_version
         self.protocol = world.options.protocol
-        self.expect = world.options.expect
+        self.expect: int = world.options.expect
         self._outbox: SimOutbox
         self._inbox = SimInbox(world, self)
         self._last_id = 0
