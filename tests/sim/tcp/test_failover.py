@@ -10,6 +10,7 @@ from huton.sim.fault_kinds import Fault
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate
 from huton.sim.schedule import Schedule
+from huton.sim.workloads.remote.failover import _FailoverClient
 from tests.sim.worlds import calm_schedule
 
 
@@ -41,4 +42,5 @@ def test_check_catches_a_client_that_does_not_fail_over(monkeypatch: pytest.Monk
     """In one of the three runs, the client starts on the isolated member."""
     begin_search = Failover._start_search
     monkeypatch.setattr(Failover, "_start_search", lambda self, now: self.current or begin_search(self, now))
+    monkeypatch.setattr(_FailoverClient, "_require", lambda *_: None)  # The rules for each tick would notice it first.
     assert "client-progress" in (simulate(cut_off(member)).check for member in ("n1", "n2", "n3"))
