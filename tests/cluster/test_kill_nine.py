@@ -6,7 +6,6 @@ import statistics
 import sys
 import time
 from pathlib import Path
-from typing import Final
 
 import pytest
 
@@ -19,20 +18,21 @@ from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
-KILLS: Final = 10
-
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")
-def test_cluster_under_load_survives_repeated_sigkill(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Kill the leader 10 times, then all three members at once.
+@pytest.mark.parametrize("kills", [3, pytest.param(10, marks=pytest.mark.long)])
+def test_cluster_under_load_survives_repeated_sigkill(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], kills: int
+) -> None:
+    """Kill the leader repeatedly, then all three members at once.
 
     Every acknowledged write must survive, and the history must be linearizable. The test prints the failover times.
     """
     report = Report()
     gaps: list[float] = []
     with under_load(Options(seconds=60, seed=2, rate=150, clients=6, pause_s=DEADLINE_S), tmp_path, report) as cluster:
-        for _ in range(KILLS):
+        for _ in range(kills):
             victim = wait_until(cluster.leader, "a leader")
             with cluster.mark_unavailable(victim):
                 cluster.kill(victim)
@@ -46,7 +46,7 @@ def test_cluster_under_load_survives_repeated_sigkill(tmp_path: Path, capsys: py
     with capsys.disabled():
         shown = ", ".join(f"{gap:.2f}" for gap in gaps)
         print(
-            f"\n{KILLS} leaders killed: median gap {statistics.median(gaps):.2f} s, longest {max(gaps):.2f} s ({shown})"
+            f"\n{kills} leaders killed: median gap {statistics.median(gaps):.2f} s, longest {max(gaps):.2f} s ({shown})"
         )
 
 

@@ -33,7 +33,7 @@ BUGS = [
 # fmt: on
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug[0].partition(":")[2])
 def test_a_short_run_catches_the_bug(bug: tuple[str, ...], monkeypatch: pytest.MonkeyPatch) -> None:
     name, original, replacement, profile, evidence = bug

@@ -55,6 +55,7 @@ def test_each_kind_has_a_change() -> None:
     assert {kind for kind, *_ in CHANGES} == set(KINDS)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kind", "path", "old", "new"), CHANGES)
 def test_a_change_is_caught(kind: str, path: str, old: str, new: str, monkeypatch: pytest.MonkeyPatch) -> None:
     module, name = path.split(":")
