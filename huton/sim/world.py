@@ -231,7 +231,11 @@ class World(BaseWorld):
             Violation: the operation started after the faults had ended and the grace period for recovery had passed.
         """
         if self.options.long_commands and (check := self.checks.find(LongCommandsCheck)) is not None:
-            check.require_fault(f"{client} got {error}")
+            # Healing resets all links, even in a run without faults, and so loses the messages in flight.
+            if error == "Overtaken" and called_at <= self.healed_at <= self.now:
+                check.run_state.count_exemption("write_lost_at_healing")
+            else:
+                check.require_fault(f"{client} got {error}")
         if called_at < self.healed_at + self.options.grace_ns or self.quorum_lost:
             return
         causes = self.checks.find(FailureCauses)
