@@ -406,7 +406,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     ),
     "timing": Check(
         timing_tests,
-        gate=Form("-m 'timing and not long'", 0.4),
+        gate=Form("-m 'timing and not long'", 0.5),
         release=Form("-m 'timing and long'", 2.1),
         lane="alone",
     ),
@@ -450,7 +450,7 @@ define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
     "changed-mutants": Check(mutants_for_release, release=Form("60", 3.2), lane="background"),
     "mutants": Check(f"{SIM} mutants --budget 300", nightly=Form(share("tests/mutants/*.toml", 8), 10)),
     "reach": Check(
-        f"{SIM} reach --sample 100 --effort 50000 --pass-mark 25",
+        f"{SIM} reach --sample 100 --effort 50000 --pass-mark 45",
         nightly=Form(lambda number: f"--seed {number} --first {1000 * number}", 30),
         default="",
     ),
@@ -659,7 +659,7 @@ define("lowest", "The lowest supported versions of the dependencies.", "uv", {
     ),
 })
 define("docs", "Build the documentation site into build/docs.", groups("docs"), {
-    "site": Check("sphinx-build -q -E -W --keep-going -c docs . build/docs", gate=Form("", 0.9), lane="background"),
+    "site": Check("sphinx-build -q -E -W --keep-going -c docs . build/docs", gate=Form("", 0.5), lane="background"),
 })
 define("build", "Build the sdist and the pure Python wheel into dist/.", f"build[uv] {groups('examples', 'dask')}", {
     "distributions": Check(
