@@ -34,7 +34,10 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
         assert replica.overlay.unhashed is not None
         replica.overlay.unhashed.clear()
     else:
+        before = replica.rolling_hash.value
         replica.rolling_hash.add_entry(replica.rolling_hash.index, 0, 0)
+        if replica.rolling_hash.value == before:  # A later scan would find the record, and so hide this.
+            raise check.violation(f"the hash of {member.name} ignores a changed record")
     check.note_state(member, replica.state)
 
     def operate() -> None:
