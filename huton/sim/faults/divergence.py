@@ -45,8 +45,9 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
             return
         world.call_later(OPERATOR_INTERVAL_NS, operate)
         if _needs_operator(world):
+            kept = _state_to_keep(world)
             for other in world.members.values():
-                if other.replica is not None and planted_value(other):
+                if other.replica is not None and planted_value(other) != kept:
                     other.quarantine()
 
     operate()
@@ -55,6 +56,21 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
 
 def _is_correct(member: SimMember) -> bool:
     return not member.lost_reason and not planted_value(member)
+
+
+def _state_to_keep(world: BaseWorld) -> bytes | None:
+    """Return the planted value of the state that the operator keeps, or None for the correct state.
+
+    If a snapshot has spread the leader's state, every correct member may be behind the compacted log. None of them can
+    then repair the others, so only the leader's state has all acknowledged writes.
+    """
+    if (leader := world.leader()) is None or leader.replica is None:
+        return None
+    correct = [member.replica for member in world.members.values() if _is_correct(member)]
+    if any(each is None or each.raft.log.last_index >= leader.replica.raft.log.base_index for each in correct):
+        return None
+    world.checks.run_state.count_exemption("correct_states_outdated")
+    return planted_value(leader)
 
 
 def _needs_operator(world: BaseWorld) -> bool:
