@@ -41,7 +41,7 @@ from huton.wire.handshake import member_name
 
 __all__ = ["CheckedProcess"]
 
-STRANGER: Final = Member(Identity("stranger", bytes(16)).node_id, "stranger:7420")
+NON_MEMBER: Final = Member(Identity("stranger", bytes(16)).node_id, "stranger:7420")
 
 
 class CheckedProcess:
@@ -84,7 +84,7 @@ class CheckedProcess:
     def _drill(self, now: int, event: MessageReceived) -> list[Effect]:
         """Deliver damaged copies of *event* ahead of it. Return the effects of the time that has passed."""
         peers = self.process.peers()
-        effects = self.process.step(now, MessageReceived(STRANGER.id, BootstrapAborted(cluster_id=bytes(16))))
+        effects = self.process.step(now, MessageReceived(NON_MEMBER.id, BootstrapAborted(cluster_id=bytes(16))))
         early: list[Event] = [BootstrapTimeout()] if now < (self.process.deadline() or 0) else []
         for each in [] if effects else [*early, *self._damaged(event)]:
             require(not self.process.step(now, each), f"{each} must be ignored")
@@ -96,22 +96,22 @@ class CheckedProcess:
         if not self._autopilot:
             yield PeerSeen(me)
         if isinstance(message, BootstrapProposal | BootstrapAborted | JoinRequest):
-            yield MessageReceived(STRANGER.id, message)
+            yield MessageReceived(NON_MEMBER.id, message)
         if isinstance(message, BootstrapProposal):
-            moved = tuple(attrs.evolve(each, address=STRANGER.address) for each in message.members)
+            moved = tuple(attrs.evolve(each, address=NON_MEMBER.address) for each in message.members)
             repeated = (message.members[0], *[me] * max(2, len(message.members) - 1))
-            for members in (moved, repeated, (*message.members, STRANGER)):
+            for members in (moved, repeated, (*message.members, NON_MEMBER)):
                 yield MessageReceived(event.sender, attrs.evolve(message, members=members))
         elif isinstance(message, BootstrapDecided) and not self._autopilot:
             others = tuple(each for each in message.members if each.id != me.id)
-            yield MessageReceived(STRANGER.id, message)
+            yield MessageReceived(NON_MEMBER.id, message)
             yield MessageReceived(event.sender, attrs.evolve(message, members=others))
         elif isinstance(message, BootstrapNotice) and not self._autopilot:
-            yield MessageReceived(event.sender, attrs.evolve(message, member=STRANGER))
+            yield MessageReceived(event.sender, attrs.evolve(message, member=NON_MEMBER))
             if isinstance(self.process, BootstrapProtocol):
-                namesake = Member(Identity(member_name(me.id), bytes(16)).node_id, STRANGER.address)
+                namesake = Member(Identity(member_name(me.id), bytes(16)).node_id, NON_MEMBER.address)
                 yield PeerSeen(namesake)
-                yield MessageReceived(namesake.id, attrs.evolve(message, member=namesake, known=(STRANGER,)))
+                yield MessageReceived(namesake.id, attrs.evolve(message, member=namesake, known=(NON_MEMBER,)))
         elif isinstance(message, JoinAccepted) and self._autopilot:
             yield MessageReceived(event.sender, attrs.evolve(message, cluster_id=bytes(16)))
 

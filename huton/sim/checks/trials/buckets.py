@@ -140,7 +140,7 @@ class BucketTrial(Trial):
         self.expect(f"a scan within {limit} bytes", count, len(items) if total <= limit or len(items) == 1 else None)
 
     def _transact(self, draw: Draw) -> None:
-        """Run a transaction while time stands still, so that it cannot conflict and its TTLs are exact."""
+        """Run a transaction with the clock stopped, so that it cannot conflict and its TTLs are exact."""
         backend: Any = self
         buffer, store = TransactionBuffer(backend, None), self._copy()
         self.require(buffer.try_begin((store.revision, self.now), lambda _: None), "a transaction cannot begin")
