@@ -4,7 +4,7 @@ from typing import Final
 
 __all__ = ["DATA_VERSION", "VERSION"]
 
-VERSION: Final = "0.5.0.dev0"
+VERSION: Final = "0.5.0"
 """A test checks that this equals the version in ``pyproject.toml``."""
 
 DATA_VERSION: Final = 10
