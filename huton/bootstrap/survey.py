@@ -2,7 +2,8 @@
 
 The node probes every address of its ``peers``. If they belong to one cluster, the node joins it. If they belong to
 several, it waits until only one is left. While an address is silent, the node takes no part in a bootstrap, because a
-cluster may be hidden there.
+cluster may be hidden there. If all are empty, but a cluster dials the node as a member of its name, the node has lost
+its disk, and joins that cluster.
 
 More than ``expect`` empty nodes may start at once, and must still form only one cluster. A node therefore proposes one
 only if every other node that it knows has a larger id and *yields* to it: that node has no silent address either, has
@@ -15,10 +16,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from huton.bootstrap.discovery import FRESH_NS
+from huton.bootstrap.discovery import FRESH_NS, is_name_conflict
 from huton.bootstrap.driver_interface import (
     AddressesResolved,
     AddressProbed,
+    DialedAs,
     Effect,
     Event,
     MessageReceived,
@@ -62,6 +64,10 @@ class PeerSurvey:
         # Since when each of these addresses has been silent while another cluster replied.
         self._silent_since: dict[str, int] = {}
         self._found_at: int | None = None
+        # The last time that a member of a cluster expected another node at this node's address.
+        self._dialed: tuple[int, DialedAs] | None = None
+        # The address of a member of this node's former cluster, if it is not among the peers.
+        self._unlisted: tuple[str, ...] = ()
 
     @property
     def has_found_cluster(self) -> bool:
@@ -74,8 +80,9 @@ class PeerSurvey:
             if not self._addresses:
                 self._resolved_at = now
             self._addresses = event.addresses
-            self._results = {address: found for address, found in self._results.items() if address in event.addresses}
-            self._clusters = {address: id for address, id in self._clusters.items() if address in event.addresses}
+            self._addresses += tuple(address for address in self._unlisted if address not in event.addresses)
+            self._results = {address: found for address, found in self._results.items() if address in self._addresses}
+            self._clusters = {address: id for address, id in self._clusters.items() if address in self._addresses}
         elif isinstance(event, AddressProbed):
             self._probing.pop(event.address, None)
             if event.address in self._addresses:
@@ -91,6 +98,22 @@ class PeerSurvey:
             }
             if notice.pledged is None and self._me in [member.id for member in notice.known]:
                 self._yielded_at[event.sender] = now
+        elif isinstance(event, DialedAs):
+            self._dialed = now, event
+        self._follow_former_cluster(now)
+
+    def _follow_former_cluster(self, now: int) -> None:
+        """Count a member that dials this node as one of the peers, if they have no cluster and it expects this name."""
+        dialed = self._recent_dial(now)
+        if dialed is not None and is_name_conflict(dialed.node, self._me) and self.is_clear(now):
+            address = dialed.member.address
+            if address not in self._addresses:
+                self._unlisted = (address,)
+                self._addresses += self._unlisted
+            self.observe(now, AddressProbed(address, dialed.member, dialed.cluster_id))
+
+    def _recent_dial(self, now: int) -> DialedAs | None:
+        return self._dialed[1] if self._dialed is not None and now - self._dialed[0] <= REPLY_TTL_NS else None
 
     def _forget_stopped_clusters(self, now: int) -> None:
         """Let the operator end a split by stopping one cluster. An outage of all may be this node's own fault."""
@@ -152,6 +175,11 @@ class PeerSurvey:
             return (
                 f"a reply from {', '.join(silent)}, where a cluster may already exist. Start a node there and open its "
                 "port, or remove the address from peers"
+            )
+        if (dialed := self._recent_dial(now)) is not None:
+            return (
+                f"an operator, because cluster {dialed.cluster_id.hex()} expects its member {member_name(dialed.node)} "
+                f"at this address. To join it, add {dialed.member.address} to peers; otherwise remove that member"
             )
         if len(known) + 1 < expect:
             return f"{expect} nodes to form a cluster, of which {len(known) + 1} replied. Start more, or lower expect"

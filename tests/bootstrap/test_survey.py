@@ -9,6 +9,7 @@ from huton.bootstrap import (
     AddressProbed,
     BootstrapProtocol,
     BootstrapTimeout,
+    DialedAs,
     JoinCluster,
     JoinProtocol,
     MessageReceived,
@@ -87,6 +88,42 @@ def test_a_node_joins_only_if_the_addresses_agree(second, joined) -> None:
     assert effects == list(map(JoinCluster, joined))
 
 
+MEMBER = Member("d#4", "127.0.0.5:1")
+"""A member that the peers do not list."""
+
+
+@pytest.mark.parametrize(
+    ("expected", "second", "joined"),
+    [
+        ("a#lost", found(C, None), {FIRST}),
+        ("other#lost", found(C, None), set()),
+        ("a#lost", AddressProbed(C.address, None), set()),
+        ("a#lost", found(C, SECOND), {SECOND}),
+    ],
+)
+def test_a_node_joins_the_cluster_that_expects_its_name_if_all_its_peers_are_empty(expected, second, joined) -> None:
+    node, effects = new_node(DialedAs(expected, MEMBER, FIRST), found(B, None), second)
+    effects += node.step(NOW, BootstrapTimeout())
+
+    assert {effect.cluster_id for effect in effects if isinstance(effect, JoinCluster)} == joined
+
+
+def test_a_cluster_that_no_longer_dials_the_node_is_not_joined() -> None:
+    node, _ = new_node(DialedAs("a#lost", MEMBER, FIRST))
+    node.step(LATER, found(B, None))
+    node.step(LATER, found(C, None))
+
+    assert node.survey.is_clear(LATER)
+
+
+def test_the_cluster_that_expects_the_node_outlasts_a_new_lookup() -> None:
+    survey = survey_of_a()
+    survey.observe(NOW, DialedAs("a#lost", MEMBER, FIRST))
+    survey.observe(NOW, AddressesResolved((A.address, B.address)))
+
+    assert survey.choose_cluster(NOW) == FIRST
+
+
 def test_an_address_that_hangs_delays_the_join_only_briefly() -> None:
     node, _ = new_node(found(B, FIRST))
 
@@ -135,6 +172,10 @@ def test_a_promise_ends_when_its_cluster_has_been_recovered() -> None:
         ((found(B, None),), "127.0.0.4:1, where a cluster may already exist. Start a node there"),
         ((AddressesResolved((B.address,)), found(B, None), PeerSeen(B)), "2 replied. Start more, or lower expect"),
         ((found(B, None), found(C, None), PeerSeen(B), PeerSeen(C)), "the same peers and expect"),
+        (
+            (found(B, None), found(C, None), PeerSeen(MEMBER, FIRST), DialedAs("other#lost", MEMBER, FIRST)),
+            "add 127.0.0.5:1 to peers",
+        ),
         ((found(B, FIRST), AddressesResolved((C.address,))), "gone for good, restart this node"),
     ],
 )

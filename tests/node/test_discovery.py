@@ -135,6 +135,22 @@ async def test_a_node_with_an_empty_disk_replaces_the_member_of_its_name(tmp_pat
         assert cluster.node("b").bucket("b").get_local("k") == b"old"
 
 
+async def test_the_only_node_in_peers_replaces_its_member_after_losing_its_disk(tmp_path: Path) -> None:
+    addresses = {letter: free_address() for letter in "abc"}
+    async with fleet(tmp_path, "abc", expect=3, peers=str(addresses["a"])) as cluster:
+        for letter, address in addresses.items():
+            configure(cluster, letter, name=letter, bind=str(address))
+        await cluster.start()
+        await cluster.ready()
+        await cluster.node("b").bucket("b").set("k", b"old")
+        await cluster.stop("a")
+        shutil.rmtree(tmp_path / "a")
+        await cluster.start("a")
+        await cluster.ready()
+
+        assert await cluster.node("a").bucket("b").get("k") == b"old"
+
+
 async def test_a_replacement_waits_while_its_predecessor_runs(tmp_path: Path, dns: FakeDns) -> None:
     async with voter_and_learner(tmp_path, dns) as cluster:
         dns.publish(2, 3, 4)
