@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import sys
+from contextlib import suppress
+from functools import reduce
+
 from huton.errors import HutonError
 from huton.tasks.options import Seconds, to_seconds
 
@@ -16,6 +20,8 @@ __all__ = [
     "TaskTimeout",
     "UnknownRun",
     "WorkerLost",
+    "raised_cause",
+    "replayed_failure",
 ]
 
 
@@ -70,7 +76,13 @@ class TaskFailed(_Failure):
 
 
 class StepFailed(_Failure):
-    """The function of a workflow's step has raised an exception. It has the attributes of ``TaskFailed``."""
+    """The function of a workflow's step has raised an exception. It has the attributes of ``TaskFailed``.
+
+    Only these attributes are saved, so branch on ``error_type``. In a replay, ``__cause__`` is an instance of that
+    class without arguments or attributes. It is None if the worker has not imported the class, or cannot create one.
+    """
+
+    _is_replayed = False
 
 
 class TaskCancelled(TaskError):
@@ -95,3 +107,21 @@ class WorkerLost(TaskError):
     If a worker dies in a run's last try, waiting callers and other workers fail the run about 10 seconds after its
     lease has expired. A purge of its queue also fails a run with this error, and you can retry it.
     """
+
+
+def replayed_failure(subject: str, error_type: str, traceback: str) -> StepFailed:
+    """Return the error of a step whose failure is saved. A test of its cause's class gives the original answer."""
+    failure = StepFailed(subject, error_type, traceback)
+    failure._is_replayed = True
+    path = error_type.split(".")
+    for length in range(1, len(path)):
+        with suppress(Exception):  # The module is another one, or the constructor needs arguments.
+            kind: object = reduce(getattr, path[length:], sys.modules[".".join(path[:length])])
+            if isinstance(kind, type) and issubclass(kind, Exception):
+                failure.__cause__ = kind.__new__(kind)
+    return failure
+
+
+def raised_cause(error: BaseException) -> BaseException | None:
+    """Return the cause of *error*, unless it only stands in for the exception of an earlier try."""
+    return None if isinstance(error, StepFailed) and error._is_replayed else error.__cause__

@@ -14,7 +14,7 @@ import trio
 
 from huton.runs.records import derive_id
 from huton.tasks.attempt import Attempt, leaves
-from huton.tasks.errors import Fail, Retry, StepFailed, TaskTimeout, WorkerLost
+from huton.tasks.errors import Fail, Retry, StepFailed, TaskTimeout, WorkerLost, raised_cause
 from huton.tasks.options import (
     DURATION_MAX_S,
     TRIES_MAX,
@@ -48,7 +48,7 @@ def backoff_delay(backoff: Sequence[float], number: int, run_id: str) -> float:
 
 def unwrapped(error: BaseException) -> list[BaseException]:
     """Return the ``leaves`` of *error*, with the exception of each failed step in place of its ``StepFailed``."""
-    found = [each.__cause__ or each if isinstance(each, StepFailed) else each for each in leaves(error)]
+    found = [raised_cause(each) or each if isinstance(each, StepFailed) else each for each in leaves(error)]
     return [leaf for each in found for leaf in leaves(each)]
 
 

@@ -56,6 +56,52 @@ def test_a_caught_failure_is_replayed(tasks):
     assert flow.enqueue().result() == "builtins.ZeroDivisionError"
 
 
+class Card:
+    """Gives its error a dotted name."""
+
+    class Declined(Exception):
+        """An error whose constructor needs an argument."""
+
+        def __init__(self, *, code):
+            super().__init__(f"declined with {code}")
+
+
+def decline():
+    raise Card.Declined(code=51)
+
+
+@simulated
+def test_a_replayed_failure_has_a_cause_of_the_same_class(tasks):
+    @tasks.workflow
+    def flow(context):
+        try:
+            context.step("charge", decline)
+        except StepFailed as error:
+            context.step("ask" if isinstance(error.__cause__, Card.Declined) else "cancel", int)
+        context.sleep("pause", 1)
+
+    start_worker(tasks)
+    run = flow.enqueue()
+    run.result()
+
+    assert [step.name for step in run.info().steps] == ["charge", "ask", "pause"]
+
+
+@simulated
+def test_a_replayed_failure_ends_the_run_with_its_saved_traceback(tasks):
+    @tasks.workflow
+    def flow(context):
+        try:
+            context.step("charge", decline)
+        except StepFailed:
+            context.sleep("pause", 1)
+            raise
+
+    start_worker(tasks)
+    with pytest.raises(TaskFailed, match="declined with 51"):
+        flow.enqueue().result()
+
+
 @simulated
 def test_a_sleep_holds_no_worker_and_runs_no_cleanup_step_early(tasks):
     @tasks.workflow(tries=1)
