@@ -74,7 +74,8 @@ class Memoized(Protocol[P, R_co]):
     ``:computing``. A stored result that no longer decodes is a miss. A computation can fail in these ways:
 
     - The function raises an exception, or its result is too large. The waiting callers then run it concurrently.
-    - The computation is cancelled or invalidated. One waiting caller in each process then computes.
+    - The computation is cancelled or invalidated. One waiting caller in each process then computes. If other writes
+      fill the bucket's whole size limit meanwhile, they evict the second key, which counts as an invalidation.
     - The caller loses its lease, or computes for more than 24 hours. It still returns its result.
     - The quorum is lost. The call returns its result after at most ``request_timeout``, and may have stored it.
     - The function calls itself with the same arguments, which raises ``InvalidRequest``.
