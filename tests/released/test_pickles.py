@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.releases import released_python, releases
+from tests.support.releases import RELEASED, released_python, releases
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
-every_release = pytest.mark.parametrize("commit", releases(since=9))
+SINCE = 9
 
 SEND_CLASSES = """
 import importlib.util, pickle, sys, huton, huton.config
@@ -63,7 +63,7 @@ for record, text in zip(records, texts):
 """
 
 
-@every_release
+@pytest.mark.parametrize("commit", [commit for commit, version in RELEASED.items() if version >= SINCE])
 def test_every_released_class_is_found(commit: str, tmp_path: Path) -> None:
     """The release pickles a class under the module that defines it, so that module must stay."""
     sent = subprocess.check_output([*released_python(commit, tmp_path), "-c", SEND_CLASSES])
@@ -71,7 +71,7 @@ def test_every_released_class_is_found(commit: str, tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-c", RECEIVE_CLASSES], input=sent, check=True)
 
 
-@every_release
+@pytest.mark.parametrize("commit", releases(since=SINCE))
 def test_released_objects_are_usable(commit: str, tmp_path: Path) -> None:
     """Records keep their values, and handles reach the sender's node."""
     receiver = "/usr/bin/env", "-u", "PYTHONPATH", sys.executable, "-c", RECEIVE_OBJECTS
