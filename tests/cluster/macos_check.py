@@ -72,7 +72,8 @@ def run_like_macos(tmp_path: Path) -> Callable[..., str]:
         result = subprocess.run(
             [*HIDE_PROC, sys.executable, *arguments],
             cwd=cwd,
-            env={**os.environ, **variables, "TMPDIR": str(directory)},
+            # As on macOS, the tests that need Linux may skip.
+            env={**os.environ, **variables, "TMPDIR": str(directory), "FORBID_SKIPS": ""},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
