@@ -540,6 +540,7 @@ define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip 
         "python -m tests.libraries {tmp}",
         gate=Form("--quick bullmq.py taskiq-redis.py pydocket.py faststream.py", 0.2),
         release=Form("", 1.6),
+        default="--table",
     ),
     "sentinel": Check("python -m tests.libraries.sentinel {tmp}", release=Form("", 0.7)),
     "libraries-killed": Check("python -m tests.libraries --kill {tmp}", nightly=Form("", 30)),

@@ -1,4 +1,4 @@
-"""Run the library test programs against a cluster, check their results, and update the table in the docs."""
+"""Run the library test programs against a cluster, and check their results."""
 
 from __future__ import annotations
 
@@ -35,11 +35,12 @@ KILL_AFTER_COMMANDS: Final = (1, 6, 30)
 
 
 @click.command()
-@click.option("--kill", is_flag=True, help="Kill the leader in each step of the Python programs; keep the table.")
-@click.option("--quick", is_flag=True, help="Use one agent, which has no elections on a busy machine; keep the table.")
+@click.option("--kill", is_flag=True, help="Kill the leader in each step of the Python programs.")
+@click.option("--quick", is_flag=True, help="Use one agent, which has no elections on a busy machine.")
+@click.option("--table", is_flag=True, help="Update the table in the docs.")
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
 @click.argument("programs", nargs=-1)
-def main(directory: Path, programs: tuple[str, ...], *, kill: bool, quick: bool) -> None:
+def main(directory: Path, programs: tuple[str, ...], *, kill: bool, quick: bool, table: bool) -> None:
     """Run PROGRAMS (default: all) in environments under DIRECTORY. Exit with code 1 on any unexpected result."""
     if kill and quick:
         raise click.UsageError("--kill needs three agents, so it cannot be combined with --quick")
@@ -77,9 +78,9 @@ def main(directory: Path, programs: tuple[str, ...], *, kill: bool, quick: bool)
                 for problem in problems:
                     click.echo(f"    {problem}")
     if wrong:
-        click.echo(f"{wrong} results differ from libraries.toml; {PAGE} was not updated")
+        click.echo(f"{wrong} results differ from libraries.toml")
         sys.exit(1)
-    if not kill and not quick:
+    if table:
         PAGE.write_text(with_table(PAGE.read_text(), list(expectations.values()), found))
 
 
