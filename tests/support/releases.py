@@ -29,14 +29,19 @@ def releases(since: int = 1) -> list[object]:
     ]
 
 
-def released_python(commit: str, directory: Path) -> tuple[str, ...]:
-    """Extract the package at *commit* into *directory*, and return the command of a Python that imports it."""
+def extract_release(commit: str, directory: Path, *paths: str) -> None:
+    """Extract *paths*, or else the whole repository, at *commit* into *directory*."""
     # The tests of the compiled wheel run in an untracked directory of the checkout.
     checkout = next((path for path in (ROOT, *ROOT.parents) if (path / ".git").exists()), ROOT)
-    archive = subprocess.run(["git", "archive", commit, "huton"], cwd=checkout, capture_output=True)
+    archive = subprocess.run(["git", "archive", commit, *paths], cwd=checkout, capture_output=True)
     assert not archive.returncode, f"release {commit} needs a clone with the full history: {archive.stderr.decode()}"
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         extract(files, directory)
+
+
+def released_python(commit: str, directory: Path) -> tuple[str, ...]:
+    """Extract the package at *commit* into *directory*, and return the command of a Python that imports it."""
+    extract_release(commit, directory, "huton")
     return ("/usr/bin/env", f"PYTHONPATH={directory}", "PYTHONSAFEPATH=1", sys.executable)
 
 
