@@ -44,6 +44,8 @@ tasks, calls = Tasks("unused"), []
 
 @dataclass
 class Box:
+    """The type of the bucket ``boxes``."""
+
     content: dict[str, Any]
 
 
