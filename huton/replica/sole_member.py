@@ -46,17 +46,28 @@ class Unanswered:
 class SoleMember:
     """Commits the queued writes in one step.
 
+    Args:
+        has_effects: returns whether the replica holds effects, such as a requested checkpoint, for its next ``step``.
+
     Attributes:
         unanswered: set from a ``commit`` that returns None until the driver has submitted the writes.
         may_refuse: returns whether ``WriteQueue.admit`` could refuse one of the commands, given their total size.
     """
 
-    def __init__(self, config: ReplicaConfig, raft: Raft, applied: AppliedState, writes: PendingWrites) -> None:
+    def __init__(
+        self,
+        config: ReplicaConfig,
+        raft: Raft,
+        applied: AppliedState,
+        writes: PendingWrites,
+        has_effects: Callable[[], bool],
+    ) -> None:
         self.unanswered: Unanswered | None = None
         self.may_refuse: Callable[[Sequence[bytes], int], bool] | None = None
         self._raft: Final = raft
         self._applied: Final = applied
         self._writes: Final = writes
+        self._has_effects: Final = has_effects
         self._requests_max: Final = config.requests_max
         self._bytes_max: Final = min(
             ENTRY_BYTES_MAX, config.raft.append_bytes_max, config.raft.uncommitted_bytes_max, config.requests_bytes_max
@@ -69,7 +80,7 @@ class SoleMember:
         A source that turns out to be large is replaced by its bytes, so that it is not encoded again.
         """
         raft, writes = self._raft, self._writes
-        if not raft.may_commit_alone(now) or self._applied.is_blocked_on_checkpoint:
+        if not raft.may_commit_alone(now) or self._applied.is_blocked_on_checkpoint or self._has_effects():
             return None
         own = writes.idle_session(now)
         if own is None or len(sources) > self._requests_max or not self._applied.revisions.is_counted:
