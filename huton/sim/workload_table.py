@@ -15,7 +15,6 @@ from huton.sim.base_check import Check
 from huton.sim.base_world import BaseWorld
 from huton.sim.checks.app import AppModelCheck
 from huton.sim.checks.autopilot import AutopilotFinishes, AutopilotRules
-from huton.sim.checks.autopilot_timing import AutopilotTiming
 from huton.sim.checks.clients import Linearizability, LogOrderCheck
 from huton.sim.checks.consumers import GroupDelivery
 from huton.sim.checks.limiters import RateLimitSafety, SemaphoreSafety
@@ -289,7 +288,6 @@ WORKLOADS: Final = (
         start=lambda world, _: [Fleet(world)],
         checks=(
             AutopilotRules,
-            AutopilotTiming,
             AutopilotFinishes,
             QuorumPreserved,
             RemovalNoticeTimely,

@@ -25,8 +25,6 @@ from huton.raft.validation import validate_message, validate_snapshot
 from huton.replica import Replica
 from huton.sim.base_check import Check
 from huton.sim.checks.disaster_recovery import DisasterRecovery
-from huton.sim.checks.trials.table import run_trials
-from huton.sim.consistency.history import Operation
 from huton.sim.options import Options
 from huton.statemachine import FIRST_KEY
 from huton.storage import layout
@@ -66,9 +64,6 @@ class Drills(Check):
         if records:
             self._restore(member, replica)
             self._repair(member, records, replica.state.cluster_time)
-
-    def on_run_end(self, history: Sequence[Operation]) -> None:
-        run_trials(self.world.options, self.world.rng, self.world.events)
 
     def _restore(self, member: SimMember, replica: Replica) -> None:
         time = replica.cluster_time

@@ -1,69 +1,54 @@
-"""Check that a member acts neither earlier nor later than it should.
+"""Check the documented timeouts and bounds whose violation is safe, so that no other check would notice it.
 
-Acting at the wrong time is safe, so no other check notices it. It costs elections, latency and needless messages.
+A rule here must hold for any reasonable tuning of the product. Exact thresholds belong in unit tests.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from huton.raft.events import PeerRestarted, PeerUnreachable, Persisted, Timeout
-from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVote, PreVoteReply, Stored, TimeoutNow
-from huton.raft.progress import Progress, ProgressState
-from huton.raft.replication import proposal_capacity_bytes
+from huton.errors import NoLeader
+from huton.raft.effects import ChangeFinished, Persist
+from huton.raft.events import ChangeMembers, Timeout
+from huton.raft.messages import AppendEntries
+from huton.raft.snapshots import LAGGING_RETENTION_FACTOR
 from huton.raft.state import RaftState
-from huton.raft.types import COMMAND, LEADER, NodeId, RecoveredState, Role
-from huton.replica import Event, PeerReachable, Replica, Send
+from huton.raft.types import LEADER, MemberRole, RecoveredState, RequestId
+from huton.replica import (
+    Answer,
+    Checkpoint,
+    CheckpointPersisted,
+    Event,
+    LocalReadReady,
+    Replica,
+    Send,
+    Submit,
+    SubmitReads,
+)
+from huton.replica.watchers import Watchers
 from huton.sim.base_check import Check
-from huton.sim.checks.contact_rules import ContactRules, WakeupRules
-from huton.sim.checks.leader_decisions import check_decisions, was_busy
-from huton.sim.checks.request_rules import RequestRules
-from huton.sim.checks.upkeep_rules import UpkeepRules
-from huton.sim.observation.raft_copies import FollowerCopy, RaftCopy, RaftStep, RaftSteps
+from huton.sim.observation.raft_copies import RaftStep, RaftSteps
 from huton.sim.options import Options
-from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import RunState
 from huton.sim.violation import BrokenStepRule, require
-from huton.wire import ForwardReads, ReadAnswers
+from huton.sim.workloads.kv import BUCKET
+from huton.wire import ForwardWrites
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
 __all__ = ["PacingRules"]
 
-
-class _Process:
-    """The rules that follow one process of *member*."""
-
-    def __init__(self, member: SimMember, replica: Replica, run_state: RunState) -> None:
-        options = member.world.options
-        self.replica = replica
-        self.reachable: dict[NodeId, None] = {}
-        self.requests = RequestRules(replica, options, member.incarnation, self.reachable)
-        self.upkeep = UpkeepRules(replica, run_state)
-        self.contact = ContactRules(replica)
-        self.wakeups = WakeupRules(replica) if options.workload.watchers else None
-
-    def check(self, step: RaftStep) -> None:
-        if type(step.input) is PeerReachable:
-            self.reachable[step.input.peer] = None
-        elif type(step.input) is PeerUnreachable:
-            self.reachable.pop(step.input.peer, None)
-        self.requests.check(step)
-        self.upkeep.check(step)
-        self.contact.check(step)
-        if self.wakeups is not None:
-            self.wakeups.check(step.now)
+UNREACHED_LOG_BYTES: Final = 16 << 20
+"""A size that the log of no run reaches."""
 
 
 class PacingRules(Check):
-    """Each timer acts exactly when it is due. A leader sends at once what it may send, and nothing without a reason."""
+    """Timers and requests keep their timeouts, messages and logs keep their limits, and a change wakes its watchers."""
 
     name = "pacing"
-    source = "Raft thesis §3.10 and §10.2.2"
+    source = "docs/internals/buffers.md; docs/internals/disk.md"
 
     @classmethod
     def applies_to(cls, options: Options) -> bool:
@@ -76,195 +61,141 @@ class PacingRules(Check):
 
     def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
         assert member.replica is not None
-        self._processes[member.name] = _Process(member, member.replica, self.run_state)
+        self._processes[member.name] = _Process(member.replica, self.world.options)
 
     def on_step(self, member: SimMember, state: RaftState, event: Event) -> None:
-        step, process = (
-            self._steps.current(self.run_state, member.name, state, member.now()),
-            self._processes[member.name],
-        )
+        step = self._steps.current(self.run_state, member.name, state, member.now())
         if state.halted:
             return
         try:
-            process.check(step)
-            if step.is_first or step.was_suspended:
-                return
-            if type(event) is Timeout:
-                _check_wakeup(process.replica, state)
-                self._check_timeout(step.old, step.new, step.now)
-            if step.keeps_leading:
-                _check_replication(step)
-                if type(step.cause) is ForwardReads:
-                    _check_forwarded_reads(step, step.cause)
-                check_decisions(step, has_autopilot=self.world.options.deployments > 0)
-            if step.old.role is LEADER:
-                _check_notices(step)
-            else:
-                _check_follower(step)
-                _check_replies(step)
+            self._processes[member.name].check(step)
         except BrokenStepRule as rule:
             raise self.violation(f"{step.describe(member.name)}: {rule}") from None
 
-    def _check_timeout(self, old: RaftCopy, new: RaftCopy, now: int) -> None:
-        if old.role is not LEADER:
-            is_kept = (old.role, old.term, old.election_deadline) == (new.role, new.term, new.election_deadline)
-            require(is_kept == (now < old.election_deadline), "the election timer must act exactly when it is due")
+
+class _Process:
+    """Follows the requests, checkpoints and changes of one process."""
+
+    def __init__(self, replica: Replica, options: Options) -> None:
+        self._replica = replica
+        self._options = options
+        self._read_deadlines: dict[RequestId, int] = {}
+        self._write_deadlines: dict[RequestId, int] = {}
+        self._checkpoint_index = replica.raft.applied
+        self._is_checkpointing = False
+        # Simulated clients poll, which hides a lost wake-up. This separate watcher does not affect the run.
+        interval_ns = replica.config.progress_notify_interval_ns
+        self._watchers = Watchers(replica.history, lambda: replica.revision, interval_ns, replica.contact)
+        self._watcher = self._watchers.add(BUCKET, b"")
+
+    def check(self, step: RaftStep) -> None:
+        self._check_requests(step)
+        self._check_checkpoints(step)
+        _check_compaction(step)
+        _check_message_sizes(step)
+        if self._options.workload.watchers:
+            self._check_watcher(step)
+        if step.is_first or step.was_suspended:
             return
-        if new.role is not LEADER:
-            return
-        is_kept = old.heartbeat_deadline == new.heartbeat_deadline
-        require(is_kept == (now < old.heartbeat_deadline), "heartbeats must be sent exactly when they are due")
-        is_kept = old.quorum_deadline == new.quorum_deadline
-        require(is_kept == (now < old.quorum_deadline), "the quorum must be checked exactly when that is due")
-        if old.transfer is not None:
-            is_kept = old.transfer is new.transfer
-            require(is_kept == (now < old.transfer.deadline), "a transfer must be given up exactly at its deadline")
-        # Autopilot can replace a pending change whenever it is woken.
-        if old.pending_change is not None and not self.world.options.deployments:
-            is_kept = old.pending_change is new.pending_change
-            require(is_kept == (now < old.pending_change.deadline), "a change must be given up exactly at its deadline")
+        if type(step.input) is Timeout:
+            _check_timers(step, self._replica.deadline())
+        elif type(step.input) is ChangeMembers and step.keeps_leading:
+            _check_change(step, step.input)
+
+    def _check_requests(self, step: RaftStep) -> None:
+        event, reads, writes = step.input, self._read_deadlines, self._write_deadlines
+        expires_at = step.now + self._options.request_timeout_ns
+        if type(event) is SubmitReads:
+            reads.update(dict.fromkeys(event.requests, expires_at))
+        elif type(event) is Submit and step.state.peers:  # A sole member's step is recorded only after its sync.
+            writes.update({id: expires_at for id, command in event.requests if type(command) is bytes})
+        for effect in step.effects:
+            if type(effect) is LocalReadReady:
+                reads.pop(effect.id, 0)
+            elif type(effect) is Answer:
+                deadline = reads.pop(effect.id, 0) or writes.pop(effect.id, 0)
+                if type(event) is Timeout and type(effect.result) is NoLeader:
+                    require(step.now >= deadline, "a request must not fail before its timeout")
+        if reads and type(event) is Timeout and not self._options.long_commands:  # Those extend the timeouts.
+            first = min(reads.values())
+            require(step.now < first and (self._replica.deadline() or 0) <= first, "a read must time out")
+
+    def _check_checkpoints(self, step: RaftStep) -> None:
+        event, new = step.input, step.new
+        is_restored = step.old.restoring is not None and new.restoring is None
+        if is_restored or (type(event) is CheckpointPersisted and event.snapshot.index == self._checkpoint_index):
+            self._is_checkpointing = False
+        for effect in step.effects:
+            if type(effect) is Checkpoint:
+                require(effect.snapshot.index > self._checkpoint_index, "a checkpoint must have new entries")
+                self._checkpoint_index, self._is_checkpointing = effect.snapshot.index, True
+        if new.disk_full and new.restoring is None and not (self._is_checkpointing or self._replica.is_applying):
+            require(new.applied == new.checkpoint_index, "a full disk must get a checkpoint at once")
+
+    def _check_watcher(self, step: RaftStep) -> None:
+        watchers, watcher = self._watchers, self._watcher
+        watchers.dispatch(step.now)
+        if watcher.consume_wakeup():
+            watcher.reset()
+        require(not (watcher.has_more or watcher.compacted), "a change must wake its watcher")
+        if type(step.input) is Timeout:
+            first, last = self._replica.history.compacted_revision, self._replica.revision
+            for since in (first - 1, first, last, last + 1):
+                resumed = watchers.add(BUCKET, b"", since)
+                require(resumed.compacted != (since in range(first, last + 1)), "a watch resumes within the history")
+                watchers.remove(resumed)
 
 
-def _check_wakeup(replica: Replica, state: RaftState) -> None:
-    timers = [replica.writes.deadline(), replica.reads.deadline(), replica.long_entries.due_at]
-    timers += [replica.autopilot.due_at, replica.comparison.due_at]
-    if state.role is LEADER:
-        timers += [state.heartbeat_deadline, state.quorum_deadline]
+def _check_timers(step: RaftStep, wakeup: int | None) -> None:
+    old, new, state = step.old, step.new, step.state
+    if old.role is not LEADER and step.now < old.election_deadline:
+        require((old.role, old.term) == (new.role, new.term), "a member must not campaign before its timeout")
+    timers = [state.election_deadline]
+    if new.role is LEADER:
+        timers = [state.heartbeat_deadline, state.quorum_deadline]
         timers += [each.deadline for each in (state.transfer, state.pending_change) if each is not None]
-    else:
-        timers.append(state.election_deadline)
-    wakeup, first = replica.deadline(), min([timer for timer in timers if timer is not None])
-    require(wakeup is not None and wakeup <= first, "a member must wake up for its first timer")
+    require(step.now < min(timers), "a timer must act when it is due")
+    require(wakeup is not None and wakeup <= min(timers), "a member must wake up for its first timer")
 
 
-def _check_follower(step: RaftStep) -> None:
-    state, old, new, cause, config = step.state, step.old, step.new, step.cause, step.state.config
-    if isinstance(cause, (PeerUnreachable, PeerRestarted)):
-        require(new.election_deadline <= old.election_deadline, "a disconnect must not delay an election")
-        if cause.peer == old.leader and not state.disk_full:
-            wait_ns = new.election_deadline - step.now - config.election_timeout_ns // 8
-            is_soon = wait_ns <= 2 * config.heartbeat_interval_ns and wait_ns <= 0.4 * config.silence_ns + 1
-            require(is_soon, "a follower must campaign soon after it has lost its leader")
-    elif type(cause) is PreVote:
-        is_granted = any(type(reply) is PreVoteReply and reply.granted for reply in _messages(step))
-        is_better = (cause.last_log_index, cause.last_log_term) != old.last_entry or step.sender < state.id
-        yields = old.role is Role.PRE_CANDIDATE and is_granted and is_better and step.sender in state.voters
-        is_kept = (old.allegiance, old.election_deadline) == (new.allegiance, new.election_deadline)
-        require(is_kept != yields, "exactly the worse of two pre-candidates must give way")
-    elif type(cause) is TimeoutNow and old.role is Role.FOLLOWER and cause.term == old.term and new.term > old.term:
-        require(state.id in state.voters and old.leader in (None, step.sender), "only its leader can appoint a voter")
-    if type(cause) is Stored and step.sender == state.leader and cause.index <= state.matched:
-        require(new.leader_durable_index >= cause.index, "a follower must note what its leader has stored")
-    index = min(new.leader_durable_index, new.durable_index)
-    if index > max(new.commit_index, min(old.leader_durable_index, old.durable_index)) and state.leader is not None:
-        is_settled = new.configuration_index <= old.commit_index and state.log.term_at(index) == new.term
-        require(not (is_settled and is_quorum(new.configuration, (state.id, state.leader))), "two of three must commit")
-    if new.applied < min(new.commit_index, new.durable_index) and new.restoring is None:
-        is_applying = state.applying_index > new.applied or state.apply_reading_from is not None
-        require(is_applying or not state.durability.hard_state_durable, "a committed entry must be applied at once")
+def _check_change(step: RaftStep, request: ChangeMembers) -> None:
+    if any(type(each) is ChangeFinished and each.id == request.id and each.reason is not None for each in step.effects):
+        return
+    before, after, pending = step.old.configuration, step.new.configuration, step.state.pending_change
+    if pending is not None and pending.id == request.id:
+        after = pending.new
+        wait_ns = pending.deadline - step.now
+        require(wait_ns <= step.state.config.election_timeout_ns, "a change must not wait long for its quorums")
+    members = {member.id: member for member in before.members if member.id not in request.remove}
+    for put in request.put:
+        if put.part is not MemberRole.JOINING or put.id not in before.voters:
+            members[put.id] = put
+    require(members == {member.id: member for member in after.members}, "a change must have the requested effect")
+    require(request.ban or after.banned == before.banned, "only a request may ban a member")
 
 
-def _check_replies(step: RaftStep) -> None:
-    state, old, new, cause = step.state, step.old, step.new, step.cause
-    if not (old.has_durable_vote and old.allegiance == new.allegiance):
-        return  # Replies wait for the term to be on disk.
-    replies = [message for message in _messages(step) if type(message) is AppendEntriesReply]
-    if type(cause) is AppendEntries:
-        last = cause.prev_log_index + len(cause.entries)
-        require(state.cluster_time >= cause.stamp, "a follower must adopt its leader's time")
-        if not state.disk_full and not any(not reply.success for reply in replies):
-            must_sync = bool(cause.entries) and last > max(new.durable_index, old.commit_index)
-            require(len(replies) == (not must_sync), "a follower must reply at once, unless it has to sync the entries")
-        elif state.disk_full and (cause.prev_log_index, cause.prev_log_term) == old.last_entry:
-            _check_full_follower(step, cause)
-    elif type(cause) is Persisted and state.leader is not None and old.restoring is None:
-        has_news = old.durable_index < min(old.matched, new.durable_index)
-        require(bool(replies) or not has_news, "a follower must acknowledge entries as soon as they are synced")
+def _check_message_sizes(step: RaftStep) -> None:
+    for message in [effect.message for effect in step.effects if type(effect) is Send]:
+        sizes: list[int] = []
+        if type(message) is AppendEntries:
+            sizes = [len(entry.data) for entry in message.entries]
+        elif type(message) is ForwardWrites:
+            sizes = [len(data) for _, data in message.requests]
+        require(len(sizes) < 2 or sum(sizes) <= step.state.config.append_bytes_max, "a message must keep its limit")
 
 
-def _check_full_follower(step: RaftStep, message: AppendEntries) -> None:
-    """A full follower stops at the first ordinary command beyond its allowance, unless that blocks the leader."""
-    state, used = step.state, 0
-    recent_since = message.stamp - state.config.election_timeout_ns
-    for index, entry in enumerate(message.entries, message.prev_log_index + 1):
-        is_ordinary = entry.kind is COMMAND and entry.term == message.term and not state.frees_space(entry.data)
-        if is_ordinary and (index <= message.leader_commit or entry.stamp > recent_since):
-            if used >= step.old.reserve_bytes:
-                require(state.log.last_index < index, "a full follower must keep its reserve")
-                return
-            used += len(entry.data)
-        require(state.log.last_index >= index, "a full follower must accept what the cluster needs")
-
-
-def _check_forwarded_reads(step: RaftStep, message: ForwardReads) -> None:
-    state, old = step.state, step.old
-    is_idle = old.commit_index == old.last_entry[0] and message.term == old.term
-    if is_idle and is_quorum(old.configuration, (state.id, step.sender)):
-        require(ReadAnswers in [type(each) for each in _messages(step)], "a read that proves a quorum needs no round")
-
-
-def _messages(step: RaftStep) -> list[object]:
-    return [effect.message for effect in step.effects if type(effect) is Send]
-
-
-def _check_notices(step: RaftStep) -> None:
-    state = step.state
-    for effect in step.effects:
-        if type(effect) is not Send:
-            continue
-        if type(effect.message) is TimeoutNow and type(step.cause) is not Timeout:
-            require(not step.old.has_handed_over, "a leader must appoint one successor, once")
-        elif type(effect.message) is Stored and effect.to in state.progress:
-            is_useful = effect.message.index > step.old.commit_index and not state.progress[effect.to].disk_full
-            is_majority = is_quorum(step.old.configuration, (state.id, effect.to)) or was_busy(step)
-            require(is_useful and is_majority, "only a follower that can commit an entry needs to hear of its sync")
-    if step.new.durable_index > step.old.durable_index:
-        is_told = all(index > step.new.durable_index for index in state.durable_subscribers.values())
-        require(is_told, "a follower must hear of a sync at once")
-
-
-def _check_probes(
-    sent: Sequence[AppendEntries], before: FollowerCopy, progress: Progress, *, is_heartbeat: bool
-) -> None:
-    with_entries = len([message for message in sent if message.entries])
-    require(with_entries <= 1, "a probe must wait for the reply to the last one")
-    if before.state is progress.state is ProgressState.SNAPSHOT and before.next_index == progress.next_index:
-        is_needed = is_heartbeat or sent[-1].round > before.round_sent
-        require(is_needed and not with_entries, "a follower that waits for a snapshot needs only heartbeats")
-
-
-def _check_replication(step: RaftStep) -> None:
-    state, old, new = step.state, step.old, step.new
-    appends: dict[NodeId, list[AppendEntries]] = {}
-    for effect in step.effects:
-        if type(effect) is Send and type(effect.message) is AppendEntries:
-            appends.setdefault(effect.to, []).append(effect.message)
-            sizes = [len(entry.data) for entry in effect.message.entries]
-            require(len(sizes) < 2 or sum(sizes) <= state.config.append_bytes_max, "a message must keep its size limit")
-    for peer, progress in state.progress.items():
-        before, round_sent, commit_sent = old.followers.get(peer), progress.round_sent, progress.commit_sent
-        if progress.state is not ProgressState.REPLICATE:
-            has_matched = type(step.cause) is AppendEntriesReply and step.cause.success
-            if peer in appends and before is not None and not (before.is_replicating or has_matched):
-                _check_probes(
-                    appends[peer], before, progress, is_heartbeat=old.heartbeat_deadline != new.heartbeat_deadline
-                )
-            continue
-        require(round_sent == state.round, "a new round must be sent at once")
-        require(
-            bool(progress.inflights) or commit_sent == state.commit_index, "an idle follower must learn of a commit"
-        )
-        is_blocked = progress.inflights.full or progress.reading_from is not None
-        require(is_blocked or progress.next_index > state.log.last_index, "entries must be sent as early as possible")
-        if peer in appends and before and before.is_replicating and old.heartbeat_deadline == new.heartbeat_deadline:
-            first, round_before, commit_before = appends[peer][0], before.round_sent, before.commit_sent
-            if not first.entries and first.round == round_before:
-                require(
-                    first.leader_commit > commit_before, "an empty message must have news, unless it is a heartbeat"
-                )
-                require(len(progress.inflights) < len(appends[peer]), "only an idle follower needs a commit update")
-    transfer = state.transfer
-    if transfer is None and state.uncommitted_bytes < state.config.uncommitted_bytes_max:
-        require(proposal_capacity_bytes(state) > 0, "a leader must accept commands until it reaches its limit")
-    if transfer is not None and transfer.to in state.progress and not transfer.timeout_now_sent:
-        require(state.progress[transfer.to].match_index < state.log.last_index, "a ready target must take over at once")
+def _check_compaction(step: RaftStep) -> None:
+    """Early compaction makes followers need snapshots, and late compaction fills the disk."""
+    old, new, config = step.old, step.new, step.state.config
+    if old.restoring is not None or new.restoring is not None:
+        return
+    is_compacted, last_index = new.base_index > old.base_index, new.last_entry[0]
+    if old.disk_full or new.disk_full:
+        if type(step.input) is Timeout:
+            require(is_compacted or old.base_index == old.checkpoint_index, "a full disk must drop entries at once")
+    elif is_compacted:
+        is_kept = last_index - new.base_index >= config.log_entries_kept
+        require(is_kept or config.log_bytes_kept < UNREACHED_LOG_BYTES, "a compaction must keep the newest entries")
+    elif old.last_entry != new.last_entry and any(type(each) is Persist and each.entries for each in step.effects):
+        droppable = min(last_index - LAGGING_RETENTION_FACTOR * config.log_entries_kept, old.checkpoint_index)
+        require(droppable - new.base_index < config.compact_entries, "a log must not outgrow its limit")

@@ -8,7 +8,6 @@ from huton.sim.base_check import Check
 from huton.sim.checks.acked_entries import AckedEntriesRetained
 from huton.sim.checks.app import AppModelCheck
 from huton.sim.checks.autopilot import AutopilotFinishes, AutopilotRules
-from huton.sim.checks.autopilot_timing import AutopilotTiming
 from huton.sim.checks.clients import (
     Linearizability,
     LogOrderCheck,
@@ -19,7 +18,6 @@ from huton.sim.checks.clients import (
     StaleEpochIgnored,
 )
 from huton.sim.checks.cluster_time import ClusterTimeCheck
-from huton.sim.checks.comparison_rules import ComparisonRules
 from huton.sim.checks.connections import ConnectionAccounting, OldCopyWouldBeRefused, RestartWouldBeAdmitted
 from huton.sim.checks.consumers import GroupDelivery
 from huton.sim.checks.counters import CounterAccuracy
@@ -186,7 +184,6 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     JobTriesCheck,
     BackupScheduleCheck,
     AutopilotRules,
-    AutopilotTiming,
     AutopilotFinishes,
     SessionConsistency,
     SnapshotEqualsReplay,
@@ -218,7 +215,6 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     Drills,
     MessageDrills,
     DivergenceCheck,
-    ComparisonRules,
     CoverageProbes,
     SituationProbes,
     HistoryStartKnown,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.sim.checks.comparison_rules import ComparisonRules
 from huton.sim.checks.divergence import PLANTED_KEY, DivergenceCheck, planted_value
 from huton.sim.fault_kinds import Fault
 from huton.sim.options import MS
@@ -95,7 +94,5 @@ def verify(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
     if member.replica is None:
         return False
     member.replica.comparison.request_scan(member.now())
-    if (rules := world.checks.find(ComparisonRules)) is not None:
-        rules.note_request(member)
     member.reset_timer()
     return True

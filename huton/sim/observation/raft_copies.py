@@ -7,35 +7,17 @@ from typing import Final
 from huton.raft.effects import MessageRefused
 from huton.raft.events import SnapshotReceived
 from huton.raft.messages import AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply, Stored, TimeoutNow
-from huton.raft.progress import Progress, ProgressState
 from huton.raft.state import RaftState
 from huton.raft.types import LEADER, NodeId
 from huton.replica import Receive
 from huton.sim.run_state import RunState
 
-__all__ = ["FollowerCopy", "RaftCopy", "RaftStep", "RaftSteps"]
+__all__ = ["RaftCopy", "RaftStep", "RaftSteps"]
 
 _WITH_SENDERS_TERM: Final = (
     *(AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply, Stored, TimeoutNow, SnapshotReceived),
 )
 _NOBODY: Final = NodeId("")
-
-
-class FollowerCopy:
-    """The fields of a follower's ``Progress`` that the rules compare."""
-
-    def __init__(self, progress: Progress) -> None:
-        self.state = progress.state
-        self.is_replicating = progress.state is ProgressState.REPLICATE
-        self.next_index = progress.next_index
-        self.reading_since = None if progress.reading_from is None else progress.reading_since
-        self.round_sent = progress.round_sent
-        self.commit_sent = progress.commit_sent
-        self.catch_up_index = progress.catch_up_index
-        self.catch_up_at = progress.catch_up_at
-        self.last_contact_at = progress.last_contact_at
-        self.latency_ns = progress.latency_ns
-        self.latency_sample = progress.latency_sample_index, progress.latency_sample_at
 
 
 class RaftCopy:
@@ -49,10 +31,8 @@ class RaftCopy:
         self.leader = state.leader
         self.allegiance = state.current_term, state.role, state.voted_for, state.leader
         self.election_deadline = state.election_deadline
-        self.heartbeat_deadline = state.heartbeat_deadline
         self.quorum_deadline = state.quorum_deadline
         self.suspended_after = state.clock.suspended_after
-        self.clock_offset = state.cluster_time - (state.stepped_at or 0)
         self.votes = dict(state.votes)
         self.commit_index = state.commit_index
         self.applied = state.applied
@@ -60,12 +40,8 @@ class RaftCopy:
         self.checkpoint_index = state.checkpoint_index
         self.last_entry = state.log.last_index, state.log.last_term
         self.durable_index = state.durability.index
-        self.has_durable_vote = state.durability.hard_state_durable
         self.disk_full = state.disk_full
-        self.reserve_bytes = state.reserve_bytes
-        self.window_first = state.log.window_first
         self.configuration = state.configuration
-        self.configuration_index = state.log.configurations.newest_index
         self.restoring = state.restoring
         self.matched = state.matched
         self.round_seen = state.round_seen
@@ -73,14 +49,10 @@ class RaftCopy:
         self.round = state.round
         self.read_round = state.read_rounds[0] if state.read_rounds else None
         self.announced_durable_index = state.announced_durable_index
-        self.transfer = state.transfer
-        self.has_handed_over = state.transfer is not None and state.transfer.timeout_now_sent
-        self.pending_change = state.pending_change
         self.peers = {
             peer: (progress.match_index, progress.round_acknowledged, progress.active)
             for peer, progress in state.progress.items()
         }
-        self.followers = {peer: FollowerCopy(progress) for peer, progress in state.progress.items()}
 
 
 class RaftStep:

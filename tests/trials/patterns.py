@@ -7,7 +7,7 @@ from itertools import product
 from typing import Final
 
 from huton.kv.redis.patterns import compile_pattern
-from huton.sim.checks.trials.base import Trial
+from tests.trials.base import Trial
 
 __all__ = ["PatternTrial"]
 

@@ -17,9 +17,9 @@ from huton.errors import InvalidRequest, LeaseLost, NoLeader, OutcomeUnknown
 from huton.kv.queues.commands import DeleteJobs, JobSettings, PutJobs, SettleJobs, Settlement, TakeJobs, TakeJobsApart
 from huton.kv.queues.fields import ALONE, APART, TOGETHER
 from huton.kv.queues.reads import ready_at
-from huton.sim.checks.trials.base import Trial
 from huton.sim.option_types import MS, SECOND
 from huton.sim.workloads.queues.model import LOST_WORKER
+from tests.trials.base import Trial
 
 __all__ = ["WorkerTrial"]
 

@@ -16,8 +16,8 @@ from huton.kv.commands import Clear, Delete, SetWithOptions, TransactionCommand
 from huton.kv.redis.calls import Call
 from huton.replica.change_history import ChangeHistory
 from huton.replica.watchers import Watchers
-from huton.sim.checks.trials.base import Trial
 from huton.sim.option_types import SECOND
+from tests.trials.base import Trial
 
 __all__ = ["WatchTrial"]
 

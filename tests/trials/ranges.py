@@ -14,10 +14,10 @@ from huton.kv.redis.refusals import is_refusal
 from huton.kv.redis.replies import FailureReply, decode_reply
 from huton.kv.scripts.operation import ScriptCall
 from huton.kv.ttl import LONG_TTL_NS_MAX
-from huton.sim.checks.trials.base import Trial
 from huton.sim.option_types import MS
 from huton.sim.workloads.datatypes.generator import UNIX_TIME_NS
 from huton.storage.memory import MemoryState
+from tests.trials.base import Trial
 
 __all__ = ["RangeTrial"]
 

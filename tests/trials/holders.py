@@ -12,8 +12,8 @@ from huton.eventloop.coroutines import start_coroutine
 from huton.kv.commands import Acquire, decode_command, encode_result
 from huton.replica.change_history import ChangeHistory
 from huton.replica.watchers import Watchers
-from huton.sim.checks.trials.base import Trial
 from huton.sim.option_types import MS, SECOND
+from tests.trials.base import Trial
 
 __all__ = ["HolderTrial"]
 

@@ -8,12 +8,11 @@ from inspect import getsource
 from textwrap import dedent
 from typing import Any
 
+import hypothesis
 import pytest
 
-from huton.sim.checks.trials.table import TRIALS, run_trial
-from huton.sim.limits import LimitOptions
-from huton.sim.rng import KeyedRandom
 from huton.sim.violation import Violation
+from tests.trials.table import TRIALS, make_property
 
 pytestmark = pytest.mark.slow
 
@@ -41,14 +40,9 @@ CHANGES = (
 # fmt: on
 
 
-def run_trials(kind: str, count: int) -> None:
-    for number in range(count):
-        run_trial(KINDS[kind], KeyedRandom(1), number, LimitOptions())
-
-
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_real_code_passes(kind: str) -> None:
-    run_trials(kind, 2)
+    make_property(KINDS[kind], TRIALS[KINDS[kind]])()
 
 
 def test_each_kind_has_a_change() -> None:
@@ -65,4 +59,4 @@ def test_a_change_is_caught(kind: str, path: str, old: str, new: str, monkeypatc
     monkeypatch.setattr(function, "__code__", namespace[function.__name__].__code__)
 
     with pytest.raises(Violation):
-        run_trials(kind, 40)
+        hypothesis.seed(1)(make_property(KINDS[kind], 10 * TRIALS[KINDS[kind]], shrink=False))()

@@ -10,9 +10,9 @@ from huton.kv import commands
 from huton.kv.size_limit import all_fit, read_account, scan_backlog
 from huton.sim.checks.reference_cache import OVERHEAD_BYTES
 from huton.sim.checks.size_limits import CacheObserver
-from huton.sim.checks.trials.base import SWEEP, Trial
 from huton.sim.option_types import MS
 from huton.sim.workloads.cache import CACHE_BUCKET
+from tests.trials.base import SWEEP, Trial
 
 __all__ = ["CacheTrial"]
 

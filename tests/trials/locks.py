@@ -26,8 +26,8 @@ from huton.kv.renewals import RenewalForecast
 from huton.kv.results import ChangeResult
 from huton.sim.checks.locks import LockModel
 from huton.sim.checks.reference_limiters import SemaphoreModel, TokenBucketModel
-from huton.sim.checks.trials.base import Trial
 from huton.sim.option_types import MS, SECOND
+from tests.trials.base import Trial
 
 __all__ = ["LockTrial", "RateLimitTrial", "SemaphoreTrial"]
 

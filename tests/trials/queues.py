@@ -15,11 +15,11 @@ from huton.kv.leases import may_have_leases
 from huton.kv.queues import commands
 from huton.kv.queues.commands import JobSettings, PutJobs, SettleJobs, Settlement
 from huton.kv.renewals import RenewalForecast
-from huton.sim.checks.trials.backups import restore
-from huton.sim.checks.trials.base import Trial
 from huton.sim.option_types import MS
 from huton.sim.workloads.queues.model import LOST_WORKER, JobModel, QueuesModel
 from huton.sim.workloads.queues.stored import differences, stored_queues
+from tests.trials.backups import restore
+from tests.trials.base import Trial
 
 __all__ = ["QueueTrial"]
 

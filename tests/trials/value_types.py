@@ -17,7 +17,6 @@ from huton.kv.receipts import PopWithReceipt, SettleReceipts
 from huton.kv.redis.calls import Call, evaluate_call
 from huton.kv.scratch import ScratchState
 from huton.kv.values.streams import ReadRequest
-from huton.sim.checks.trials.base import MACHINE, SWEEP, Trial
 from huton.sim.option_types import MS
 from huton.sim.workloads.datatypes.actions import GROUPS, Actor
 from huton.sim.workloads.datatypes.generator import BUCKETS, KEYS, SYNTAX, UNIX_TIME_NS, CommandGenerator
@@ -26,6 +25,7 @@ from huton.sim.workloads.datatypes.store import LAST_ID, NEVER, STATE, Store, Va
 from huton.sim.workloads.datatypes.streams import entry_ids
 from huton.statemachine import ApplyContext
 from huton.storage.memory import MemoryState
+from tests.trials.base import MACHINE, SWEEP, Trial
 
 __all__ = ["CollectionTrial"]
 

@@ -9,8 +9,8 @@ from huton.errors import CommandFailed
 from huton.kv.redis.replies import FailureReply, decode_reply, error_text
 from huton.kv.scripts.operation import ScriptCall
 from huton.kv.scripts.store import digest
-from huton.sim.checks.trials.base import Trial
 from huton.sim.workloads.script_cases import BUCKET, CASES, EXTENDED_API_STEPS, REFUSALS, SCAN_STEPS, TRIAL_STEPS, Step
+from tests.trials.base import Trial
 
 __all__ = ["ScriptTrial"]
 

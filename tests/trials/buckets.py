@@ -16,7 +16,6 @@ from huton.kv.commands import Delete, MarkAbsent, Set, SetWithOptions, Transacti
 from huton.kv.conditions import StayedAbsent
 from huton.kv.limits import VALUE_BYTES_MAX
 from huton.kv.queries import PageQuery, Query, ScanQuery
-from huton.sim.checks.trials.base import Trial
 from huton.sim.limits import LimitOptions, lowered_limits
 from huton.sim.rng import KeyedRandom
 from huton.sim.workloads.app.arguments import Draw
@@ -31,6 +30,7 @@ from huton.sim.workloads.app.client import (
 from huton.sim.workloads.app.commands import CONDITIONS, OPERATIONS, execute
 from huton.sim.workloads.app.history import Failed, outcome_of
 from huton.sim.workloads.app.model import BUCKETS, KEYS, BucketModel, StoreModel, TransactionModel, read_store
+from tests.trials.base import Trial
 
 __all__ = ["BucketTrial"]
 

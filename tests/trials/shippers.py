@@ -28,9 +28,9 @@ from huton.raft.types import (
     Snapshot,
     Term,
 )
-from huton.sim.checks.trials.base import Trial
 from huton.sim.option_types import MS
 from huton.sim.workloads.archive import SILENT, WALL_OFFSET_NS
+from tests.trials.base import Trial
 
 __all__ = ["ShipperTrial"]
 

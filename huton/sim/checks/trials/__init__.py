@@ -1,1 +1,0 @@
-"""Trials: random commands on a scratch state machine, at the times and sizes where a result changes."""
