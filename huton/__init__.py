@@ -260,6 +260,8 @@ __all__ = [name for name in _HOMES if name != "open"]
 _FACADES = ("aio", "sync", "testing")
 """The submodules for asyncio, threads and testing, which are available after a plain ``import huton``."""
 
+import_module("huton.system.exit_handlers")  # It registers its handler before the program can.
+
 
 if not TYPE_CHECKING:  # Hidden from type checkers, so that they reject names that are not imported above.
 

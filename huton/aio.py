@@ -96,7 +96,7 @@ from huton.bridge.forks import NodeLoop, pin_to_process
 from huton.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 from huton.bridge.trio_thread import Loop, enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
-from huton.errors import Conflict, InvalidRequest, WrongProcess, WrongType
+from huton.errors import Conflict, WrongProcess, WrongType
 from huton.eventloop.thread_guard import Closed
 from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
@@ -362,14 +362,10 @@ class Node(AsyncClosable):
         Raises:
             InvalidRequest: an argument is invalid.
         """
-        try:
-            bucket = Bucket(self._inner.bucket(name), self._loop)
-            if codec is None and type is None and (key_type is None):
-                return bucket
-            return CodedBucket(bucket, make_coder(codec, type, key_type))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        bucket = Bucket(self._inner.bucket(name), self._loop)
+        if codec is None and type is None and (key_type is None):
+            return bucket
+        return CodedBucket(bucket, make_coder(codec, type, key_type))
 
     async def buckets(self) -> list[bytes]:
         """Return the names of all buckets, in byte order. This is a linearizable read.
@@ -410,11 +406,7 @@ class Node(AsyncClosable):
                 unusable.
             Closed: the node is closed.
         """
-        try:
-            return iterate(pin_to_process(self._loop), self._inner.backup(local=local))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return iterate(pin_to_process(self._loop), self._inner.backup(local=local))
 
     def lock(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "", timeout: Seconds | None = None) -> Lock:
         """Return the lock *name*, for use as a context manager. Only one caller in the cluster holds it at a time.
@@ -434,11 +426,7 @@ class Node(AsyncClosable):
         Raises:
             InvalidRequest: an argument is invalid.
         """
-        try:
-            return Lock(self._inner.lock(name, ttl=ttl, label=label, timeout=timeout), self._loop)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return Lock(self._inner.lock(name, ttl=ttl, label=label, timeout=timeout), self._loop)
 
     def lead(self, name: str | bytes, *, ttl: Seconds = 10.0, label: str = "") -> AsyncGenerator[Lock, None]:
         """Take part in the leader election *name*, and yield the election's lock each time this caller wins it.
@@ -447,13 +435,9 @@ class Node(AsyncClosable):
         That block is cancelled if leadership is lost. Once the block ends, another caller can lead, and the loop waits
         to be elected again. The arguments are those of ``lock``.
         """
-        try:
-            return leadership_terms(
-                lambda: Lock(as_leadership_term(self._inner.lock(name, ttl=ttl, label=label)), self._loop)
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return leadership_terms(
+            lambda: Lock(as_leadership_term(self._inner.lock(name, ttl=ttl, label=label)), self._loop)
+        )
 
     def semaphore(
         self, name: str | bytes, n: int, *, ttl: Seconds = 10.0, label: str = "", timeout: Seconds | None = None
@@ -480,11 +464,7 @@ class Node(AsyncClosable):
         Raises:
             InvalidRequest: an argument is invalid.
         """
-        try:
-            return Lock(self._inner.semaphore(name, n, ttl=ttl, label=label, timeout=timeout), self._loop)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return Lock(self._inner.semaphore(name, n, ttl=ttl, label=label, timeout=timeout), self._loop)
 
     async def rate_limit(
         self, name: str | bytes, limit: int, *, per: Seconds = 1.0, burst: int | None = None, cost: int = 1
@@ -512,11 +492,7 @@ class Node(AsyncClosable):
             OutcomeUnknown: the hit may have taken its tokens.
             NotUpgraded: a member runs an older version.
         """
-        try:
-            return await call(self._loop, self._inner.rate_limit, name, limit, per=per, burst=burst, cost=cost)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.rate_limit, name, limit, per=per, burst=burst, cost=cost)
 
     async def publish(
         self,
@@ -542,11 +518,7 @@ class Node(AsyncClosable):
             OutcomeUnknown: the message may have been published.
             NotUpgraded: a member runs an older version.
         """
-        try:
-            return await call(self._loop, self._inner.publish, channel, encode_message(value, codec, type))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.publish, channel, encode_message(value, codec, type))
 
     @overload
     def subscribe(self, *channels: str | bytes, patterns: Patterns = ()) -> Subscription[bytes]: ...
@@ -587,13 +559,9 @@ class Node(AsyncClosable):
         Raises:
             InvalidRequest: an argument is invalid.
         """
-        try:
-            loop = pin_to_process(self._loop)
-            subscribe: Callable[..., inner_subscriptions.Subscription[Any]] = self._inner.subscribe
-            return Subscription(subscribe(*channels, patterns=patterns, codec=codec, type=type), loop)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        loop = pin_to_process(self._loop)
+        subscribe: Callable[..., inner_subscriptions.Subscription[Any]] = self._inner.subscribe
+        return Subscription(subscribe(*channels, patterns=patterns, codec=codec, type=type), loop)
 
     @overload
     def queue(
@@ -672,12 +640,8 @@ class Node(AsyncClosable):
         Raises:
             InvalidRequest: an argument is invalid.
         """
-        try:
-            queue: Callable[..., inner_queue.Queue[Any]] = self._inner.queue
-            return Queue(queue(name, codec=codec, type=type, lease=lease, tries=tries, backoff=backoff), self._loop)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        queue: Callable[..., inner_queue.Queue[Any]] = self._inner.queue
+        return Queue(queue(name, codec=codec, type=type, lease=lease, tries=tries, backoff=backoff), self._loop)
 
     async def queues(self) -> dict[str, QueueCounts]:
         """Return the counts of every queue, by name.
@@ -700,12 +664,8 @@ class Node(AsyncClosable):
             finishing: acknowledge this job in the same command as the writes. If its lease is lost, nothing is written,
                 and the block raises ``LeaseLost``.
         """
-        try:
-            inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing)
-            return Transaction(inner, pin_to_process(self._loop))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        inner = inner_transactions.Transaction(self._inner._backend, holding, finishing=finishing)
+        return Transaction(inner, pin_to_process(self._loop))
 
     @overload
     async def transact(
@@ -820,11 +780,7 @@ class Node(AsyncClosable):
             NotUpgraded: a member runs a version that is too old (as for all membership changes).
             Closed: this node is closed (as for all membership changes).
         """
-        try:
-            return await call(self._loop, self._inner.add_member, address, learner=learner)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.add_member, address, learner=learner)
 
     async def remove_member(self, name: str) -> None:
         """Remove the member *name*. Its node stops, and its data directory cannot be used again.
@@ -833,11 +789,7 @@ class Node(AsyncClosable):
             InvalidRequest: there is no such member.
             AdminRequestRefused: the remaining members would have no reachable quorum, or another change is in progress.
         """
-        try:
-            return await call(self._loop, self._inner.remove_member, name)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.remove_member, name)
 
     async def replace_member(self, name: str, by: str) -> None:
         """Remove the member *name* and make the member *by* a voter in its place, atomically.
@@ -846,11 +798,7 @@ class Node(AsyncClosable):
             InvalidRequest: there is no such member.
             AdminRequestRefused: as for ``remove_member``, or *by* has not caught up yet.
         """
-        try:
-            return await call(self._loop, self._inner.replace_member, name, by)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.replace_member, name, by)
 
     async def promote_member(self, name: str) -> None:
         """Make the learner *name* a voter as soon as it has caught up.
@@ -859,11 +807,7 @@ class Node(AsyncClosable):
             InvalidRequest: there is no such member.
             AdminRequestRefused: another change is in progress.
         """
-        try:
-            return await call(self._loop, self._inner.promote_member, name)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.promote_member, name)
 
     async def transfer_leadership(self, to: str | None = None) -> None:
         """Transfer leadership to the member *to* (default: the most up-to-date member), and wait until it leads.
@@ -872,11 +816,7 @@ class Node(AsyncClosable):
             InvalidRequest: there is no such member, or no member is eligible.
             AdminRequestRefused: the target did not take over in time.
         """
-        try:
-            return await call(self._loop, self._inner.transfer_leadership, to)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.transfer_leadership, to)
 
     def status(self) -> NodeStatus:
         """Return this node's current status."""
@@ -959,11 +899,7 @@ class Bucket:
             CompareFailed: the *only_if* condition is not met.
             NotUpgraded: *ttl* is given, and a member runs an older version.
         """
-        try:
-            return await call(self._loop, self._inner.set, key, value, ttl=ttl, only_if=only_if, holding=holding)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.set, key, value, ttl=ttl, only_if=only_if, holding=holding)
 
     async def set_many(
         self,
@@ -978,13 +914,9 @@ class Bucket:
         *ttl* and *only_if* are as for ``set``, and apply to every key. If one key fails *only_if*, no key is set.
         If *items* is empty, nothing is written, and the result is 0.
         """
-        try:
-            return await call(
-                self._loop, self._inner.set_many, item_bytes(items), ttl=ttl, only_if=only_if, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(
+            self._loop, self._inner.set_many, item_bytes(items), ttl=ttl, only_if=only_if, holding=holding
+        )
 
     async def compare_and_set(
         self,
@@ -1008,19 +940,15 @@ class Bucket:
         Raises:
             CompareFailed: the key has a different revision.
         """
-        try:
-            return await call(
-                self._loop,
-                self._inner.compare_and_set,
-                key,
-                value,
-                expected_revision=expected_revision,
-                ttl=ttl,
-                holding=holding,
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(
+            self._loop,
+            self._inner.compare_and_set,
+            key,
+            value,
+            expected_revision=expected_revision,
+            ttl=ttl,
+            holding=holding,
+        )
 
     async def compare_and_delete(
         self, key: Key, *, expected_revision: int, holding: FencingToken | None = None
@@ -1031,21 +959,13 @@ class Bucket:
             CompareFailed: the key has a different revision, or does not exist.
             NotUpgraded: a member runs an older version.
         """
-        try:
-            return await call(
-                self._loop, self._inner.compare_and_delete, key, expected_revision=expected_revision, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(
+            self._loop, self._inner.compare_and_delete, key, expected_revision=expected_revision, holding=holding
+        )
 
     async def delete(self, *keys: Key, holding: FencingToken | None = None) -> int:
         """Delete up to 250,000 *keys* atomically, and return how many of them existed."""
-        try:
-            return await call(self._loop, self._inner.delete, *keys, holding=holding)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.delete, *keys, holding=holding)
 
     async def clear(self, *, holding: FencingToken | None = None) -> int:
         """Delete all keys in the bucket atomically, and return how many there were.
@@ -1053,11 +973,7 @@ class Bucket:
         Raises:
             NotUpgraded: a member runs an older version.
         """
-        try:
-            return await call(self._loop, self._inner.clear, holding=holding)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.clear, holding=holding)
 
     async def increment(
         self,
@@ -1082,11 +998,7 @@ class Bucket:
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
             NotUpgraded: *ttl* or *only_if* is given, and a member runs an older version.
         """
-        try:
-            return await call(self._loop, self._inner.increment, key, amount, ttl=ttl, only_if=only_if, holding=holding)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.increment, key, amount, ttl=ttl, only_if=only_if, holding=holding)
 
     async def expire(
         self,
@@ -1113,19 +1025,9 @@ class Bucket:
         Raises:
             NotUpgraded: a member runs an older version.
         """
-        try:
-            return await call(
-                self._loop,
-                self._inner.expire,
-                key,
-                ttl,
-                when=when,
-                expected_revision=expected_revision,
-                holding=holding,
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(
+            self._loop, self._inner.expire, key, ttl, when=when, expected_revision=expected_revision, holding=holding
+        )
 
     async def persist(
         self, key: Key, *, expected_revision: int | None = None, holding: FencingToken | None = None
@@ -1135,13 +1037,7 @@ class Bucket:
         Raises:
             NotUpgraded: a member runs an older version.
         """
-        try:
-            return await call(
-                self._loop, self._inner.persist, key, expected_revision=expected_revision, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.persist, key, expected_revision=expected_revision, holding=holding)
 
     @overload
     async def get(self, key: Key, *, min_revision: int | None = None) -> bytes | None: ...
@@ -1151,23 +1047,15 @@ class Bucket:
 
     async def get(self, key: Key, default: D | None = None, *, min_revision: int | None = None) -> bytes | D | None:
         """Return the value of *key*, or *default* if there is no such key."""
-        try:
-            value = self._inner._try_get(key, min_revision)
-            if value is DECLINED:
-                return await call(self._loop, self._inner.get, key, default, min_revision=min_revision)
-            await checkpoint()
-            return default if value is None else value
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        value = self._inner._try_get(key, min_revision)
+        if value is DECLINED:
+            return await call(self._loop, self._inner.get, key, default, min_revision=min_revision)
+        await checkpoint()
+        return default if value is None else value
 
     async def ttl(self, key: Key) -> float | None:
         """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""
-        try:
-            return await call(self._loop, self._inner.ttl, key)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.ttl, key)
 
     async def get_entry(self, key: Key, *, min_revision: int | None = None) -> KeyValue | None:
         """Return the entry for *key*, with its value, revisions and version, or None if there is no such key.
@@ -1175,22 +1063,14 @@ class Bucket:
         If the key holds a collection, the entry has its ``type`` and ``length``, and reading its ``value`` raises
         ``WrongType``. The same holds for the entries of ``get_many`` and ``scan``.
         """
-        try:
-            return await call(self._loop, self._inner.get_entry, key, min_revision=min_revision)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.get_entry, key, min_revision=min_revision)
 
     async def get_many(self, keys: Sequence[Key], *, min_revision: int | None = None) -> list[KeyValue | None]:
         """Read up to 250,000 *keys* atomically, and return their entries in order, with None for missing keys.
 
         Raises ``InvalidRequest`` if the values exceed 128 MiB in total.
         """
-        try:
-            return await call(self._loop, self._inner.get_many, keys_bytes(keys), min_revision=min_revision)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.get_many, keys_bytes(keys), min_revision=min_revision)
 
     async def scan(
         self,
@@ -1214,31 +1094,23 @@ class Bucket:
             limit: the maximum number of entries, counted from the end of the range if *reverse* is true.
             reverse: return the entries in descending order.
         """
-        try:
-            return await call(
-                self._loop,
-                self._inner.scan,
-                prefix,
-                start=start,
-                stop=stop,
-                limit=limit,
-                reverse=reverse,
-                min_revision=min_revision,
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(
+            self._loop,
+            self._inner.scan,
+            prefix,
+            start=start,
+            stop=stop,
+            limit=limit,
+            reverse=reverse,
+            min_revision=min_revision,
+        )
 
     async def count(self, *, min_revision: int | None = None) -> int:
         """Return the number of keys in the bucket.
 
         The number includes expired keys that the cluster has not reclaimed yet.
         """
-        try:
-            return await call(self._loop, self._inner.count, min_revision=min_revision)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.count, min_revision=min_revision)
 
     async def set_size_limit(self, n_bytes: int | None) -> None:
         """Limit the bucket's size to *n_bytes*, which makes it a cache. None removes the limit.
@@ -1269,11 +1141,7 @@ class Bucket:
         Raises:
             NotUpgraded: a member runs an older version.
         """
-        try:
-            return await call(self._loop, self._inner.set_size_limit, n_bytes)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.set_size_limit, n_bytes)
 
     async def usage(self) -> BucketUsage:
         """Return the bucket's number of keys, its size and its size limit.
@@ -1295,34 +1163,22 @@ class Bucket:
         A page has at most 1,000 keys and about 1 MiB. You may write to the bucket while you iterate. In ``huton.sync``,
         a timeout applies to each page.
         """
-        try:
-            query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=True)
-            return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, key_of)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=True)
+        return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, key_of)
 
     def values(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[bytes]:
         """Return a lazy iterator over the values in a key range; see ``keys``."""
-        try:
-            query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
-            return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, value_of)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+        return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, value_of)
 
     def items(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[tuple[bytes, bytes]]:
         """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
-        try:
-            query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
-            return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, item_of)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+        return AsyncPageIterator(lambda page: call(self._loop, self._inner._read_page, page), query, item_of)
 
     def __aiter__(self) -> AsyncIterator[bytes]:
         return self.keys()
@@ -1335,19 +1191,11 @@ class Bucket:
             ttl: if given, each write that adds or changes elements also sets the key's time to live to this value.
                 By default, writes keep the key's expiry.
         """
-        try:
-            return StoredDict(self._inner.as_dict(key, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return StoredDict(self._inner.as_dict(key, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC)
 
     def as_set(self, key: Key, *, ttl: Seconds | None = None) -> StoredSet[bytes]:
         """Return a handle for the Redis set at *key*; see ``as_dict``."""
-        try:
-            return StoredSet(self._inner.as_set(key, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return StoredSet(self._inner.as_set(key, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC)
 
     def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> StoredDeque[bytes]:
         """Return a handle for the Redis list at *key*; see ``as_dict``.
@@ -1355,23 +1203,13 @@ class Bucket:
         With *maxlen*, each call that adds elements also trims the other end to that length. Like *ttl*, it is an option
         of this handle, and is not stored.
         """
-        try:
-            return StoredDeque(
-                self._inner.as_deque(key, maxlen=maxlen, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return StoredDeque(
+            self._inner.as_deque(key, maxlen=maxlen, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC
+        )
 
     def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> StoredRanking[bytes]:
         """Return a handle for the Redis sorted set at *key*; see ``as_dict``."""
-        try:
-            return StoredRanking(
-                self._inner.as_ranking(key, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return StoredRanking(self._inner.as_ranking(key, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC)
 
     def watch(
         self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
@@ -1389,12 +1227,8 @@ class Bucket:
             cluster_id: the ``Watch.cluster_id`` that was saved with *since*. If the node belongs to a different
                 cluster, the watch ignores *since* and first delivers the current contents (see ``Batch.reset``).
         """
-        try:
-            loop = pin_to_process(self._loop)
-            return Watch(self._inner.watch(prefix, since=since, previous=previous, cluster_id=cluster_id), loop)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        loop = pin_to_process(self._loop)
+        return Watch(self._inner.watch(prefix, since=since, previous=previous, cluster_id=cluster_id), loop)
 
     def mirror(self, prefix: Key = b"", *, max_bytes: int = MIRROR_BYTES_MAX) -> Mirror[bytes, bytes]:
         """Return a ``Mirror``: a read-only mapping of the keys with *prefix*, which a watch keeps current.
@@ -1406,12 +1240,8 @@ class Bucket:
             max_bytes: the limit on the mirror's size; 64 MiB by default. Each key counts as its own bytes, its value's
                 bytes and 200 more.
         """
-        try:
-            loop = pin_to_process(self._loop)
-            return Mirror(self._inner.mirror(prefix, max_bytes=max_bytes), loop)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        loop = pin_to_process(self._loop)
+        return Mirror(self._inner.mirror(prefix, max_bytes=max_bytes), loop)
 
     def memoize(
         self,
@@ -1454,22 +1284,18 @@ class Bucket:
         Raises:
             InvalidRequest: an argument is invalid.
         """
-        try:
-            from huton.bridge.memoize import runners
+        from huton.bridge.memoize import runners
 
-            return self._inner.memoize(
-                ttl=ttl,
-                name=name,
-                key=key,
-                lease=lease,
-                timeout=timeout,
-                write_behind=write_behind,
-                takeover_after=takeover_after,
-                fail_open=fail_open,
-            )._with_runners(runners(self._loop))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._inner.memoize(
+            ttl=ttl,
+            name=name,
+            key=key,
+            lease=lease,
+            timeout=timeout,
+            write_behind=write_behind,
+            takeover_after=takeover_after,
+            fail_open=fail_open,
+        )._with_runners(runners(self._loop))
 
     @overload
     def get_local(self, key: Key) -> bytes | None: ...
@@ -1479,27 +1305,15 @@ class Bucket:
 
     def get_local(self, key: Key, default: D | None = None) -> bytes | D | None:
         """Like ``get``, but read this node's local copy, which may be stale."""
-        try:
-            return self._inner.get_local(key, default)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._inner.get_local(key, default)
 
     def get_entry_local(self, key: Key) -> KeyValue | None:
         """Like ``get_entry``, but read this node's local copy, which may be stale."""
-        try:
-            return self._inner.get_entry_local(key)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._inner.get_entry_local(key)
 
     def get_many_local(self, keys: Sequence[Key]) -> list[KeyValue | None]:
         """Like ``get_many``, but read this node's local copy, which may be stale."""
-        try:
-            return self._loop.run_sync(self._inner.get_many_local, keys_bytes(keys))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.get_many_local, keys_bytes(keys))
 
     def scan_local(
         self,
@@ -1511,13 +1325,7 @@ class Bucket:
         reverse: bool = False,
     ) -> list[KeyValue]:
         """Like ``scan``, but read this node's local copy, which may be stale."""
-        try:
-            return self._loop.run_sync(
-                self._inner.scan_local, prefix, start=start, stop=stop, limit=limit, reverse=reverse
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.scan_local, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
 
     def count_local(self) -> int:
         """Like ``count``, but read this node's local copy, which may be stale."""
@@ -1584,14 +1392,10 @@ class View:
         key_type: type[Any] | None = None,
     ) -> BucketView | CodedBucketView[Any, Any]:
         """Return the bucket *name* in this view; the arguments are those of ``Node.bucket``."""
-        try:
-            bucket = BucketView(self._inner.bucket(name), self._loop)
-            if codec is None and type is None and (key_type is None):
-                return bucket
-            return CodedBucketView(bucket, make_coder(codec, type, key_type))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        bucket = BucketView(self._inner.bucket(name), self._loop)
+        if codec is None and type is None and (key_type is None):
+            return bucket
+        return CodedBucketView(bucket, make_coder(codec, type, key_type))
 
     def buckets(self) -> list[bytes]:
         """Return the names of all buckets, in byte order."""
@@ -1635,27 +1439,15 @@ class BucketView:
 
     def get(self, key: Key, default: D | None = None) -> bytes | D | None:
         """Return the value of *key*, or *default* if there is no such key."""
-        try:
-            return self._loop.run_sync(self._inner.get, key, default)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.get, key, default)
 
     def get_entry(self, key: Key) -> KeyValue | None:
         """Return the entry for *key*, with its value, revisions and version, or None if there is no such key."""
-        try:
-            return self._loop.run_sync(self._inner.get_entry, key)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.get_entry, key)
 
     def get_many(self, keys: Sequence[Key]) -> list[KeyValue | None]:
         """Return the entries for up to 250,000 *keys* in order, with None for missing keys."""
-        try:
-            return self._loop.run_sync(self._inner.get_many, keys_bytes(keys))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.get_many, keys_bytes(keys))
 
     def scan(
         self,
@@ -1667,11 +1459,7 @@ class BucketView:
         reverse: bool = False,
     ) -> list[KeyValue]:
         """Return the entries in a key range, like ``Bucket.scan``."""
-        try:
-            return self._loop.run_sync(self._inner.scan, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.scan, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
 
     def count(self) -> int:
         """Return the number of keys in the bucket."""
@@ -1679,76 +1467,44 @@ class BucketView:
 
     def ttl(self, key: Key) -> float | None:
         """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""
-        try:
-            return self._loop.run_sync(self._inner.ttl, key)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.ttl, key)
 
     def keys(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[bytes]:
         """Return a lazy iterator over the keys in a range, in byte order. The arguments are those of ``scan``."""
-        try:
-            query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=True)
-            return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, key_of)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=True)
+        return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, key_of)
 
     def values(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[bytes]:
         """Return a lazy iterator over the values in a key range; see ``keys``."""
-        try:
-            query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
-            return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, value_of)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+        return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, value_of)
 
     def items(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
-        try:
-            query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
-            return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, item_of)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        query = page_query(self.name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+        return PageIterator(lambda page: self._loop.run_sync(self._inner._read_page, page), query, item_of)
 
     def as_dict(self, key: Key) -> DictView[bytes, bytes]:
         """Return a handle that reads the collection at *key*; see ``Bucket.as_dict``."""
-        try:
-            return DictView(self._inner.as_dict(key)._access.through(self._loop.run_sync), NO_CODEC)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return DictView(self._inner.as_dict(key)._access.through(self._loop.run_sync), NO_CODEC)
 
     def as_set(self, key: Key) -> SetView[bytes]:
         """Return a handle that reads the collection at *key*; see ``Bucket.as_set``."""
-        try:
-            return SetView(self._inner.as_set(key)._access.through(self._loop.run_sync), NO_CODEC)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return SetView(self._inner.as_set(key)._access.through(self._loop.run_sync), NO_CODEC)
 
     def as_deque(self, key: Key) -> DequeView[bytes]:
         """Return a handle that reads the collection at *key*; see ``Bucket.as_deque``."""
-        try:
-            return DequeView(self._inner.as_deque(key)._access.through(self._loop.run_sync), NO_CODEC)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return DequeView(self._inner.as_deque(key)._access.through(self._loop.run_sync), NO_CODEC)
 
     def as_ranking(self, key: Key) -> RankingView[bytes]:
         """Return a handle that reads the collection at *key*; see ``Bucket.as_ranking``."""
-        try:
-            return RankingView(self._inner.as_ranking(key)._access.through(self._loop.run_sync), NO_CODEC)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return RankingView(self._inner.as_ranking(key)._access.through(self._loop.run_sync), NO_CODEC)
 
     def __iter__(self) -> Iterator[bytes]:
         return self.keys()
@@ -1757,24 +1513,16 @@ class BucketView:
         return self.keys(reverse=True)
 
     def __getitem__(self, key: Key) -> bytes:
-        try:
-            value = self.get(key)
-            if value is None:
-                raise KeyError(key)
-            return value
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        value = self.get(key)
+        if value is None:
+            raise KeyError(key)
+        return value
 
     def __contains__(self, key: Key) -> bool:
         try:
-            try:
-                return self.get(key) is not None
-            except WrongType:
-                return True
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+            return self.get(key) is not None
+        except WrongType:
+            return True
 
     def __len__(self) -> int:
         return self.count()
@@ -1845,14 +1593,10 @@ class Transaction:
         key_type: type[Any] | None = None,
     ) -> TransactionBucket | CodedTransactionBucket[Any, Any]:
         """Return the bucket *name* within this transaction; the arguments are those of ``Node.bucket``."""
-        try:
-            bucket = TransactionBucket(self._inner.bucket(name), self._loop)
-            if codec is None and type is None and (key_type is None):
-                return bucket
-            return CodedTransactionBucket(bucket, make_coder(codec, type, key_type))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        bucket = TransactionBucket(self._inner.bucket(name), self._loop)
+        if codec is None and type is None and (key_type is None):
+            return bucket
+        return CodedTransactionBucket(bucket, make_coder(codec, type, key_type))
 
     def publish(
         self,
@@ -1863,11 +1607,7 @@ class Transaction:
         type: type[Any] | None = None,
     ) -> None:
         """Publish a message if and when the transaction commits. The arguments are those of ``Node.publish``."""
-        try:
-            self._loop.run_sync(self._inner.publish, channel, encode_message(value, codec, type))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._loop.run_sync(self._inner.publish, channel, encode_message(value, codec, type))
 
     @overload
     def queue(
@@ -1930,14 +1670,10 @@ class Transaction:
         backoff: Backoff = (1.0, 600.0),
     ) -> TransactionQueue[Any]:
         """Return the queue *name* within this transaction; the arguments are those of ``Node.queue``."""
-        try:
-            queue: Callable[..., inner_transaction_queue.TransactionQueue[Any]] = self._inner.queue
-            return TransactionQueue(
-                queue(name, codec=codec, type=type, lease=lease, tries=tries, backoff=backoff), self._loop
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        queue: Callable[..., inner_transaction_queue.TransactionQueue[Any]] = self._inner.queue
+        return TransactionQueue(
+            queue(name, codec=codec, type=type, lease=lease, tries=tries, backoff=backoff), self._loop
+        )
 
     def close(self) -> None:
         """End the transaction without writing anything. Idempotent."""
@@ -1989,19 +1725,11 @@ class TransactionBucket(BucketView):
         Raises:
             CompareFailed: the *only_if* condition is not met.
         """
-        try:
-            return self._loop.run_sync(self._inner.set, key, value, ttl=ttl, only_if=only_if)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.set, key, value, ttl=ttl, only_if=only_if)
 
     def set_many(self, items: Items[bytes], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
         """Set all *items*, like ``set``. If one item is invalid or fails *only_if*, no key is set."""
-        try:
-            return self._loop.run_sync(self._inner.set_many, item_bytes(items), ttl=ttl, only_if=only_if)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.set_many, item_bytes(items), ttl=ttl, only_if=only_if)
 
     def compare_and_set(self, key: Key, value: bytes, *, expected_revision: int, ttl: Ttl | None = None) -> None:
         """Set *key* only if its ``mod_revision`` equals *expected_revision*, which is 0 if the key must not exist.
@@ -2009,13 +1737,9 @@ class TransactionBucket(BucketView):
         Raises:
             CompareFailed: the key has a different revision, or this transaction has already set it.
         """
-        try:
-            return self._loop.run_sync(
-                self._inner.compare_and_set, key, value, expected_revision=expected_revision, ttl=ttl
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(
+            self._inner.compare_and_set, key, value, expected_revision=expected_revision, ttl=ttl
+        )
 
     def compare_and_delete(self, key: Key, *, expected_revision: int) -> None:
         """Delete *key* only if its ``mod_revision`` equals *expected_revision*.
@@ -2023,35 +1747,19 @@ class TransactionBucket(BucketView):
         Raises:
             CompareFailed: the key has a different revision or does not exist, or this transaction has already set it.
         """
-        try:
-            return self._loop.run_sync(self._inner.compare_and_delete, key, expected_revision=expected_revision)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.compare_and_delete, key, expected_revision=expected_revision)
 
     def delete(self, *keys: Key) -> None:
         """Delete *keys*, without reading them. Missing keys are ignored."""
-        try:
-            return self._loop.run_sync(self._inner.delete, *keys)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.delete, *keys)
 
     def __setitem__(self, key: Key, value: bytes) -> None:
-        try:
-            self.set(key, value)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self.set(key, value)
 
     def __delitem__(self, key: Key) -> None:
-        try:
-            if key not in self:
-                raise KeyError(key)
-            self.delete(key)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        if key not in self:
+            raise KeyError(key)
+        self.delete(key)
 
     def clear(self) -> None:
         """Delete all keys in the bucket, without reading them. The bucket may have any number of keys."""
@@ -2064,63 +1772,33 @@ class TransactionBucket(BucketView):
             CompareFailed: the *only_if* condition is not met.
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
         """
-        try:
-            return self._loop.run_sync(self._inner.increment, key, amount, ttl=ttl, only_if=only_if)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.increment, key, amount, ttl=ttl, only_if=only_if)
 
     def expire(self, key: Key, ttl: Seconds) -> bool:
         """Set the time to live of *key*, and return whether the key exists. A *ttl* of 0 deletes the key."""
-        try:
-            return self._loop.run_sync(self._inner.expire, key, ttl)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.expire, key, ttl)
 
     def persist(self, key: Key) -> bool:
         """Remove the time to live of *key*, and return whether it had one."""
-        try:
-            return self._loop.run_sync(self._inner.persist, key)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._loop.run_sync(self._inner.persist, key)
 
     def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[bytes, bytes]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_dict``."""
-        try:
-            return TransactionDict(self._inner.as_dict(key, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return TransactionDict(self._inner.as_dict(key, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC)
 
     def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[bytes]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_set``."""
-        try:
-            return TransactionSet(self._inner.as_set(key, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return TransactionSet(self._inner.as_set(key, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC)
 
     def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[bytes]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_deque``."""
-        try:
-            return TransactionDeque(
-                self._inner.as_deque(key, maxlen=maxlen, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return TransactionDeque(
+            self._inner.as_deque(key, maxlen=maxlen, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC
+        )
 
     def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[bytes]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_ranking``."""
-        try:
-            return TransactionRanking(
-                self._inner.as_ranking(key, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return TransactionRanking(self._inner.as_ranking(key, ttl=ttl)._access.through(self._loop.run_sync), NO_CODEC)
 
 
 @guard_exit
@@ -2191,15 +1869,11 @@ class Lock:
             NoLeader, Overloaded, OutcomeUnknown: the cluster does not reply, or 1,000 callers are already waiting.
             NotUpgraded: a member runs an older version.
         """
+        acquisition = self._inner._new_acquisition(current_task(), timeout)
         try:
-            acquisition = self._inner._new_acquisition(current_task(), timeout)
-            try:
-                return await call(self._loop, self._inner._acquire, acquisition)
-            except BaseException:
-                self._loop.call_soon(partial(self._inner._abandon, acquisition))
-                raise
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
+            return await call(self._loop, self._inner._acquire, acquisition)
+        except BaseException:
+            self._loop.call_soon(partial(self._inner._abandon, acquisition))
             raise
 
     async def release(self) -> None:
@@ -2359,11 +2033,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
     def get(self, key: Key, default: V | D | None = None) -> V | D | None:
         """Return the value of *key*, or *default* if the mirror has no such key. *key* may be str or bytes."""
-        try:
-            return self._inner.get(key, default)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._inner.get(key, default)
 
     def copy(self) -> dict[KeyT, V]:
         """Return the contents at one revision, as a dict. Use it to read several keys consistently."""
@@ -2382,11 +2052,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         return self._inner.items()
 
     def __getitem__(self, key: Key) -> V:
-        try:
-            return self._inner[key]
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._inner[key]
 
     def __iter__(self) -> Iterator[KeyT]:
         return iter(self._inner)
@@ -2396,24 +2062,16 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
 
     def _with_coder(self, coder: Coder[D, K]) -> Mirror[K, D]:
         """Make this new mirror decode its keys and values with *coder*, and return it."""
-        try:
-            mirror: Mirror[Any, Any] = self
-            mirror._inner._with_coder(coder)
-            return mirror
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        mirror: Mirror[Any, Any] = self
+        mirror._inner._with_coder(coder)
+        return mirror
 
     async def wait(self, revision: int) -> None:
         """Wait until the mirror includes every write up to *revision*, such as the revision that a write returned.
 
         If that write changed no key of the mirror, this can take a few seconds.
         """
-        try:
-            return await call(self._loop, self._inner.wait, revision)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.wait, revision)
 
     def close(self) -> None:
         """Close the mirror and free its contents. Idempotent."""
@@ -2534,25 +2192,17 @@ class Queue(Generic[V]):
             NoLeader, Overloaded, StorageFull: the job was not added.
             OutcomeUnknown: the job may have been added.
         """
-        try:
-            await wait_started(self._loop)
-            return await call(
-                self._loop, self._inner._put, self._inner._put_command(value, delay=delay, priority=priority, key=key)
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        await wait_started(self._loop)
+        return await call(
+            self._loop, self._inner._put, self._inner._put_command(value, delay=delay, priority=priority, key=key)
+        )
 
     async def put_many(self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0) -> list[int]:
         """Add a job for each of up to 250,000 *values* atomically, and return their ids. See ``put``."""
-        try:
-            await wait_started(self._loop)
-            return await call(
-                self._loop, self._inner._put_many, self._inner._put_many_command(values, delay=delay, priority=priority)
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        await wait_started(self._loop)
+        return await call(
+            self._loop, self._inner._put_many, self._inner._put_many_command(values, delay=delay, priority=priority)
+        )
 
     async def take(self, *, timeout: Seconds | None = None) -> Job[V] | None:
         """Wait for a ready job, lease it and return it. The call keeps waiting while the cluster has no leader.
@@ -2569,20 +2219,12 @@ class Queue(Generic[V]):
         Raises:
             NoLeader, Overloaded: the timeout has passed, and the cluster cannot confirm that no job is ready.
         """
-        try:
-            job = await call(self._loop, partial(self._inner.take, timeout=timeout))
-            return None if job is None else Job(job, self._loop)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        job = await call(self._loop, partial(self._inner.take, timeout=timeout))
+        return None if job is None else Job(job, self._loop)
 
     def jobs(self, *, timeout: Seconds | None = None) -> AsyncIterator[Job[V]]:
         """Return an iterator that calls ``take`` for each job. It ends if no job is ready for *timeout* seconds."""
-        try:
-            return inner_queue.JobIterator(partial(self.take, timeout=arguments.check_timeout(timeout)))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return inner_queue.JobIterator(partial(self.take, timeout=arguments.check_timeout(timeout)))
 
     async def work(
         self,
@@ -2685,24 +2327,20 @@ class Queue(Generic[V]):
         Raises:
             InvalidRequest: an argument is invalid.
         """
-        try:
-            return PeriodicJob(
-                self._inner.periodic(
-                    name,
-                    value,
-                    every=every,
-                    cron=cron,
-                    timezone=timezone,
-                    catch_up=catch_up,
-                    priority=priority,
-                    key=key,
-                    since=since,
-                ),
-                self._loop,
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return PeriodicJob(
+            self._inner.periodic(
+                name,
+                value,
+                every=every,
+                cron=cron,
+                timezone=timezone,
+                catch_up=catch_up,
+                priority=priority,
+                key=key,
+                since=since,
+            ),
+            self._loop,
+        )
 
     async def counts(self) -> QueueCounts:
         """Return the number of jobs in each state. This is a linearizable read."""
@@ -2710,33 +2348,21 @@ class Queue(Generic[V]):
 
     async def get(self, job_id: int) -> JobStatus[V] | None:
         """Return the job *job_id* without taking it, or None if it was acknowledged or deleted."""
-        try:
-            return await call(self._loop, self._inner.get, job_id)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.get, job_id)
 
     async def dead(self, *, after: int = 0, limit: int = 100) -> list[JobStatus[V]]:
         """Return the first *limit* dead jobs whose ids are above *after*, in the order of their ids.
 
         For the next page, pass the last job's id as *after*. Only the last page has fewer than *limit* jobs.
         """
-        try:
-            return await call(self._loop, self._inner.dead, after=after, limit=limit)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.dead, after=after, limit=limit)
 
     async def revive(self, job_id: int) -> bool:
         """Make the dead job *job_id* ready again with all its tries. Return False if there is no such dead job.
 
         A dead job has given up its key. It gets the key back, unless another job holds it by then.
         """
-        try:
-            return await call(self._loop, self._inner.revive, job_id)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.revive, job_id)
 
     async def revive_all(self) -> int:
         """Revive all dead jobs, and return their number. Each batch of 1,000 jobs is one write."""
@@ -2744,11 +2370,7 @@ class Queue(Generic[V]):
 
     async def delete(self, job_id: int) -> bool:
         """Delete the job *job_id* in any state, and return whether it existed. Its worker loses the lease."""
-        try:
-            return await call(self._loop, self._inner.delete, job_id)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.delete, job_id)
 
     async def purge(self, *, dead_only: bool = False) -> int:
         """Delete all jobs atomically, including leased and dead ones, and return their number.
@@ -2758,11 +2380,7 @@ class Queue(Generic[V]):
         Args:
             dead_only: delete only the dead jobs. Each batch of 1,000 jobs is then one write.
         """
-        try:
-            return await call(self._loop, self._inner.purge, dead_only=dead_only)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.purge, dead_only=dead_only)
 
 
 @guard_exit
@@ -2873,19 +2491,11 @@ class Job(Generic[V]):
             delay: when to deliver the job again, in seconds or as a ``timedelta``; by default after its backoff.
             reason: why the try failed. The first 2,000 characters are stored with the job.
         """
-        try:
-            return await call(self._loop, self._inner.retry, delay, reason=reason)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.retry, delay, reason=reason)
 
     async def fail(self, reason: str = "") -> None:
         """Move the job to the dead-letter list, without using its remaining tries. See ``retry`` for *reason*."""
-        try:
-            return await call(self._loop, self._inner.fail, reason)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await call(self._loop, self._inner.fail, reason)
 
     async def release(self) -> None:
         """Return the job to its old position in the queue, without counting a try.
@@ -2969,21 +2579,11 @@ class TransactionQueue(Generic[V]):
 
     def put(self, value: V, *, delay: Seconds = 0, priority: int = 0, key: str | bytes | None = None) -> None:
         """Add a job at commit; see ``Queue.put``. If *key* is in use, the other writes are still committed."""
-        try:
-            self._loop.run_sync(
-                self._inner._add, self._inner._put_command(value, delay=delay, priority=priority, key=key)
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._loop.run_sync(self._inner._add, self._inner._put_command(value, delay=delay, priority=priority, key=key))
 
     def put_many(self, values: Iterable[V], *, delay: Seconds = 0, priority: int = 0) -> None:
         """Add a job for each of *values* at commit. Each job counts towards the transaction's 250,000 writes."""
-        try:
-            self._loop.run_sync(self._inner._add, self._inner._put_many_command(values, delay=delay, priority=priority))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._loop.run_sync(self._inner._add, self._inner._put_many_command(values, delay=delay, priority=priority))
 
 
 class CodedBucket(Generic[V, K]):
@@ -3016,13 +2616,9 @@ class CodedBucket(Generic[V, K]):
         holding: FencingToken | None = None,
     ) -> int:
         """See ``Bucket.set``."""
-        try:
-            return await self._raw.set(
-                self._coder.encode_key(key), self._coder.encode(value), ttl=ttl, only_if=only_if, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.set(
+            self._coder.encode_key(key), self._coder.encode(value), ttl=ttl, only_if=only_if, holding=holding
+        )
 
     async def set_many(
         self,
@@ -3033,55 +2629,35 @@ class CodedBucket(Generic[V, K]):
         holding: FencingToken | None = None,
     ) -> int:
         """See ``Bucket.set_many``."""
-        try:
-            return await self._raw.set_many(self._coder.encode_items(items), ttl=ttl, only_if=only_if, holding=holding)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.set_many(self._coder.encode_items(items), ttl=ttl, only_if=only_if, holding=holding)
 
     async def compare_and_set(
         self, key: Key, value: V, *, expected_revision: int, ttl: Ttl | None = None, holding: FencingToken | None = None
     ) -> int:
         """See ``Bucket.compare_and_set``."""
-        try:
-            return await self._raw.compare_and_set(
-                self._coder.encode_key(key),
-                self._coder.encode(value),
-                expected_revision=expected_revision,
-                ttl=ttl,
-                holding=holding,
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.compare_and_set(
+            self._coder.encode_key(key),
+            self._coder.encode(value),
+            expected_revision=expected_revision,
+            ttl=ttl,
+            holding=holding,
+        )
 
     async def compare_and_delete(
         self, key: Key, *, expected_revision: int, holding: FencingToken | None = None
     ) -> None:
         """See ``Bucket.compare_and_delete``."""
-        try:
-            await self._raw.compare_and_delete(
-                self._coder.encode_key(key), expected_revision=expected_revision, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        await self._raw.compare_and_delete(
+            self._coder.encode_key(key), expected_revision=expected_revision, holding=holding
+        )
 
     async def delete(self, *keys: Key, holding: FencingToken | None = None) -> int:
         """See ``Bucket.delete``."""
-        try:
-            return await self._raw.delete(*[self._coder.encode_key(each) for each in keys], holding=holding)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.delete(*[self._coder.encode_key(each) for each in keys], holding=holding)
 
     async def clear(self, *, holding: FencingToken | None = None) -> int:
         """See ``Bucket.clear``."""
-        try:
-            return await self._raw.clear(holding=holding)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.clear(holding=holding)
 
     async def increment(
         self,
@@ -3093,13 +2669,7 @@ class CodedBucket(Generic[V, K]):
         holding: FencingToken | None = None,
     ) -> int:
         """See ``Bucket.increment``."""
-        try:
-            return await self._raw.increment(
-                self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if, holding=holding)
 
     async def expire(
         self,
@@ -3111,25 +2681,17 @@ class CodedBucket(Generic[V, K]):
         holding: FencingToken | None = None,
     ) -> bool:
         """See ``Bucket.expire``."""
-        try:
-            return await self._raw.expire(
-                self._coder.encode_key(key), ttl, when=when, expected_revision=expected_revision, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.expire(
+            self._coder.encode_key(key), ttl, when=when, expected_revision=expected_revision, holding=holding
+        )
 
     async def persist(
         self, key: Key, *, expected_revision: int | None = None, holding: FencingToken | None = None
     ) -> bool:
         """See ``Bucket.persist``."""
-        try:
-            return await self._raw.persist(
-                self._coder.encode_key(key), expected_revision=expected_revision, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.persist(
+            self._coder.encode_key(key), expected_revision=expected_revision, holding=holding
+        )
 
     @overload
     async def get(self, key: Key, *, min_revision: int | None = None) -> V | None: ...
@@ -3139,44 +2701,28 @@ class CodedBucket(Generic[V, K]):
 
     async def get(self, key: Key, default: D | None = None, *, min_revision: int | None = None) -> V | D | None:
         """See ``Bucket.get``."""
-        try:
-            encoded = self._coder.encode_key(key)
-            data = await self._raw.get(encoded, min_revision=min_revision)
-            return default if data is None else self._coder.decode(encoded, data)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        encoded = self._coder.encode_key(key)
+        data = await self._raw.get(encoded, min_revision=min_revision)
+        return default if data is None else self._coder.decode(encoded, data)
 
     async def ttl(self, key: Key) -> float | None:
         """See ``Bucket.ttl``."""
-        try:
-            return await self._raw.ttl(self._coder.encode_key(key))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.ttl(self._coder.encode_key(key))
 
     async def get_entry(self, key: Key, *, min_revision: int | None = None) -> Entry[V, K] | None:
         """See ``Bucket.get_entry``."""
-        try:
-            return self._coder.decode_optional_entry(
-                await self._raw.get_entry(self._coder.encode_key(key), min_revision=min_revision)
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._coder.decode_optional_entry(
+            await self._raw.get_entry(self._coder.encode_key(key), min_revision=min_revision)
+        )
 
     async def get_many(self, keys: Sequence[Key], *, min_revision: int | None = None) -> list[Entry[V, K] | None]:
         """See ``Bucket.get_many``."""
-        try:
-            return list(
-                map(
-                    self._coder.decode_optional_entry,
-                    await self._raw.get_many(keys_bytes(keys, self._coder.encode_key), min_revision=min_revision),
-                )
+        return list(
+            map(
+                self._coder.decode_optional_entry,
+                await self._raw.get_many(keys_bytes(keys, self._coder.encode_key), min_revision=min_revision),
             )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        )
 
     async def scan(
         self,
@@ -3189,36 +2735,24 @@ class CodedBucket(Generic[V, K]):
         min_revision: int | None = None,
     ) -> list[Entry[V, K]]:
         """See ``Bucket.scan``."""
-        try:
-            return self._coder.decode_entries(
-                await self._raw.scan(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    limit=limit,
-                    reverse=reverse,
-                    min_revision=min_revision,
-                )
+        return self._coder.decode_entries(
+            await self._raw.scan(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                limit=limit,
+                reverse=reverse,
+                min_revision=min_revision,
             )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        )
 
     async def count(self, *, min_revision: int | None = None) -> int:
         """See ``Bucket.count``."""
-        try:
-            return await self._raw.count(min_revision=min_revision)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.count(min_revision=min_revision)
 
     async def set_size_limit(self, n_bytes: int | None) -> None:
         """See ``Bucket.set_size_limit``."""
-        try:
-            await self._raw.set_size_limit(n_bytes)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        await self._raw.set_size_limit(n_bytes)
 
     async def usage(self) -> BucketUsage:
         """See ``Bucket.usage``."""
@@ -3228,113 +2762,75 @@ class CodedBucket(Generic[V, K]):
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[K]:
         """See ``Bucket.keys``."""
-        try:
-            return AsyncMap(
-                self._coder.decode_key,
-                self._raw.keys(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return AsyncMap(
+            self._coder.decode_key,
+            self._raw.keys(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def values(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[V]:
         """See ``Bucket.values``."""
-        try:
-            return AsyncMap(
-                self._coder.decode_value,
-                self._raw.items(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return AsyncMap(
+            self._coder.decode_value,
+            self._raw.items(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def items(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[tuple[K, V]]:
         """See ``Bucket.items``."""
-        try:
-            return AsyncMap(
-                self._coder.decode_item,
-                self._raw.items(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return AsyncMap(
+            self._coder.decode_item,
+            self._raw.items(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def __aiter__(self) -> AsyncIterator[K]:
         return AsyncMap(self._coder.decode_key, self._raw.__aiter__())
 
     def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> StoredDict[V, K]:
         """See ``Bucket.as_dict``."""
-        try:
-            return StoredDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return StoredDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
     def as_set(self, key: Key, *, ttl: Seconds | None = None) -> StoredSet[V]:
         """See ``Bucket.as_set``."""
-        try:
-            return StoredSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return StoredSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
     def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> StoredDeque[V]:
         """See ``Bucket.as_deque``."""
-        try:
-            return StoredDeque(
-                self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return StoredDeque(self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder)
 
     def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> StoredRanking[V]:
         """See ``Bucket.as_ranking``."""
-        try:
-            return StoredRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return StoredRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
     def watch(
         self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
     ) -> CodedWatch[V, K]:
         """See ``Bucket.watch``."""
-        try:
-            return CodedWatch(
-                self._raw.watch(self._coder.encode_key(prefix), since=since, previous=previous, cluster_id=cluster_id),
-                self._coder,
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return CodedWatch(
+            self._raw.watch(self._coder.encode_key(prefix), since=since, previous=previous, cluster_id=cluster_id),
+            self._coder,
+        )
 
     def mirror(self, prefix: Key = b"", *, max_bytes: int = MIRROR_BYTES_MAX) -> Mirror[K, V]:
         """See ``Bucket.mirror``."""
-        try:
-            return self._raw.mirror(self._coder.encode_key(prefix), max_bytes=max_bytes)._with_coder(self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.mirror(self._coder.encode_key(prefix), max_bytes=max_bytes)._with_coder(self._coder)
 
     def memoize(
         self,
@@ -3349,20 +2845,16 @@ class CodedBucket(Generic[V, K]):
         fail_open: bool = False,
     ) -> Memoizer:
         """See ``Bucket.memoize``."""
-        try:
-            return self._raw.memoize(
-                ttl=ttl,
-                name=name,
-                key=key,
-                lease=lease,
-                timeout=timeout,
-                write_behind=write_behind,
-                takeover_after=takeover_after,
-                fail_open=fail_open,
-            )._with_coder(self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.memoize(
+            ttl=ttl,
+            name=name,
+            key=key,
+            lease=lease,
+            timeout=timeout,
+            write_behind=write_behind,
+            takeover_after=takeover_after,
+            fail_open=fail_open,
+        )._with_coder(self._coder)
 
     @overload
     def get_local(self, key: Key) -> V | None: ...
@@ -3372,34 +2864,19 @@ class CodedBucket(Generic[V, K]):
 
     def get_local(self, key: Key, default: D | None = None) -> V | D | None:
         """See ``Bucket.get_local``."""
-        try:
-            encoded = self._coder.encode_key(key)
-            data = self._raw.get_local(encoded)
-            return default if data is None else self._coder.decode(encoded, data)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        encoded = self._coder.encode_key(key)
+        data = self._raw.get_local(encoded)
+        return default if data is None else self._coder.decode(encoded, data)
 
     def get_entry_local(self, key: Key) -> Entry[V, K] | None:
         """See ``Bucket.get_entry_local``."""
-        try:
-            return self._coder.decode_optional_entry(self._raw.get_entry_local(self._coder.encode_key(key)))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._coder.decode_optional_entry(self._raw.get_entry_local(self._coder.encode_key(key)))
 
     def get_many_local(self, keys: Sequence[Key]) -> list[Entry[V, K] | None]:
         """See ``Bucket.get_many_local``."""
-        try:
-            return list(
-                map(
-                    self._coder.decode_optional_entry,
-                    self._raw.get_many_local(keys_bytes(keys, self._coder.encode_key)),
-                )
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return list(
+            map(self._coder.decode_optional_entry, self._raw.get_many_local(keys_bytes(keys, self._coder.encode_key)))
+        )
 
     def scan_local(
         self,
@@ -3411,19 +2888,15 @@ class CodedBucket(Generic[V, K]):
         reverse: bool = False,
     ) -> list[Entry[V, K]]:
         """See ``Bucket.scan_local``."""
-        try:
-            return self._coder.decode_entries(
-                self._raw.scan_local(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    limit=limit,
-                    reverse=reverse,
-                )
+        return self._coder.decode_entries(
+            self._raw.scan_local(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                limit=limit,
+                reverse=reverse,
             )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        )
 
     def count_local(self) -> int:
         """See ``Bucket.count_local``."""
@@ -3450,31 +2923,19 @@ class CodedBucketView(Generic[V, K]):
 
     def get(self, key: Key, default: D | None = None) -> V | D | None:
         """See ``BucketView.get``."""
-        try:
-            encoded = self._coder.encode_key(key)
-            data = self._raw.get(encoded)
-            return default if data is None else self._coder.decode(encoded, data)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        encoded = self._coder.encode_key(key)
+        data = self._raw.get(encoded)
+        return default if data is None else self._coder.decode(encoded, data)
 
     def get_entry(self, key: Key) -> Entry[V, K] | None:
         """See ``BucketView.get_entry``."""
-        try:
-            return self._coder.decode_optional_entry(self._raw.get_entry(self._coder.encode_key(key)))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._coder.decode_optional_entry(self._raw.get_entry(self._coder.encode_key(key)))
 
     def get_many(self, keys: Sequence[Key]) -> list[Entry[V, K] | None]:
         """See ``BucketView.get_many``."""
-        try:
-            return list(
-                map(self._coder.decode_optional_entry, self._raw.get_many(keys_bytes(keys, self._coder.encode_key)))
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return list(
+            map(self._coder.decode_optional_entry, self._raw.get_many(keys_bytes(keys, self._coder.encode_key)))
+        )
 
     def scan(
         self,
@@ -3486,19 +2947,15 @@ class CodedBucketView(Generic[V, K]):
         reverse: bool = False,
     ) -> list[Entry[V, K]]:
         """See ``BucketView.scan``."""
-        try:
-            return self._coder.decode_entries(
-                self._raw.scan(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    limit=limit,
-                    reverse=reverse,
-                )
+        return self._coder.decode_entries(
+            self._raw.scan(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                limit=limit,
+                reverse=reverse,
             )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        )
 
     def count(self) -> int:
         """See ``BucketView.count``."""
@@ -3506,97 +2963,65 @@ class CodedBucketView(Generic[V, K]):
 
     def ttl(self, key: Key) -> float | None:
         """See ``BucketView.ttl``."""
-        try:
-            return self._raw.ttl(self._coder.encode_key(key))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.ttl(self._coder.encode_key(key))
 
     def keys(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[K]:
         """See ``BucketView.keys``."""
-        try:
-            return map(
-                self._coder.decode_key,
-                self._raw.keys(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return map(
+            self._coder.decode_key,
+            self._raw.keys(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def values(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[V]:
         """See ``BucketView.values``."""
-        try:
-            return map(
-                self._coder.decode_value,
-                self._raw.items(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return map(
+            self._coder.decode_value,
+            self._raw.items(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def items(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[tuple[K, V]]:
         """See ``BucketView.items``."""
-        try:
-            return map(
-                self._coder.decode_item,
-                self._raw.items(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return map(
+            self._coder.decode_item,
+            self._raw.items(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def as_dict(self, key: Key) -> DictView[V, K]:
         """See ``BucketView.as_dict``."""
-        try:
-            return DictView(self._raw.as_dict(self._coder.encode_key(key))._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return DictView(self._raw.as_dict(self._coder.encode_key(key))._access, self._coder)
 
     def as_set(self, key: Key) -> SetView[V]:
         """See ``BucketView.as_set``."""
-        try:
-            return SetView(self._raw.as_set(self._coder.encode_key(key))._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return SetView(self._raw.as_set(self._coder.encode_key(key))._access, self._coder)
 
     def as_deque(self, key: Key) -> DequeView[V]:
         """See ``BucketView.as_deque``."""
-        try:
-            return DequeView(self._raw.as_deque(self._coder.encode_key(key))._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return DequeView(self._raw.as_deque(self._coder.encode_key(key))._access, self._coder)
 
     def as_ranking(self, key: Key) -> RankingView[V]:
         """See ``BucketView.as_ranking``."""
-        try:
-            return RankingView(self._raw.as_ranking(self._coder.encode_key(key))._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return RankingView(self._raw.as_ranking(self._coder.encode_key(key))._access, self._coder)
 
     def __iter__(self) -> Iterator[K]:
         return map(self._coder.decode_key, self._raw.__iter__())
@@ -3605,22 +3030,14 @@ class CodedBucketView(Generic[V, K]):
         return map(self._coder.decode_key, self._raw.__reversed__())
 
     def __getitem__(self, key: Key) -> V:
-        try:
-            encoded = self._coder.encode_key(key)
-            data = self._raw.get(encoded)
-            if data is None:
-                raise KeyError(key)
-            return self._coder.decode(encoded, data)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        encoded = self._coder.encode_key(key)
+        data = self._raw.get(encoded)
+        if data is None:
+            raise KeyError(key)
+        return self._coder.decode(encoded, data)
 
     def __contains__(self, key: Key) -> bool:
-        try:
-            return self._raw.__contains__(self._coder.encode_key(key))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.__contains__(self._coder.encode_key(key))
 
     def __len__(self) -> int:
         return self._raw.__len__()
@@ -3649,31 +3066,19 @@ class CodedTransactionBucket(Generic[V, K]):
 
     def get(self, key: Key, default: D | None = None) -> V | D | None:
         """See ``TransactionBucket.get``."""
-        try:
-            encoded = self._coder.encode_key(key)
-            data = self._raw.get(encoded)
-            return default if data is None else self._coder.decode(encoded, data)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        encoded = self._coder.encode_key(key)
+        data = self._raw.get(encoded)
+        return default if data is None else self._coder.decode(encoded, data)
 
     def get_entry(self, key: Key) -> Entry[V, K] | None:
         """See ``TransactionBucket.get_entry``."""
-        try:
-            return self._coder.decode_optional_entry(self._raw.get_entry(self._coder.encode_key(key)))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._coder.decode_optional_entry(self._raw.get_entry(self._coder.encode_key(key)))
 
     def get_many(self, keys: Sequence[Key]) -> list[Entry[V, K] | None]:
         """See ``TransactionBucket.get_many``."""
-        try:
-            return list(
-                map(self._coder.decode_optional_entry, self._raw.get_many(keys_bytes(keys, self._coder.encode_key)))
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return list(
+            map(self._coder.decode_optional_entry, self._raw.get_many(keys_bytes(keys, self._coder.encode_key)))
+        )
 
     def scan(
         self,
@@ -3685,22 +3090,18 @@ class CodedTransactionBucket(Generic[V, K]):
         reverse: bool = False,
     ) -> list[Entry[V, K]]:
         """See ``TransactionBucket.scan``."""
-        try:
-            return list(
-                map(
-                    self._coder.decode_entry,
-                    self._raw.scan(
-                        self._coder.encode_key(prefix),
-                        start=self._coder.encode_bound(start),
-                        stop=self._coder.encode_bound(stop),
-                        limit=limit,
-                        reverse=reverse,
-                    ),
-                )
+        return list(
+            map(
+                self._coder.decode_entry,
+                self._raw.scan(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    limit=limit,
+                    reverse=reverse,
+                ),
             )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        )
 
     def count(self) -> int:
         """See ``TransactionBucket.count``."""
@@ -3708,65 +3109,49 @@ class CodedTransactionBucket(Generic[V, K]):
 
     def ttl(self, key: Key) -> float | None:
         """See ``TransactionBucket.ttl``."""
-        try:
-            return self._raw.ttl(self._coder.encode_key(key))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.ttl(self._coder.encode_key(key))
 
     def keys(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[K]:
         """See ``TransactionBucket.keys``."""
-        try:
-            return map(
-                self._coder.decode_key,
-                self._raw.keys(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return map(
+            self._coder.decode_key,
+            self._raw.keys(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def values(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[V]:
         """See ``TransactionBucket.values``."""
-        try:
-            return map(
-                self._coder.decode_value,
-                self._raw.items(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return map(
+            self._coder.decode_value,
+            self._raw.items(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def items(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[tuple[K, V]]:
         """See ``TransactionBucket.items``."""
-        try:
-            return map(
-                self._coder.decode_item,
-                self._raw.items(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return map(
+            self._coder.decode_item,
+            self._raw.items(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def __iter__(self) -> Iterator[K]:
         return map(self._coder.decode_key, self._raw.__iter__())
@@ -3775,22 +3160,14 @@ class CodedTransactionBucket(Generic[V, K]):
         return map(self._coder.decode_key, self._raw.__reversed__())
 
     def __getitem__(self, key: Key) -> V:
-        try:
-            encoded = self._coder.encode_key(key)
-            data = self._raw.get(encoded)
-            if data is None:
-                raise KeyError(key)
-            return self._coder.decode(encoded, data)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        encoded = self._coder.encode_key(key)
+        data = self._raw.get(encoded)
+        if data is None:
+            raise KeyError(key)
+        return self._coder.decode(encoded, data)
 
     def __contains__(self, key: Key) -> bool:
-        try:
-            return self._raw.__contains__(self._coder.encode_key(key))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.__contains__(self._coder.encode_key(key))
 
     def __len__(self) -> int:
         return self._raw.__len__()
@@ -3800,62 +3177,34 @@ class CodedTransactionBucket(Generic[V, K]):
 
     def set(self, key: Key, value: V, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
         """See ``TransactionBucket.set``."""
-        try:
-            self._raw.set(self._coder.encode_key(key), self._coder.encode(value), ttl=ttl, only_if=only_if)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._raw.set(self._coder.encode_key(key), self._coder.encode(value), ttl=ttl, only_if=only_if)
 
     def set_many(self, items: Items[V], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
         """See ``TransactionBucket.set_many``."""
-        try:
-            self._raw.set_many(self._coder.encode_items(items), ttl=ttl, only_if=only_if)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._raw.set_many(self._coder.encode_items(items), ttl=ttl, only_if=only_if)
 
     def compare_and_set(self, key: Key, value: V, *, expected_revision: int, ttl: Ttl | None = None) -> None:
         """See ``TransactionBucket.compare_and_set``."""
-        try:
-            self._raw.compare_and_set(
-                self._coder.encode_key(key), self._coder.encode(value), expected_revision=expected_revision, ttl=ttl
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._raw.compare_and_set(
+            self._coder.encode_key(key), self._coder.encode(value), expected_revision=expected_revision, ttl=ttl
+        )
 
     def compare_and_delete(self, key: Key, *, expected_revision: int) -> None:
         """See ``TransactionBucket.compare_and_delete``."""
-        try:
-            self._raw.compare_and_delete(self._coder.encode_key(key), expected_revision=expected_revision)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._raw.compare_and_delete(self._coder.encode_key(key), expected_revision=expected_revision)
 
     def delete(self, *keys: Key) -> None:
         """See ``TransactionBucket.delete``."""
-        try:
-            self._raw.delete(*[self._coder.encode_key(each) for each in keys])
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._raw.delete(*[self._coder.encode_key(each) for each in keys])
 
     def __setitem__(self, key: Key, value: V) -> None:
-        try:
-            self._raw.__setitem__(self._coder.encode_key(key), self._coder.encode(value))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._raw.__setitem__(self._coder.encode_key(key), self._coder.encode(value))
 
     def __delitem__(self, key: Key) -> None:
         try:
-            try:
-                del self._raw[self._coder.encode_key(key)]
-            except KeyError:
-                raise KeyError(key) from None
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+            del self._raw[self._coder.encode_key(key)]
+        except KeyError:
+            raise KeyError(key) from None
 
     def clear(self) -> None:
         """See ``TransactionBucket.clear``."""
@@ -3863,61 +3212,33 @@ class CodedTransactionBucket(Generic[V, K]):
 
     def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, only_if: OnlyIf | None = None) -> int:
         """See ``TransactionBucket.increment``."""
-        try:
-            return self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if)
 
     def expire(self, key: Key, ttl: Seconds) -> bool:
         """See ``TransactionBucket.expire``."""
-        try:
-            return self._raw.expire(self._coder.encode_key(key), ttl)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.expire(self._coder.encode_key(key), ttl)
 
     def persist(self, key: Key) -> bool:
         """See ``TransactionBucket.persist``."""
-        try:
-            return self._raw.persist(self._coder.encode_key(key))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.persist(self._coder.encode_key(key))
 
     def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[V, K]:
         """See ``TransactionBucket.as_dict``."""
-        try:
-            return TransactionDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return TransactionDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
     def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[V]:
         """See ``TransactionBucket.as_set``."""
-        try:
-            return TransactionSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return TransactionSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
     def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[V]:
         """See ``TransactionBucket.as_deque``."""
-        try:
-            return TransactionDeque(
-                self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return TransactionDeque(
+            self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
+        )
 
     def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[V]:
         """See ``TransactionBucket.as_ranking``."""
-        try:
-            return TransactionRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return TransactionRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
 
 @closes_on_interrupt

@@ -12,6 +12,7 @@ The marker PYTEST_DONT_REWRITE keeps pytest from warning if this module was impo
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Generator, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from inspect import iscoroutinefunction
@@ -68,6 +69,15 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_unconfigure(config: pytest.Config) -> None:
     if config in configs:
         configs.remove(config)
+
+
+def pytest_collection_finish() -> None:
+    """Finish the imports of ``huton.sync``. During a test, they could bind what the test has mocked, and keep it."""
+    if "huton.sync" in sys.modules:
+        from huton.bridge.late_modules import SYNC_MODULES
+        from huton.system.imports import import_late
+
+        import_late(*SYNC_MODULES)
 
 
 # An old-style wrapper, because every version of pytest must be able to load this plugin.

@@ -86,7 +86,11 @@ def definitions(module: str, body: list[ast.stmt]) -> dict[str, Definition]:
 def namespace(module: str) -> dict[str, Definition | tuple[str, str]]:
     """Map each global name of *module* to its definition, or to the module and name from which it is imported."""
     path = ROOT / module.replace(".", "/")
-    tree = ast.parse((path / "__init__.py" if path.is_dir() else path.with_suffix(".py")).read_text(encoding="utf-8"))
+    text = (path / "__init__.py" if path.is_dir() else path.with_suffix(".py")).read_text(encoding="utf-8")
+    if module == "huton.sync":  # Read it as if it postponed no import.
+        names = ", ".join(namespace("huton.bridge.sync_names"))
+        text = text.replace("_api.", "") + f"from huton.bridge.sync_names import {names}"
+    tree = ast.parse(text)
     body = [each for node in tree.body for each in (node.body if isinstance(node, ast.If) else [node])]
     imports = [node for node in body if isinstance(node, ast.ImportFrom) and str(node.module).startswith("huton")]
     imported = {alias.asname or alias.name: (node.module, alias.name) for node in imports for alias in node.names}

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import ast
-import textwrap
-from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -51,20 +49,6 @@ def parameter_types(function: Function) -> dict[str, str]:
 
 def has_decorator(function: Function, name: str) -> bool:
     return any(ast.unparse(decorator) == name for decorator in function.decorator_list)
-
-
-def with_short_traceback(body: str) -> str:
-    """Wrap the source *body*, so that the traceback of an ``InvalidRequest`` ends in the caller's own code.
-
-    The error means that an argument is wrong, so huton's frames would only hide the line that matters.
-    """
-    return _traceback_wrapper().replace("    body()", textwrap.indent(body.strip(), "    "))
-
-
-@cache
-def _traceback_wrapper() -> str:
-    (wrapper,) = [node for node in template("tracebacks") if isinstance(node, Function)]
-    return body_source(wrapper)
 
 
 def add_timeout(method: Function) -> None:

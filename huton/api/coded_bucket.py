@@ -34,7 +34,6 @@ from huton.backend.changes import Batch
 from huton.backend.fencing import FencingToken
 from huton.base.public import public
 from huton.base.signatures import K
-from huton.errors import InvalidRequest
 from huton.kv.buckets import BucketUsage
 from huton.kv.commands import OnlyIf
 
@@ -78,13 +77,9 @@ class CodedBucket(Generic[V, K]):
         holding: FencingToken | None = None,
     ) -> int:
         """See ``Bucket.set``."""
-        try:
-            return await self._raw.set(
-                self._coder.encode_key(key), self._coder.encode(value), ttl=ttl, only_if=only_if, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.set(
+            self._coder.encode_key(key), self._coder.encode(value), ttl=ttl, only_if=only_if, holding=holding
+        )
 
     async def set_many(
         self,
@@ -95,55 +90,35 @@ class CodedBucket(Generic[V, K]):
         holding: FencingToken | None = None,
     ) -> int:
         """See ``Bucket.set_many``."""
-        try:
-            return await self._raw.set_many(self._coder.encode_items(items), ttl=ttl, only_if=only_if, holding=holding)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.set_many(self._coder.encode_items(items), ttl=ttl, only_if=only_if, holding=holding)
 
     async def compare_and_set(
         self, key: Key, value: V, *, expected_revision: int, ttl: Ttl | None = None, holding: FencingToken | None = None
     ) -> int:
         """See ``Bucket.compare_and_set``."""
-        try:
-            return await self._raw.compare_and_set(
-                self._coder.encode_key(key),
-                self._coder.encode(value),
-                expected_revision=expected_revision,
-                ttl=ttl,
-                holding=holding,
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.compare_and_set(
+            self._coder.encode_key(key),
+            self._coder.encode(value),
+            expected_revision=expected_revision,
+            ttl=ttl,
+            holding=holding,
+        )
 
     async def compare_and_delete(
         self, key: Key, *, expected_revision: int, holding: FencingToken | None = None
     ) -> None:
         """See ``Bucket.compare_and_delete``."""
-        try:
-            await self._raw.compare_and_delete(
-                self._coder.encode_key(key), expected_revision=expected_revision, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        await self._raw.compare_and_delete(
+            self._coder.encode_key(key), expected_revision=expected_revision, holding=holding
+        )
 
     async def delete(self, *keys: Key, holding: FencingToken | None = None) -> int:
         """See ``Bucket.delete``."""
-        try:
-            return await self._raw.delete(*[self._coder.encode_key(each) for each in keys], holding=holding)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.delete(*[self._coder.encode_key(each) for each in keys], holding=holding)
 
     async def clear(self, *, holding: FencingToken | None = None) -> int:
         """See ``Bucket.clear``."""
-        try:
-            return await self._raw.clear(holding=holding)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.clear(holding=holding)
 
     async def increment(
         self,
@@ -155,13 +130,7 @@ class CodedBucket(Generic[V, K]):
         holding: FencingToken | None = None,
     ) -> int:
         """See ``Bucket.increment``."""
-        try:
-            return await self._raw.increment(
-                self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if, holding=holding)
 
     async def expire(
         self,
@@ -173,25 +142,17 @@ class CodedBucket(Generic[V, K]):
         holding: FencingToken | None = None,
     ) -> bool:
         """See ``Bucket.expire``."""
-        try:
-            return await self._raw.expire(
-                self._coder.encode_key(key), ttl, when=when, expected_revision=expected_revision, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.expire(
+            self._coder.encode_key(key), ttl, when=when, expected_revision=expected_revision, holding=holding
+        )
 
     async def persist(
         self, key: Key, *, expected_revision: int | None = None, holding: FencingToken | None = None
     ) -> bool:
         """See ``Bucket.persist``."""
-        try:
-            return await self._raw.persist(
-                self._coder.encode_key(key), expected_revision=expected_revision, holding=holding
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.persist(
+            self._coder.encode_key(key), expected_revision=expected_revision, holding=holding
+        )
 
     @overload
     async def get(self, key: Key, *, min_revision: int | None = None) -> V | None: ...
@@ -201,44 +162,28 @@ class CodedBucket(Generic[V, K]):
 
     async def get(self, key: Key, default: D | None = None, *, min_revision: int | None = None) -> V | D | None:
         """See ``Bucket.get``."""
-        try:
-            encoded = self._coder.encode_key(key)
-            data = await self._raw.get(encoded, min_revision=min_revision)
-            return default if data is None else self._coder.decode(encoded, data)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        encoded = self._coder.encode_key(key)
+        data = await self._raw.get(encoded, min_revision=min_revision)
+        return default if data is None else self._coder.decode(encoded, data)
 
     async def ttl(self, key: Key) -> float | None:
         """See ``Bucket.ttl``."""
-        try:
-            return await self._raw.ttl(self._coder.encode_key(key))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.ttl(self._coder.encode_key(key))
 
     async def get_entry(self, key: Key, *, min_revision: int | None = None) -> Entry[V, K] | None:
         """See ``Bucket.get_entry``."""
-        try:
-            return self._coder.decode_optional_entry(
-                await self._raw.get_entry(self._coder.encode_key(key), min_revision=min_revision)
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._coder.decode_optional_entry(
+            await self._raw.get_entry(self._coder.encode_key(key), min_revision=min_revision)
+        )
 
     async def get_many(self, keys: Sequence[Key], *, min_revision: int | None = None) -> list[Entry[V, K] | None]:
         """See ``Bucket.get_many``."""
-        try:
-            return list(
-                map(
-                    self._coder.decode_optional_entry,
-                    await self._raw.get_many(keys_bytes(keys, self._coder.encode_key), min_revision=min_revision),
-                )
+        return list(
+            map(
+                self._coder.decode_optional_entry,
+                await self._raw.get_many(keys_bytes(keys, self._coder.encode_key), min_revision=min_revision),
             )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        )
 
     async def scan(
         self,
@@ -251,36 +196,24 @@ class CodedBucket(Generic[V, K]):
         min_revision: int | None = None,
     ) -> list[Entry[V, K]]:
         """See ``Bucket.scan``."""
-        try:
-            return self._coder.decode_entries(
-                await self._raw.scan(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    limit=limit,
-                    reverse=reverse,
-                    min_revision=min_revision,
-                )
+        return self._coder.decode_entries(
+            await self._raw.scan(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                limit=limit,
+                reverse=reverse,
+                min_revision=min_revision,
             )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        )
 
     async def count(self, *, min_revision: int | None = None) -> int:
         """See ``Bucket.count``."""
-        try:
-            return await self._raw.count(min_revision=min_revision)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return await self._raw.count(min_revision=min_revision)
 
     async def set_size_limit(self, n_bytes: int | None) -> None:
         """See ``Bucket.set_size_limit``."""
-        try:
-            await self._raw.set_size_limit(n_bytes)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        await self._raw.set_size_limit(n_bytes)
 
     async def usage(self) -> BucketUsage:
         """See ``Bucket.usage``."""
@@ -290,113 +223,75 @@ class CodedBucket(Generic[V, K]):
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[K]:
         """See ``Bucket.keys``."""
-        try:
-            return AsyncMap(
-                self._coder.decode_key,
-                self._raw.keys(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return AsyncMap(
+            self._coder.decode_key,
+            self._raw.keys(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def values(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[V]:
         """See ``Bucket.values``."""
-        try:
-            return AsyncMap(
-                self._coder.decode_value,
-                self._raw.items(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return AsyncMap(
+            self._coder.decode_value,
+            self._raw.items(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def items(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> AsyncIterator[tuple[K, V]]:
         """See ``Bucket.items``."""
-        try:
-            return AsyncMap(
-                self._coder.decode_item,
-                self._raw.items(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return AsyncMap(
+            self._coder.decode_item,
+            self._raw.items(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def __aiter__(self) -> AsyncIterator[K]:
         return AsyncMap(self._coder.decode_key, self._raw.__aiter__())
 
     def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> StoredDict[V, K]:
         """See ``Bucket.as_dict``."""
-        try:
-            return StoredDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return StoredDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
     def as_set(self, key: Key, *, ttl: Seconds | None = None) -> StoredSet[V]:
         """See ``Bucket.as_set``."""
-        try:
-            return StoredSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return StoredSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
     def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> StoredDeque[V]:
         """See ``Bucket.as_deque``."""
-        try:
-            return StoredDeque(
-                self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return StoredDeque(self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder)
 
     def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> StoredRanking[V]:
         """See ``Bucket.as_ranking``."""
-        try:
-            return StoredRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return StoredRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
     def watch(
         self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
     ) -> CodedWatch[V, K]:
         """See ``Bucket.watch``."""
-        try:
-            return CodedWatch(
-                self._raw.watch(self._coder.encode_key(prefix), since=since, previous=previous, cluster_id=cluster_id),
-                self._coder,
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return CodedWatch(
+            self._raw.watch(self._coder.encode_key(prefix), since=since, previous=previous, cluster_id=cluster_id),
+            self._coder,
+        )
 
     def mirror(self, prefix: Key = b"", *, max_bytes: int = MIRROR_BYTES_MAX) -> Mirror[K, V]:
         """See ``Bucket.mirror``."""
-        try:
-            return self._raw.mirror(self._coder.encode_key(prefix), max_bytes=max_bytes)._with_coder(self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.mirror(self._coder.encode_key(prefix), max_bytes=max_bytes)._with_coder(self._coder)
 
     def memoize(
         self,
@@ -411,20 +306,16 @@ class CodedBucket(Generic[V, K]):
         fail_open: bool = False,
     ) -> Memoizer:
         """See ``Bucket.memoize``."""
-        try:
-            return self._raw.memoize(
-                ttl=ttl,
-                name=name,
-                key=key,
-                lease=lease,
-                timeout=timeout,
-                write_behind=write_behind,
-                takeover_after=takeover_after,
-                fail_open=fail_open,
-            )._with_coder(self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.memoize(
+            ttl=ttl,
+            name=name,
+            key=key,
+            lease=lease,
+            timeout=timeout,
+            write_behind=write_behind,
+            takeover_after=takeover_after,
+            fail_open=fail_open,
+        )._with_coder(self._coder)
 
     @overload
     def get_local(self, key: Key) -> V | None: ...
@@ -434,34 +325,19 @@ class CodedBucket(Generic[V, K]):
 
     def get_local(self, key: Key, default: D | None = None) -> V | D | None:
         """See ``Bucket.get_local``."""
-        try:
-            encoded = self._coder.encode_key(key)
-            data = self._raw.get_local(encoded)
-            return default if data is None else self._coder.decode(encoded, data)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        encoded = self._coder.encode_key(key)
+        data = self._raw.get_local(encoded)
+        return default if data is None else self._coder.decode(encoded, data)
 
     def get_entry_local(self, key: Key) -> Entry[V, K] | None:
         """See ``Bucket.get_entry_local``."""
-        try:
-            return self._coder.decode_optional_entry(self._raw.get_entry_local(self._coder.encode_key(key)))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._coder.decode_optional_entry(self._raw.get_entry_local(self._coder.encode_key(key)))
 
     def get_many_local(self, keys: Sequence[Key]) -> list[Entry[V, K] | None]:
         """See ``Bucket.get_many_local``."""
-        try:
-            return list(
-                map(
-                    self._coder.decode_optional_entry,
-                    self._raw.get_many_local(keys_bytes(keys, self._coder.encode_key)),
-                )
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return list(
+            map(self._coder.decode_optional_entry, self._raw.get_many_local(keys_bytes(keys, self._coder.encode_key)))
+        )
 
     def scan_local(
         self,
@@ -473,19 +349,15 @@ class CodedBucket(Generic[V, K]):
         reverse: bool = False,
     ) -> list[Entry[V, K]]:
         """See ``Bucket.scan_local``."""
-        try:
-            return self._coder.decode_entries(
-                self._raw.scan_local(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    limit=limit,
-                    reverse=reverse,
-                )
+        return self._coder.decode_entries(
+            self._raw.scan_local(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                limit=limit,
+                reverse=reverse,
             )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        )
 
     def count_local(self) -> int:
         """See ``Bucket.count_local``."""
@@ -513,31 +385,19 @@ class CodedBucketView(Generic[V, K]):
 
     def get(self, key: Key, default: D | None = None) -> V | D | None:
         """See ``BucketView.get``."""
-        try:
-            encoded = self._coder.encode_key(key)
-            data = self._raw.get(encoded)
-            return default if data is None else self._coder.decode(encoded, data)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        encoded = self._coder.encode_key(key)
+        data = self._raw.get(encoded)
+        return default if data is None else self._coder.decode(encoded, data)
 
     def get_entry(self, key: Key) -> Entry[V, K] | None:
         """See ``BucketView.get_entry``."""
-        try:
-            return self._coder.decode_optional_entry(self._raw.get_entry(self._coder.encode_key(key)))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._coder.decode_optional_entry(self._raw.get_entry(self._coder.encode_key(key)))
 
     def get_many(self, keys: Sequence[Key]) -> list[Entry[V, K] | None]:
         """See ``BucketView.get_many``."""
-        try:
-            return list(
-                map(self._coder.decode_optional_entry, self._raw.get_many(keys_bytes(keys, self._coder.encode_key)))
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return list(
+            map(self._coder.decode_optional_entry, self._raw.get_many(keys_bytes(keys, self._coder.encode_key)))
+        )
 
     def scan(
         self,
@@ -549,19 +409,15 @@ class CodedBucketView(Generic[V, K]):
         reverse: bool = False,
     ) -> list[Entry[V, K]]:
         """See ``BucketView.scan``."""
-        try:
-            return self._coder.decode_entries(
-                self._raw.scan(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    limit=limit,
-                    reverse=reverse,
-                )
+        return self._coder.decode_entries(
+            self._raw.scan(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                limit=limit,
+                reverse=reverse,
             )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        )
 
     def count(self) -> int:
         """See ``BucketView.count``."""
@@ -569,97 +425,65 @@ class CodedBucketView(Generic[V, K]):
 
     def ttl(self, key: Key) -> float | None:
         """See ``BucketView.ttl``."""
-        try:
-            return self._raw.ttl(self._coder.encode_key(key))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.ttl(self._coder.encode_key(key))
 
     def keys(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[K]:
         """See ``BucketView.keys``."""
-        try:
-            return map(
-                self._coder.decode_key,
-                self._raw.keys(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return map(
+            self._coder.decode_key,
+            self._raw.keys(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def values(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[V]:
         """See ``BucketView.values``."""
-        try:
-            return map(
-                self._coder.decode_value,
-                self._raw.items(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return map(
+            self._coder.decode_value,
+            self._raw.items(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def items(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[tuple[K, V]]:
         """See ``BucketView.items``."""
-        try:
-            return map(
-                self._coder.decode_item,
-                self._raw.items(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return map(
+            self._coder.decode_item,
+            self._raw.items(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def as_dict(self, key: Key) -> DictView[V, K]:
         """See ``BucketView.as_dict``."""
-        try:
-            return DictView(self._raw.as_dict(self._coder.encode_key(key))._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return DictView(self._raw.as_dict(self._coder.encode_key(key))._access, self._coder)
 
     def as_set(self, key: Key) -> SetView[V]:
         """See ``BucketView.as_set``."""
-        try:
-            return SetView(self._raw.as_set(self._coder.encode_key(key))._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return SetView(self._raw.as_set(self._coder.encode_key(key))._access, self._coder)
 
     def as_deque(self, key: Key) -> DequeView[V]:
         """See ``BucketView.as_deque``."""
-        try:
-            return DequeView(self._raw.as_deque(self._coder.encode_key(key))._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return DequeView(self._raw.as_deque(self._coder.encode_key(key))._access, self._coder)
 
     def as_ranking(self, key: Key) -> RankingView[V]:
         """See ``BucketView.as_ranking``."""
-        try:
-            return RankingView(self._raw.as_ranking(self._coder.encode_key(key))._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return RankingView(self._raw.as_ranking(self._coder.encode_key(key))._access, self._coder)
 
     def __iter__(self) -> Iterator[K]:
         return map(self._coder.decode_key, self._raw.__iter__())
@@ -668,22 +492,14 @@ class CodedBucketView(Generic[V, K]):
         return map(self._coder.decode_key, self._raw.__reversed__())
 
     def __getitem__(self, key: Key) -> V:
-        try:
-            encoded = self._coder.encode_key(key)
-            data = self._raw.get(encoded)
-            if data is None:
-                raise KeyError(key)
-            return self._coder.decode(encoded, data)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        encoded = self._coder.encode_key(key)
+        data = self._raw.get(encoded)
+        if data is None:
+            raise KeyError(key)
+        return self._coder.decode(encoded, data)
 
     def __contains__(self, key: Key) -> bool:
-        try:
-            return self._raw.__contains__(self._coder.encode_key(key))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.__contains__(self._coder.encode_key(key))
 
     def __len__(self) -> int:
         return self._raw.__len__()
@@ -713,31 +529,19 @@ class CodedTransactionBucket(Generic[V, K]):
 
     def get(self, key: Key, default: D | None = None) -> V | D | None:
         """See ``TransactionBucket.get``."""
-        try:
-            encoded = self._coder.encode_key(key)
-            data = self._raw.get(encoded)
-            return default if data is None else self._coder.decode(encoded, data)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        encoded = self._coder.encode_key(key)
+        data = self._raw.get(encoded)
+        return default if data is None else self._coder.decode(encoded, data)
 
     def get_entry(self, key: Key) -> Entry[V, K] | None:
         """See ``TransactionBucket.get_entry``."""
-        try:
-            return self._coder.decode_optional_entry(self._raw.get_entry(self._coder.encode_key(key)))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._coder.decode_optional_entry(self._raw.get_entry(self._coder.encode_key(key)))
 
     def get_many(self, keys: Sequence[Key]) -> list[Entry[V, K] | None]:
         """See ``TransactionBucket.get_many``."""
-        try:
-            return list(
-                map(self._coder.decode_optional_entry, self._raw.get_many(keys_bytes(keys, self._coder.encode_key)))
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return list(
+            map(self._coder.decode_optional_entry, self._raw.get_many(keys_bytes(keys, self._coder.encode_key)))
+        )
 
     def scan(
         self,
@@ -749,22 +553,18 @@ class CodedTransactionBucket(Generic[V, K]):
         reverse: bool = False,
     ) -> list[Entry[V, K]]:
         """See ``TransactionBucket.scan``."""
-        try:
-            return list(
-                map(
-                    self._coder.decode_entry,
-                    self._raw.scan(
-                        self._coder.encode_key(prefix),
-                        start=self._coder.encode_bound(start),
-                        stop=self._coder.encode_bound(stop),
-                        limit=limit,
-                        reverse=reverse,
-                    ),
-                )
+        return list(
+            map(
+                self._coder.decode_entry,
+                self._raw.scan(
+                    self._coder.encode_key(prefix),
+                    start=self._coder.encode_bound(start),
+                    stop=self._coder.encode_bound(stop),
+                    limit=limit,
+                    reverse=reverse,
+                ),
             )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        )
 
     def count(self) -> int:
         """See ``TransactionBucket.count``."""
@@ -772,65 +572,49 @@ class CodedTransactionBucket(Generic[V, K]):
 
     def ttl(self, key: Key) -> float | None:
         """See ``TransactionBucket.ttl``."""
-        try:
-            return self._raw.ttl(self._coder.encode_key(key))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.ttl(self._coder.encode_key(key))
 
     def keys(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[K]:
         """See ``TransactionBucket.keys``."""
-        try:
-            return map(
-                self._coder.decode_key,
-                self._raw.keys(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return map(
+            self._coder.decode_key,
+            self._raw.keys(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def values(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[V]:
         """See ``TransactionBucket.values``."""
-        try:
-            return map(
-                self._coder.decode_value,
-                self._raw.items(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return map(
+            self._coder.decode_value,
+            self._raw.items(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def items(
         self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
     ) -> Iterator[tuple[K, V]]:
         """See ``TransactionBucket.items``."""
-        try:
-            return map(
-                self._coder.decode_item,
-                self._raw.items(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    reverse=reverse,
-                ),
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return map(
+            self._coder.decode_item,
+            self._raw.items(
+                self._coder.encode_key(prefix),
+                start=self._coder.encode_bound(start),
+                stop=self._coder.encode_bound(stop),
+                reverse=reverse,
+            ),
+        )
 
     def __iter__(self) -> Iterator[K]:
         return map(self._coder.decode_key, self._raw.__iter__())
@@ -839,22 +623,14 @@ class CodedTransactionBucket(Generic[V, K]):
         return map(self._coder.decode_key, self._raw.__reversed__())
 
     def __getitem__(self, key: Key) -> V:
-        try:
-            encoded = self._coder.encode_key(key)
-            data = self._raw.get(encoded)
-            if data is None:
-                raise KeyError(key)
-            return self._coder.decode(encoded, data)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        encoded = self._coder.encode_key(key)
+        data = self._raw.get(encoded)
+        if data is None:
+            raise KeyError(key)
+        return self._coder.decode(encoded, data)
 
     def __contains__(self, key: Key) -> bool:
-        try:
-            return self._raw.__contains__(self._coder.encode_key(key))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.__contains__(self._coder.encode_key(key))
 
     def __len__(self) -> int:
         return self._raw.__len__()
@@ -864,62 +640,34 @@ class CodedTransactionBucket(Generic[V, K]):
 
     def set(self, key: Key, value: V, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
         """See ``TransactionBucket.set``."""
-        try:
-            self._raw.set(self._coder.encode_key(key), self._coder.encode(value), ttl=ttl, only_if=only_if)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._raw.set(self._coder.encode_key(key), self._coder.encode(value), ttl=ttl, only_if=only_if)
 
     def set_many(self, items: Items[V], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
         """See ``TransactionBucket.set_many``."""
-        try:
-            self._raw.set_many(self._coder.encode_items(items), ttl=ttl, only_if=only_if)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._raw.set_many(self._coder.encode_items(items), ttl=ttl, only_if=only_if)
 
     def compare_and_set(self, key: Key, value: V, *, expected_revision: int, ttl: Ttl | None = None) -> None:
         """See ``TransactionBucket.compare_and_set``."""
-        try:
-            self._raw.compare_and_set(
-                self._coder.encode_key(key), self._coder.encode(value), expected_revision=expected_revision, ttl=ttl
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._raw.compare_and_set(
+            self._coder.encode_key(key), self._coder.encode(value), expected_revision=expected_revision, ttl=ttl
+        )
 
     def compare_and_delete(self, key: Key, *, expected_revision: int) -> None:
         """See ``TransactionBucket.compare_and_delete``."""
-        try:
-            self._raw.compare_and_delete(self._coder.encode_key(key), expected_revision=expected_revision)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._raw.compare_and_delete(self._coder.encode_key(key), expected_revision=expected_revision)
 
     def delete(self, *keys: Key) -> None:
         """See ``TransactionBucket.delete``."""
-        try:
-            self._raw.delete(*[self._coder.encode_key(each) for each in keys])
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._raw.delete(*[self._coder.encode_key(each) for each in keys])
 
     def __setitem__(self, key: Key, value: V) -> None:
-        try:
-            self._raw.__setitem__(self._coder.encode_key(key), self._coder.encode(value))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        self._raw.__setitem__(self._coder.encode_key(key), self._coder.encode(value))
 
     def __delitem__(self, key: Key) -> None:
         try:
-            try:
-                del self._raw[self._coder.encode_key(key)]
-            except KeyError:
-                raise KeyError(key) from None
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+            del self._raw[self._coder.encode_key(key)]
+        except KeyError:
+            raise KeyError(key) from None
 
     def clear(self) -> None:
         """See ``TransactionBucket.clear``."""
@@ -927,61 +675,33 @@ class CodedTransactionBucket(Generic[V, K]):
 
     def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, only_if: OnlyIf | None = None) -> int:
         """See ``TransactionBucket.increment``."""
-        try:
-            return self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if)
 
     def expire(self, key: Key, ttl: Seconds) -> bool:
         """See ``TransactionBucket.expire``."""
-        try:
-            return self._raw.expire(self._coder.encode_key(key), ttl)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.expire(self._coder.encode_key(key), ttl)
 
     def persist(self, key: Key) -> bool:
         """See ``TransactionBucket.persist``."""
-        try:
-            return self._raw.persist(self._coder.encode_key(key))
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return self._raw.persist(self._coder.encode_key(key))
 
     def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[V, K]:
         """See ``TransactionBucket.as_dict``."""
-        try:
-            return TransactionDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return TransactionDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
     def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[V]:
         """See ``TransactionBucket.as_set``."""
-        try:
-            return TransactionSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return TransactionSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
     def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[V]:
         """See ``TransactionBucket.as_deque``."""
-        try:
-            return TransactionDeque(
-                self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
-            )
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return TransactionDeque(
+            self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
+        )
 
     def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[V]:
         """See ``TransactionBucket.as_ranking``."""
-        try:
-            return TransactionRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-        except InvalidRequest as invalid:
-            invalid.__traceback__ = None
-            raise
+        return TransactionRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
 
 @public("huton")

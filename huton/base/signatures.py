@@ -3,24 +3,17 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final
+
+if sys.version_info >= (3, 13):
+    from typing import TypeVar
+else:
+    from typing_extensions import TypeVar
 
 __all__ = ["MIRROR_BYTES_MAX", "MISSING", "K", "KeyT"]
 
-# The type in which a bucket returns its keys.
-if TYPE_CHECKING:
-    import typing_extensions
-
-    K = typing_extensions.TypeVar("K", bound=str | bytes, default=bytes)
-elif sys.version_info >= (3, 13):
-    K = TypeVar("K", bound=str | bytes, default=bytes)
-else:  # Importing typing_extensions would make a script that reads one key a quarter slower.
-
-    def _fill_in_default(alias: Any, arguments: tuple[object, ...]) -> tuple[object, ...]:
-        return (*arguments, bytes) if alias.__parameters__.index(K) == len(arguments) else arguments
-
-    K = TypeVar("K", bound=str | bytes)
-    K.__default__, K.has_default, K.__typing_prepare_subst__ = bytes, lambda: True, _fill_in_default
+K = TypeVar("K", bound=str | bytes, default=bytes)
+"""The type in which a bucket returns its keys."""
 
 KeyT = TypeVar("KeyT", bound=str | bytes)
 

@@ -5,16 +5,15 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Collection, Mapping
-from functools import cache, partial
-from importlib import import_module
+from functools import cache
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
-import huton.bridge.exit_handlers  # noqa: F401  # registers its handler
 from huton.backend.simulation_hook import simulated_process
 from huton.base.declined import DECLINED, Declined
+from huton.bridge.late_modules import SYNC_MODULES
 from huton.storage.mapped.closed import ClosedState, load_closed_state
-from huton.system.imports import delaying_forks, run_imports
+from huton.system.imports import import_late, import_soon
 
 if TYPE_CHECKING:
     from huton.api.codecs import Coder
@@ -58,7 +57,7 @@ def find_closed_state(path: object, settings: Collection[str]) -> ClosedState | 
 def launch_early(path: Any, settings: Mapping[str, object]) -> None:  # Any: not validated yet
     """Start the node's process if the API is not imported yet, so that both processes import at the same time."""
     if "huton.api.open" not in sys.modules and simulated_process.get() is None:
-        run_imports(partial(import_module, "huton.rpc.early_launch"))
+        import_late("huton.rpc.early_launch")
         from huton.rpc.early_launch import launch_if_absent
 
         launch_if_absent(path, settings)
@@ -66,13 +65,14 @@ def launch_early(path: Any, settings: Mapping[str, object]) -> None:  # Any: not
 
 def load_coder(codec: object, value_type: object, key_type: object) -> Coder[Any, Any]:
     """Call ``make_coder``, without importing the rest of the API."""
+    if value_type is not None:
+        import_late("huton.api.typed_codec")
     return _import_make_coder()(codec, value_type, key_type)
 
 
 @cache
 def _import_make_coder() -> Callable[[object, object, object], Coder[Any, Any]]:
-    if "huton.api.codecs" not in sys.modules:
-        run_imports(partial(import_module, "huton.api.codecs"))
+    import_late("huton.api.codecs")
     from huton.api.codecs import make_coder
 
     return make_coder
@@ -96,7 +96,7 @@ class ClosedNode:
     def attach(self) -> tuple[Node, NodeLoop]:
         """Import the API, and return the trio node and its loop. This does not start the node's process."""
         if not self._attached:
-            run_imports(lambda: list(map(import_module, ("huton.bridge.lifetime", "huton.bridge.deferred_start"))))
+            import_late(*SYNC_MODULES)
             from huton.bridge.lifetime import attach_closed
 
             attach_closed(self.state, lambda attached: self._attached.setdefault(None, attached) is attached)
@@ -107,9 +107,8 @@ class ClosedNode:
     def prepare_start(self) -> None:
         """Call this before a method that needs the node's process."""
         if not (self._attached or self.is_released or self.state.is_lost()):
-            with delaying_forks():
-                launch_early(self.state.directory, {})
-                self.attach()[1].attachment.loop()
+            launch_early(self.state.directory, {})
+            self.attach()[1].attachment.loop()
 
     def close(self) -> None:
         self.is_released = True
@@ -166,6 +165,7 @@ def open_closed(facade: type[C], state: ClosedState) -> C:
     """Return a node that reads *state* for as long as it can, and only then starts the node's process."""
     node = facade.__new__(facade)
     node._closed = ClosedNode(state)
+    import_soon(*SYNC_MODULES)
     return node
 
 
@@ -202,6 +202,8 @@ class Closable:
         If the node has failed, this method raises its error.
         """
         self._is_closed = True
+        if sys.is_finalizing():  # A destructor is calling. The exit handler has closed all nodes.
+            return
         if (closed := self._closed) is not None:
             closed.close()
         elif self._was_opened():

@@ -24,9 +24,9 @@ from huton.backend.blocking import on_discard
 from huton.backend.simulation_hook import simulated_process
 from huton.base.fork_safety import check_fork
 from huton.bridge.call_queue import CallQueue
-from huton.bridge.exit_handlers import exit_handlers
 from huton.errors import HutonError, WrongProcess
 from huton.eventloop.thread_guard import Closed, ThreadGuard
+from huton.system.exit_handlers import exit_handlers
 from huton.system.forks import register_at_fork
 from huton.system.polling import can_run_trio
 

@@ -29,11 +29,12 @@ from huton.api.memoize import decorator as memoize
 from huton.api.queues.consumer import log as queue_log
 from huton.api.queues.queue import Queue
 from huton.backend.simulation_hook import simulated_process
-from huton.base.lazy_imports import import_now
 from huton.base.public import DEFINED_IN
 from huton.bridge.guesses import Guess
+from huton.bridge.late_modules import SYNC_MODULES
 from huton.bridge.trio_thread import LoopCall
 from huton.errors import LeaseLost, LockLost, LockTaken
+from huton.system.imports import import_late
 from huton.testing.call_format import format_call, format_error, format_result
 from huton.testing.calls import Call, SourceLine, current_call, is_library_file
 from huton.testing.event_log import FAULT_ERRORS
@@ -42,7 +43,7 @@ from huton.testing.simulation import UserProcess
 
 __all__ = ["record_calls"]
 
-import_now(vars(sync))  # During a simulation, the modules would get simulated locks.
+import_late(*SYNC_MODULES)  # During a simulation, the modules would get simulated locks.
 
 STACK_LINES_MAX: Final = 3
 """The number of innermost lines of the user's code that are kept for each call."""

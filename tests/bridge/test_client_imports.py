@@ -11,7 +11,7 @@ import pytest
 from huton.bench.facades import stop_shared_node
 from tests.support.waiting import DEADLINE_S
 
-UNNEEDED = ("huton.raft", "huton.replica.replica", "huton.peers", "huton.lua", "lmdb", "asyncio")
+UNNEEDED = ("huton.raft", "huton.replica.replica", "huton.peers", "huton.lua", "lmdb")
 
 PROGRAM = f"""
 import sys

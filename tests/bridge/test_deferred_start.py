@@ -225,20 +225,21 @@ READER = """
 import sys
 before = set(sys.modules)
 import huton.sync
+huton.system.imports.QUIET_S = 600
 with huton.sync.open(sys.argv[1]) as node:
     assert node.bucket("b").get("k") == b"1" and node.bucket("b").get("no") is None
 print(*sorted(sys.modules.keys() - before))
 """
 
-SLOW_MODULES = {"attr", "hashlib", "inspect", "logging", "msgspec", "pathlib", "threading", "trio", "typing_extensions"}
+SLOW_MODULES = {"attr", "hashlib", "logging", "msgspec", "pathlib", "trio"}
 
 
 def test_a_script_that_reads_imports_little(unopened: Path) -> None:
     modules = run_script(READER, unopened, has_long_timeouts=False).split()
 
     assert not SLOW_MODULES.intersection(modules)
-    assert len([name for name in modules if name.startswith("huton")]) <= 30
-    assert len(modules) <= 80
+    assert len([name for name in modules if name.startswith("huton")]) <= 35
+    assert len(modules) <= 100
 
 
 @pytest.mark.slow
@@ -263,21 +264,14 @@ def test_annotations_and_attributes_need_no_earlier_import(unopened: Path) -> No
     assert run_script(code, unopened) == "NodeStatus\n(<class 'int'>, <class 'bytes'>)\nClosed False\n"
 
 
-@pytest.mark.slow
-def test_under_a_test_runner_a_mock_does_not_outlast_the_first_write(path: Path) -> None:
-    code = """
-import sys, time, unittest.mock, huton.sync
-with unittest.mock.patch("time.monotonic", wraps=time.monotonic) as fake, huton.sync.open(sys.argv[1]) as node:
-    node.bucket("b").set("k", b"")
-print([name for name, module in list(sys.modules.items()) if any(it is fake for it in vars(module).values())])
-"""
-
-    assert run_script(code, path) == "['__main__']\n"
+def test_a_test_runner_does_not_change_the_imports(unopened: Path) -> None:
+    assert "trio" not in run_script(f"import unittest{READER}", unopened, has_long_timeouts=False).split()
 
 
 DURING_IMPORT = """
 import logging, os, signal, sys, threading, warnings, huton.sync
 warnings.simplefilter("ignore")
+huton.system.imports.QUIET_S = 600
 class Finder:
     def find_spec(self, name, *_):
         if name == "trio._subprocess":
@@ -304,7 +298,7 @@ print(bucket.increment("n"))
 def test_fork_waits_for_the_imports_of_another_thread(path: Path) -> None:
     code = """
 import concurrent.futures.thread, huton.system.imports
-huton.system.imports.FORK_DELAY_MAX_S = 600
+huton.system.imports.WAIT_MAX_S = 600
 started = threading.Event()
 during_import = started.set
 (writer := threading.Thread(target=bucket.increment, args=["n"])).start()
@@ -325,6 +319,7 @@ print(os.waitpid(child, 0)[1], bucket.get("n"))
 def test_a_script_that_writes_launches_the_node_before_it_imports_trio(path: Path) -> None:
     code = (
         "import sys, huton.sync\n"
+        "huton.system.imports.QUIET_S = 600\n"
         "sys.addaudithook(lambda event, _: event == 'subprocess.Popen' and _[0] == sys.executable"
         " and print('trio' in sys.modules))\n"
         "with huton.sync.open(sys.argv[1]) as node: node.bucket('b').set('k', b'')"

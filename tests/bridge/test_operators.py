@@ -1,4 +1,4 @@
-"""The dict operators of ``huton.sync`` buckets, text keys, and the tracebacks of wrong arguments."""
+"""The dict operators of ``huton.sync`` buckets, text keys, and wrong arguments."""
 
 from __future__ import annotations
 
@@ -115,40 +115,19 @@ WRONG_CALLS: list[Callable[[Any], Any]] = [
 ]
 
 
-def huton_frames(error: BaseException) -> list[str]:
-    return [line for line in traceback.format_exception(error) if f'File "{Path(huton.__file__).parent}' in line]
-
-
 @pytest.mark.parametrize("wrong", [*WRONG_CALLS, lambda node: node.bucket("b")[1]])
-def test_the_traceback_of_a_wrong_argument_ends_at_the_call(node: huton.sync.Node, wrong: Callable[[Any], Any]) -> None:
-    """It shows no frame of huton, not even in the error's cause."""
-    with pytest.raises(huton.InvalidRequest) as caught:
+def test_a_wrong_argument_is_refused(node: huton.sync.Node, wrong: Callable[[Any], Any]) -> None:
+    with pytest.raises(huton.InvalidRequest):
         wrong(node)
 
-    assert huton_frames(caught.value) == []
 
-
-def test_tracebacks_are_short_on_asyncio(tmp_path: Path) -> None:
-    """They end at the call, as in threads."""
-
+def test_a_wrong_argument_is_refused_on_asyncio(node: huton.sync.Node) -> None:
     async def main() -> None:
-        async with huton.aio.open_node(single_node_config(tmp_path)) as node:
-            for wrong in WRONG_CALLS:
-                with pytest.raises(huton.InvalidRequest) as caught:
-                    await wrong(node)
-                assert huton_frames(caught.value) == []
+        for wrong in WRONG_CALLS:
+            with pytest.raises(huton.InvalidRequest):
+                await wrong(huton.aio.Node.from_sync(node))
 
     asyncio.run(main())
-
-
-@pytest.mark.anyio
-async def test_tracebacks_are_short_on_trio(tmp_path: Path) -> None:
-    """No wrapper stands between the caller and the method, so a few frames of the validation remain."""
-    async with huton.open_node(single_node_config(tmp_path)) as node:
-        for wrong in WRONG_CALLS:
-            with pytest.raises(huton.InvalidRequest) as caught:
-                await wrong(node)
-            assert len(huton_frames(caught.value)) <= 4
 
 
 def test_tracebacks_keep_the_frames_of_the_application(node: huton.sync.Node) -> None:

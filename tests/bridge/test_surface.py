@@ -121,8 +121,13 @@ def test_every_error_that_a_docstring_names_can_be_caught(module: ModuleType) ->
 def definitions(source: str) -> list[str]:
     """Return the statements of *source* without its imports, which ruff sorts and prunes after generation."""
     imports = ast.Import, ast.ImportFrom, ast.If  # ``if TYPE_CHECKING`` is about imports too.
-    body = ast.parse(source.removesuffix("import_for_annotations(globals())\n")).body
+    body = ast.parse(without_prefix(source)).body
     return [ast.dump(node) for node in body if not isinstance(node, imports)]
+
+
+def without_prefix(source: object) -> str:
+    """Remove the prefix of the names that ``huton.sync`` imports late."""
+    return str(source).replace("_api.", "")
 
 
 def public(exported: type) -> list[str]:
@@ -131,13 +136,13 @@ def public(exported: type) -> list[str]:
 
 
 def returned(function: Any) -> Any:
-    return inspect.signature(function).return_annotation
+    return without_prefix(inspect.signature(function).return_annotation)
 
 
 def parameters(function: Any, *, timeout: bool = False) -> dict[str, tuple[Any, ...]]:
     """Return the parameters of *function*. If *timeout* is true, check that parameter and omit it."""
     found = {
-        name: (parameter.kind, parameter.default, parameter.annotation)
+        name: (parameter.kind, parameter.default, without_prefix(parameter.annotation))
         for name, parameter in inspect.signature(function).parameters.items()
     }
     if timeout:

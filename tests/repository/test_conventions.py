@@ -94,7 +94,6 @@ SIMULATED: Final = sorted(
             "base/address.py",
             "base/declined.py",
             "base/lazy_exports.py",
-            "base/lazy_imports.py",
             "base/log_limiter.py",
             "base/public.py",
             "base/signatures.py",

@@ -5,23 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from huton.base.lazy_imports import import_on_demand
 from huton.base.signatures import K
 
 if TYPE_CHECKING:
     from huton.api.codecs import Coder
     from huton.api.collections.target import Target
-    from huton.kv.limits import to_builtin  # noqa: TC004
-else:  # ``huton.sync`` derives classes from ``Handle`` before it needs the API.
-
-    def _import_names():
-        from huton.api.codecs import Coder  # noqa: F401
-        from huton.api.collections.target import Target  # noqa: F401
-        from huton.kv.limits import to_builtin  # noqa: F401
-
-        return locals()
-
-    import_on_demand(globals(), _import_names)
 
 __all__ = ["Handle"]
 
@@ -44,22 +32,31 @@ class Handle(Generic[V, K]):
         return f"<huton {type(self).__name__} {self.key!r} in bucket {self._target.bucket!r}>"
 
     def _encode(self, value: V) -> bytes:
-        return to_builtin(self._coder.encode(value))
+        return _to_bytes(self._coder.encode(value))
 
     def _encode_element(self, element: V) -> bytes:
-        return to_builtin(self._coder.encode_element(element))
+        return _to_bytes(self._coder.encode_element(element))
 
     def _element_encodings(self, element: V) -> list[bytes]:
-        return list(map(to_builtin, self._coder.element_encodings(element)))
+        return list(map(_to_bytes, self._coder.element_encodings(element)))
 
     def _encode_new_member(self, member: V) -> bytes:
-        return to_builtin(self._coder.encode_new_member(member))
+        return _to_bytes(self._coder.encode_new_member(member))
 
     def _encode_member(self, member: V) -> bytes:
-        return to_builtin(self._coder.encode_member(member))
+        return _to_bytes(self._coder.encode_member(member))
 
     def _decode(self, data: bytes) -> V:
         return self._coder.decode(self.key, data)
 
     def _decode_scored(self, entry: Sequence[Any]) -> tuple[V, float]:
         return self._decode(entry[0]), entry[1]
+
+
+def _to_bytes(data: bytes) -> bytes:
+    if type(data) is bytes:
+        return data
+    # ``huton.sync`` derives classes from ``Handle`` before it needs the API.
+    from huton.kv.limits import to_builtin
+
+    return to_builtin(data)

@@ -1,6 +1,6 @@
 """Reserve huton's place among the ``atexit`` handlers, although the code that closes nodes is imported later.
 
-The handlers that a program registers after ``import huton.sync`` can then still use its nodes.
+The handlers that a program registers after ``import huton`` can then still use its nodes.
 """
 
 from __future__ import annotations

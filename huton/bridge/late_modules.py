@@ -1,0 +1,24 @@
+"""The modules that ``huton.sync`` and ``huton.aio`` import before they open a node.
+
+The caller's thread imports them, because it may hold a lock that an import in the trio thread would need. It imports
+them together, so that an upgrade of the environment cannot mix two versions in a running program.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+__all__ = ["CLIENT_MODULES", "EMBEDDED_MODULES", "SYNC_MODULES"]
+
+CLIENT_MODULES: Final = (
+    "huton.api.memoize.decorator",
+    "huton.api.typed_codec",
+    "huton.backend.remote.open",
+    "huton.backend.runs.changes",
+    "huton.bridge.deferred_start",
+    "huton.bridge.memoize",
+)
+
+EMBEDDED_MODULES: Final = (*CLIENT_MODULES, "huton.api.embedded", "huton.kv.scripts.redis_api", "huton.storage.lmdb")
+
+SYNC_MODULES: Final = ("huton.bridge.sync_names", *CLIENT_MODULES)
