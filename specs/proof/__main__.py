@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import textwrap
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import click
 
@@ -22,8 +22,8 @@ from specs.proof.checker import (
     step_obligations,
     theorem_obligations,
 )
-from specs.proof.evaluate import replay
-from specs.proof.example import RUN, UNSAFE_RUNS
+from specs.proof.evaluate import Run, replay
+from specs.proof.example import LAYER_RUNS, RUN, UNSAFE_LAYER_RUNS, UNSAFE_RUNS
 from specs.proof.export import MODULE_PATH, format_module
 from specs.proof.export_python import PYTHON_PATH, format_python
 from specs.proof.invariant import CLAUSES
@@ -53,6 +53,7 @@ def main(*, words: str | None, export: bool, break_layers: bool) -> None:
     else:
         results = [*check_proof(), check_example(), *check_broken_rules(None), *check_unsafe_runs()]
         results += [*check_layer(READS), *check_layer(SESSIONS)]
+        results += [check_layer_runs(layer, runs) for layer, runs in LAYER_RUNS.items()]
         for path, format_text in generated.items():
             is_current = path.read_text() == format_text()
             results.append(report(is_current, f"{path.name} is up to date" if is_current else "run --export"))
@@ -103,6 +104,18 @@ def check_layer(layer: Layer) -> list[bool]:
     return [*results, report(not impossible, f"{layer.name}: the invariant {verdict}")]
 
 
+def check_layer_runs(layer: Layer, runs: Sequence[Run]) -> bool:
+    """Check that the *runs* are possible, and together take every action that *layer* adds to Raft."""
+    for run in runs:
+        if unmet := replay(run, layer).unmet:
+            action, condition = unmet[0]
+            return report(False, f"{layer.name}: a run is impossible: {action.__name__} needs that {condition}")
+    added = {action.__name__ for action in layer.actions} - {action.__name__ for action in ACTIONS}
+    if missing := added - {step[0].__name__ for run in runs for step in run}:
+        return report(False, f"{layer.name}: no example run takes {', '.join(sorted(missing))}")
+    return report(True, f"{layer.name}: the example runs take all {len(added)} new actions")
+
+
 def check_layer_rules(layer: Layer) -> list[bool]:
     """Check that Z3 refutes a query of the proof without each condition of *layer*."""
     results = []
@@ -126,13 +139,13 @@ def check_example() -> bool:
 
 
 def check_unsafe_runs() -> list[bool]:
-    """Check that each unsafe run ignores exactly one condition, and violates Leader Completeness."""
+    """Check that each unsafe run ignores exactly one condition, and violates its theorem."""
     results = []
-    for run in UNSAFE_RUNS:
-        outcome = replay(run)
+    for layer, theorem, run in (*((None, leader_completeness, run) for run in UNSAFE_RUNS), *UNSAFE_LAYER_RUNS):
+        outcome = replay(run, layer)
         rules = ", and ".join(f"{action.__name__} does not check that {name}" for action, name in outcome.unmet)
-        is_unsafe = not outcome.satisfies(leader_completeness)
-        text = f"{rules}: a run of {len(run)} steps loses {'a' if is_unsafe else 'no'} committed entry"
+        is_unsafe = not outcome.satisfies(theorem, layer)
+        text = f"{rules}: a run of {len(run)} steps {'violates' if is_unsafe else 'satisfies'} {theorem.__name__}"
         results.append(report(is_unsafe and len(outcome.unmet) == 1, text))
     return results
 

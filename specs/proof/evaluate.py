@@ -1,7 +1,8 @@
 """Run the abstract protocol on concrete values, without a solver.
 
 A server is a letter, a quorum is a string of servers, and a configuration is one set of voters, such as ``"abc"``, or
-two for a joint configuration, such as ``"abc abd"``. Terms and indexes are numbers.
+two for a joint configuration, such as ``"abc abd"``. Terms, indexes and attempts are numbers. Writes and sessions are
+letters.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import functools
 import itertools
 import operator
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 import attrs
@@ -17,8 +18,10 @@ import z3
 
 from specs.proof.facts import stated
 from specs.proof.invariant import Claim
+from specs.proof.layers import Layer
 from specs.proof.logic import Index, Quorum, Server, Term, body, bound_variables
-from specs.proof.protocol import ANY_STATE, INITIAL, Action, State, any_arguments, changed_relations
+from specs.proof.protocol import ANY_STATE, INITIAL, Action, State, any_arguments
+from specs.proof.sessions import Attempt, Session, Write
 
 Run = tuple[tuple, ...]
 """Steps, each as an action and its arguments."""
@@ -32,6 +35,9 @@ _DOMAINS: Final = {
     Quorum: ["".join(some) for size in range(len(_SERVERS) + 1) for some in itertools.combinations(_SERVERS, size)],
     Term: range(4),
     Index: range(6),
+    Write: "uvw",
+    Attempt: range(4),
+    Session: "e",
 }
 _CONSTANTS: Final = {"true": True, "false": False, "term_0": 0, "index_0": 0, "first": "abc"}
 _FUNCTIONS: Final = {
@@ -54,33 +60,46 @@ class Outcome:
     state: Values
     unmet: tuple[tuple[Action, str], ...] = ()
 
-    def satisfies(self, claim: Claim) -> bool:
-        return _compile(stated(claim))(self.state)
+    def satisfies(self, claim: Claim, layer: Layer | None = None) -> bool:
+        return _compile(claim(layer.any_state) if layer else stated(claim))(self.state)
 
 
 @functools.cache
-def replay(run: Run) -> Outcome:
-    """Take the steps of *run* from the initial state, whether or not their conditions hold."""
+def replay(run: Run, layer: Layer | None = None) -> Outcome:
+    """Take the steps of *run* from the initial state of Raft or of *layer*, whether or not their conditions hold."""
+    initial, any_state = (layer.initial, layer.any_state) if layer else (INITIAL, ANY_STATE)
     if not run:
-        return Outcome(_CONSTANTS | _compile_state(INITIAL)(_CONSTANTS))
-    before, (action, *arguments) = replay(run[:-1]), run[-1]
-    names, conditions, changes = _compile_action(action)
+        return Outcome(_CONSTANTS | _compile_state(initial, any_state)(_CONSTANTS))
+    before, (action, *arguments) = replay(run[:-1], layer), run[-1]
+    if layer:  # A layer extends each action of Raft under the same name.
+        (action,) = (each for each in layer.actions if each.__name__ == action.__name__)
+    names, conditions, changes = _compile_action(action, any_state)
     values = before.state | dict(zip(names, arguments, strict=True))
     unmet = [(action, name) for name, holds in conditions.items() if not holds(values)]
     return Outcome(before.state | changes(values), (*before.unmet, *unmet))
 
 
 @functools.cache
-def _compile_action(action: Action) -> tuple[list[str], dict[str, Callable], Callable]:
+def _compile_action(action: Action, any_state: Any) -> tuple[list[str], dict[str, Callable], Callable]:
     arguments = any_arguments(action)
-    step = action(ANY_STATE, **arguments)
+    step = action(any_state, **arguments)
     conditions = {name: _compile(condition) for name, condition in step.conditions.items()}
-    return list(map(str, arguments.values())), conditions, _compile_state(step.after)
+    return list(map(str, arguments.values())), conditions, _compile_state(step.after, any_state)
 
 
-def _compile_state(state: State) -> Callable[[Values], Values]:
-    relations = {name: _compile_rows(row, formula) for name, row, formula in changed_relations(state)}
+def _compile_state(state: Any, any_state: Any) -> Callable[[Values], Values]:
+    relations = dict(_compile_changes(state, any_state))
     return lambda values: {name: rows(values) for name, rows in relations.items()}
+
+
+def _compile_changes(state: Any, any_state: Any) -> Iterator[tuple[str, Callable]]:
+    """Yield each relation in which *state* differs from *any_state*: its name, and a function that finds its rows."""
+    for new, old in zip(attrs.astuple(state, recurse=False), attrs.astuple(any_state, recurse=False), strict=True):
+        if isinstance(old, State):
+            yield from _compile_changes(new, old)
+        elif new is not old:
+            row = [z3.Const(f"row_{place}", old.domain(place)) for place in range(old.arity())]
+            yield old.name(), _compile_rows(row, new(*row))
 
 
 def _compile_rows(variables: list[z3.ExprRef], formula: z3.BoolRef) -> Callable[[Values], set[tuple]]:

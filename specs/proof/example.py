@@ -4,13 +4,15 @@ An action whose conditions can never hold would preserve any invariant. ``RUN`` 
 
 A broken rule can make the proof fail and still be harmless. ``UNSAFE_RUNS`` show that this is not so for the rules
 about configurations: each run ignores one of them once, and elects a leader that lacks a committed entry.
+
+``LAYER_RUNS`` and ``UNSAFE_LAYER_RUNS`` do the same for reads and sessions.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from specs.proof import protocol
+from specs.proof import protocol, reads, sessions
 from specs.proof.evaluate import Run
 
 Entry = tuple[int, int]
@@ -168,3 +170,122 @@ UNSAFE_RUNS: Final = (
         for commit in (_commit, _follower_commit)
     ),
 )
+
+_READ: Final = (reads.start_read,)
+
+_FOLLOWER_AHEAD: Final = (
+    *_STABLE,
+    _propose("a", (2, 1)),
+    (reads.announce_durable_index, 1, 2),
+    *_follower_commit((2, 1), "ab", config=_FIRST),
+)
+"""b commits the entry 2 before its leader does."""
+
+
+def _send(attempt: int, write: str, *, sequence: int, term: int) -> tuple:
+    return sessions.start_attempt, attempt, write, "e", sequence, term
+
+
+def _append(attempt: int, write: str, *, sequence: int, term: int) -> Run:
+    accept = sessions.accept_writes, attempt, term
+    return _send(attempt, write, sequence=sequence, term=term), accept, (sessions.append, attempt)
+
+
+_APPLIED: Final = (
+    (sessions.start_write, "u", "e", 2),
+    *_append(0, "u", sequence=2, term=1),
+    (sessions.apply, 0, "u", "e", 2, 1),
+)
+
+LAYER_RUNS: Final = {
+    reads.READS: (
+        # A round confirms a read, and so does the request of a follower.
+        (
+            *_FOLLOWER_AHEAD,
+            (reads.open_round, 1, 1),
+            _READ,
+            (reads.start_read_round, 1, 2, 1, 2),
+            (reads.echo_round, "c", 1, 2),
+            (reads.confirm_read_rounds, "a", 1, 2, 1, 2, *_FIRST, "ac"),
+            (reads.forward_read, "c", 1),
+            (reads.read_index, "a", 1, 1, 2, *_FIRST, "ac"),
+        ),
+        (*_ONE_VOTER, _READ, (reads.may_read_alone, "a", 1, 3, 3, 3, 1, "a")),
+    ),
+    sessions.SESSIONS: (
+        (
+            # u succeeds, and overtakes v.
+            (sessions.start_write, "v", "e", 1),
+            *_APPLIED,
+            (sessions.find_outcome, "e", 2),
+            (sessions.finish_write, "u", "e", 2),
+            (sessions.discard_result, "e", 2),
+            (sessions.find_overtaken, "e", 1),
+            (sessions.release_overtaken, "v", "e", 1, False),
+            (sessions.abort, "v"),
+            # Each attempt of w is refused in another way.
+            (sessions.start_write, "w", "e", 3),
+            _send(1, "w", sequence=3, term=1),
+            (sessions.accept_writes, 1, 1),
+            (sessions.refuse_queued, 1),
+            (sessions.step_down, 1),
+            _send(2, "w", sequence=3, term=1),
+            (sessions.refuse_as_follower, 2, 1),
+            (sessions.restart, 1),
+            *_append(3, "w", sequence=3, term=2),
+            (sessions.end_session, "e"),
+            (sessions.refuse_expired, 3),
+            *((sessions.handle_not_appended, attempt) for attempt in (1, 2, 3)),
+            (sessions.release_refused, "w", True),
+        ),
+    ),
+}
+
+UNSAFE_LAYER_RUNS: Final = (
+    # The leader answers with its own commit index, although a follower has committed more.
+    (
+        reads.READS,
+        reads.reads_are_linearizable,
+        (*_FOLLOWER_AHEAD, _READ, (reads.forward_read, "c", 1), (reads.read_index, "a", 1, 1, 1, *_FIRST, "ac")),
+    ),
+    # A deposed leader uses a round from before the read.
+    (
+        reads.READS,
+        reads.reads_are_linearizable,
+        (
+            *_STABLE,
+            (reads.open_round, 1, 1),
+            (reads.echo_round, "c", 1, 1),
+            *_elect("b", 2, "bc", last=(1, 1), config=_FIRST),
+            _propose("b", (2, 2)),
+            *_commit((2, 2), "bc", config=_FIRST),
+            _READ,
+            (reads.start_read_round, 1, 1, 1, 1),
+            (reads.confirm_read_rounds, "a", 1, 1, 1, 1, *_FIRST, "ac"),
+        ),
+    ),
+    # A retry is applied after its session has ended.
+    (
+        sessions.SESSIONS,
+        sessions.at_most_once,
+        (
+            *_APPLIED,
+            (sessions.end_session, "e"),
+            *_append(1, "u", sequence=2, term=2),
+            (sessions.apply, 1, "u", "e", 2, 2),
+        ),
+    ),
+    # A restarted leader refuses an attempt that it had appended.
+    (
+        sessions.SESSIONS,
+        sessions.rejected_is_never_applied,
+        (
+            *_APPLIED,
+            (sessions.restart, 1),
+            (sessions.refuse_as_follower, 0, 1),
+            (sessions.handle_not_appended, 0),
+            (sessions.release_refused, "u", True),
+        ),
+    ),
+)
+"""A layer, one of its results, and a run that violates that result."""

@@ -14,7 +14,7 @@ from specs.proof.logic import AXIOMS
 from specs.proof.protocol import Action, Step, any_arguments
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen(kw_only=True, eq=False)
 class Layer:
     """A protocol and its invariant.
 

@@ -115,5 +115,19 @@ def test_a_layer_with_a_faulty_action_fails() -> None:
     assert not all(command.check_layer(attrs.evolve(sessions.SESSIONS, actions=[reopen])))
 
 
+def test_the_runs_of_a_layer_must_be_possible_and_complete(capsys: pytest.CaptureFixture[str]) -> None:
+    (run,) = example.LAYER_RUNS[sessions.SESSIONS]
+
+    assert not command.check_layer_runs(sessions.SESSIONS, [run[1:]])
+    assert "a run is impossible" in capsys.readouterr().out
+    assert not command.check_layer_runs(sessions.SESSIONS, [run[:-1]])
+    assert "no example run takes release_refused" in capsys.readouterr().out
+
+
+def test_the_example_runs_of_a_layer_satisfy_what_the_unsafe_runs_violate() -> None:
+    for layer, theorem, _ in example.UNSAFE_LAYER_RUNS:
+        assert all(replay(run, layer).satisfies(theorem, layer) for run in example.LAYER_RUNS[layer])
+
+
 def test_the_facts_of_each_lemma_about_reads_are_consistent() -> None:
     assert {checker.solve(each.formulas[:-1]).result for each in reads.READS.lemmas()} == {"sat"}
