@@ -4,10 +4,10 @@ from typing import Final
 
 __all__ = ["DATA_VERSION", "VERSION"]
 
-VERSION: Final = "0.5.0"
+VERSION: Final = "0.6.0"
 """A test checks that this equals the version in ``pyproject.toml``."""
 
-DATA_VERSION: Final = 10
+DATA_VERSION: Final = 11
 """The newest data version (format of log and state) that this release can read. A cluster switches to a version once
 all its members can read that version.
 """

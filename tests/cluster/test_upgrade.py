@@ -7,7 +7,7 @@ import signal
 import socket
 import sys
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -26,7 +26,7 @@ from huton.raft.leader_transfer import LEADER_TRANSFER_SINCE
 from huton.raft.types import DATA_VERSION
 from tests.cluster.load import Writer
 from tests.support.agents import Agent, make_agents, stop_on_exit
-from tests.support.releases import LAST_RELEASE, RELEASED, installed, releases
+from tests.support.releases import RELEASED, installed, releases
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
@@ -133,44 +133,6 @@ def test_cluster_of_each_release_is_upgraded_member_by_member(commit: str, tmp_p
         exchange_groups(first, last)
         assert last.client.get("mixed", b"old") == b"kept"
     check_logs(children)
-
-
-@pytest.mark.long
-@pytest.mark.skipif(RELEASED[LAST_RELEASE] < DATA_VERSION, reason="a sole member raises its data version at once")
-def test_last_release_replays_and_follows_the_log_of_a_sole_member(tmp_path: Path) -> None:
-    """The entries are committed in one step, and a kill leaves most of them to be replayed."""
-    first, second = make_agents(["a", "b"], tmp_path)
-    first, second = attrs.evolve(first, seeds=(first.peer,), expect=1), attrs.evolve(second, joins=True)
-    newer, older = first.command, installed(LAST_RELEASE, tmp_path / "released")
-    second.command = older
-
-    def write(name: str) -> None:
-        with closing(redis_client(first)) as client:
-            for number in range(30):
-                client.set(f"{name}{number}", number, ex=3600 if number % 2 else None)
-                pipeline = client.pipeline(transaction=False)
-                for element in range(20):
-                    pipeline.lpush("list", f"{name}{number}.{element}")
-                pipeline.execute()
-
-    def contents(child: Agent) -> object:
-        with closing(redis_client(child)) as client:
-            return client.lrange("list", 0, -1), client.mget(sorted(client.keys()))
-
-    with stop_on_exit([first, second]):
-        start([first])
-        write("replayed")
-        expected = contents(first)
-        first.kill()
-        first.command = older
-        start([first])
-        assert contents(first) == expected
-
-        replace(first, newer)
-        write("followed")
-        start([second])
-        assert contents(second) == contents(first) != expected
-        assert len({member["digest"] for member in first.client.verify(int(DEADLINE_S))["members"]}) == 1
 
 
 @pytest.mark.long

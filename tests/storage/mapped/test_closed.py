@@ -23,7 +23,6 @@ from huton.storage import directory, markers
 from huton.storage.mapped import closed
 from huton.storage.mapped.closed import CLOSED_FILE, load_closed_state
 from tests.support.closed_directories import write_and_close
-from tests.support.releases import LAST_RELEASE, released_python
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.workers.server import kill, node_processes
 
@@ -170,7 +169,6 @@ class Model:
 
     def __init__(self, root: Path, seed: int) -> None:
         self.root, self.random = root, random.Random(seed)
-        self.released = released_python(LAST_RELEASE, root / "released")
         self.path, self.data = root / "data", {}
         self.readers: list[closed.ClosedState] = []
         self.files: list[bytes] = []
@@ -206,8 +204,8 @@ class Model:
 
         write_and_close(self.path, change, checkpoint_bytes=1 << 16)
 
-    def run_writer(self, python: tuple[str, ...], mode: str, *, is_killed: bool) -> None:
-        command = [*python, "-c", WRITER, self.path, mode, *self.next_write()]
+    def run_writer(self, mode: str, *, is_killed: bool) -> None:
+        command = [sys.executable, "-c", WRITER, self.path, mode, *self.next_write()]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
             assert writer.stdout.readline() == b"\n"
             self.check_all_keys()
@@ -221,17 +219,14 @@ class Model:
         for _ in range(4 * len(KEYS)):
             self.check()
 
-    def release_writes(self) -> None:
-        self.run_writer(self.released, "embedded", is_killed=False)
+    def embedded_node_writes(self) -> None:
+        self.run_writer("embedded", is_killed=False)
 
-    def release_is_killed(self) -> None:
-        self.run_writer(self.released, "embedded", is_killed=True)
-
-    def release_shares(self) -> None:
-        self.run_writer(self.released, "shared", is_killed=self.random.random() < 0.5)
+    def embedded_node_is_killed(self) -> None:
+        self.run_writer("embedded", is_killed=True)
 
     def program_writes(self) -> None:
-        self.run_writer((sys.executable,), "shared", is_killed=self.random.random() < 0.5)
+        self.run_writer("shared", is_killed=self.random.random() < 0.5)
 
     def program_reads(self) -> None:
         with huton.sync.open(self.path) as node:
@@ -261,7 +256,7 @@ class Model:
 
 
 CHEAP_STEPS = ("write", "write", "old_file_returns", "copy", "restore")
-PROCESS_STEPS = ("release_writes", "release_shares", "program_writes", "program_reads")
+PROCESS_STEPS = ("embedded_node_writes", "program_writes", "program_reads")
 
 
 @pytest.mark.slow
@@ -269,7 +264,7 @@ PROCESS_STEPS = ("release_writes", "release_shares", "program_writes", "program_
 @pytest.mark.parametrize(
     ("seed", "has_file_times", "process_steps"),
     [
-        (0, False, ("release_is_killed",)),
+        (0, False, ("embedded_node_is_killed",)),
         pytest.param(1, True, PROCESS_STEPS * 2, marks=pytest.mark.long),
         pytest.param(2, False, PROCESS_STEPS * 2, marks=pytest.mark.long),
     ],
