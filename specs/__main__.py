@@ -12,6 +12,7 @@ import click
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.mix import fresh_schedule
 from huton.sim.profile import PROFILE_NAMES
+from huton.sim.runner import REAL_NODE_PROFILES
 from huton.sim.schedule import SECOND, read_schedule
 from specs.models import check_models, find_models
 from specs.tlc import ModelError, TlcResult, ToolMissingError, merge_coverage
@@ -93,7 +94,7 @@ def traces(
     first, _, last = seeds.partition("..")
     for seed in range(int(first), int(last or first) + 1) if seeds else ():
         schedule = fresh_schedule(seed) if mix else draw_schedule(seed, profile=profile, duration_ns=seconds * SECOND)
-        if not (mix and schedule.profile == "real-node"):  # That profile records no steps of the core.
+        if not (mix and schedule.profile in REAL_NODE_PROFILES):  # They record no steps of the core.
             recorded.append(record_trace(f"seed {seed}", schedule, records))
     outcomes = []
     rejected = 0

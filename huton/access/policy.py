@@ -185,6 +185,7 @@ RPC_RULES: Final[Mapping[str, Rule]] = {
     "report": MONITOR,
     "metrics": MONITOR,  # The result is filtered.
     "leave": MONITOR,
+    "has_position": MONITOR,
     "changes": READ_BUCKET,
     "messages": READ,  # See ``check_subscription``.
     "view": READ,

@@ -56,7 +56,7 @@ class _ForwardingBackend(RpcBackend):
     def __init__(self, backend: RpcBackend, loop: TrioLoop) -> None:
         client = _ForwardingClient(backend.connection.client, loop)
         super().__init__(attrs.evolve(backend.connection, client=client, held_leases=HeldLeases()))
-        self.start_soon(client.close_with_run)
+        self.start_soon(client.close_with_run, self.held_leases.revoke_all)
 
     def start_soon(self, work: Callable[..., Awaitable[object]], *args: object) -> None:
         if self.guard.is_open:
@@ -80,11 +80,19 @@ class _ForwardingClient(RpcClient):
     def is_connected(self) -> bool:
         return self._client.is_connected
 
-    async def close_with_run(self) -> None:
-        """Wait until the trio run ends, and then refuse further calls."""
+    async def close_with_run(self, on_rollback: Callable[[], None]) -> None:
+        """Report rollbacks until the trio run ends, and then refuse further calls."""
+        token = trio.lowlevel.current_trio_token()
+
+        def report() -> None:
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(on_rollback)
+
+        self.calls.on_rollback.append(report)
         try:
             await trio.sleep_forever()
         finally:
+            self.calls.on_rollback.remove(report)
             self.guard.close()
 
     async def _stay_connected(self, started: Callable[[], object]) -> NoReturn:

@@ -133,6 +133,11 @@ class AppliedState:
         self._term, self._cluster_time = Term(0), 0
 
     @property
+    def position(self) -> tuple[int, int] | None:
+        """The index and the cluster time of the last applied entry; None until this process has applied one."""
+        return (self.index, self._cluster_time) if self._term else None
+
+    @property
     def is_full(self) -> bool:
         """Whether the changes that are not yet in a checkpoint have reached a limit, so that applying must wait."""
         # Equivalent to ``fill_ratio >= 1``, without the divisions.

@@ -319,7 +319,7 @@ class SharedNodeClient(RpcClient):
     async def _run_connection(self, stream: trio.abc.Stream, reader: FrameReader) -> None:
         """Send calls and receive replies on *stream* until the connection ends."""
         sender = self._sender = SendBuffer(stream)
-        self.calls.on_connected(self._clock.now(), self.welcome.version)
+        self.calls.on_connected(self._clock.now(), self.welcome.version, has_positions=self.welcome.has_positions)
         self._flush()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(sender.run)

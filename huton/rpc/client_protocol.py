@@ -5,6 +5,9 @@ sequence number in that session. After each reconnect, pending writes are resent
 reply or time out. The cluster recognizes a repeated sequence number, so it applies a write at most once, even if
 several nodes receive it. A write gets a new sequence number only if it certainly was not applied under the old number,
 and never will be.
+
+If all disks are rolled back, the cluster keeps its id, and revisions repeat. So after a reconnect, the client asks
+whether the log still has the position of its last reply. Calls that may depend on old revisions wait for the answer.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from typing import Final
 
 import attr
 import attrs
+import msgspec
 
 from huton.errors import (
     InvalidRequest,
@@ -42,7 +46,15 @@ from huton.wire.rpc import (
     encode_client_frame,
 )
 
-__all__ = ["NOT_UPGRADED_MESSAGE", "SESSION_IDLE_NS", "Loan", "PendingCalls", "Result", "ResultCallback"]
+__all__ = [
+    "NOT_UPGRADED_MESSAGE",
+    "ROLLED_BACK_MESSAGE",
+    "SESSION_IDLE_NS",
+    "Loan",
+    "PendingCalls",
+    "Result",
+    "ResultCallback",
+]
 
 SESSION_IDLE_NS: Final = 600_000_000_000
 """How long a client session lasts without a write; see ``ReplicaConfig.clients_idle_ns``."""
@@ -56,6 +68,11 @@ If the client sent the same write to another node earlier, that attempt may stil
 IN_DOUBT_MESSAGE: Final = "the reply to an earlier attempt was lost; the write may have happened"
 
 REPLACED_MESSAGE: Final = "the cluster was replaced by another one; the write may have happened"
+
+ROLLED_BACK_MESSAGE: Final = "the cluster's data was rolled back"
+
+RESUMING_METHODS: Final = ("changes", "messages")
+"""The remote methods that continue from a revision."""
 
 NOT_UPGRADED_MESSAGE: Final = (
     "the node runs an older version that does not support this call from another process: upgrade and restart it"
@@ -95,6 +112,10 @@ class _PendingRequest:
     deadline: int
     min_version: int = 1
 
+    @property
+    def resumes(self) -> bool:
+        return isinstance(self.message, NodeRequest) and self.message.what in RESUMING_METHODS
+
 
 @attr.s(auto_attribs=True)
 class Loan:
@@ -123,6 +144,8 @@ class PendingCalls:
         kept_alive_at: the time of the last keep-alive, or None.
         describe_target: returns the text that explains a timeout.
         version: the RPC version of the most recently connected node.
+        rollbacks: how often the client has found that the cluster's data was rolled back.
+        on_rollback: the functions to call at that moment, before the pending calls fail.
     """
 
     def __init__(self, timeout_ns: int, idle_ns: int = SESSION_IDLE_NS) -> None:
@@ -130,6 +153,13 @@ class PendingCalls:
         self.describe_target: Callable[[], str] = lambda: "no reply from any node"
         self.version = RPC_VERSION
         self.kept_alive_at: int | None = None
+        self.rollbacks = 0
+        self.on_rollback: Final[list[Callable[[], object]]] = []
+        # The latest ``ClientReply.position``, and the id of the pending request that checks it, or 0.
+        self._position: tuple[int, int] | None = None
+        self._check_id = 0
+        # Whether the client is connected, and that check is complete.
+        self._is_resumed = False
         # Set while a session cannot be opened because some members are not upgraded yet.
         self._not_upgraded: NotUpgraded | None = None
         self._timeout_ns = timeout_ns
@@ -216,8 +246,8 @@ class PendingCalls:
         """Queue the request ``make_request(id)`` with a new id, and return that id. *callback* is as for ``write``."""
         self._last_id += 1
         message, deadline = make_request(self._last_id), now + self._timeout_ns
-        self._requests[self._last_id] = _PendingRequest(message, callback, deadline, min_version)
-        if self._connected:
+        request = self._requests[self._last_id] = _PendingRequest(message, callback, deadline, min_version)
+        if self._is_resumed or (self._connected and not request.resumes):
             self._send(message)
         return self._last_id
 
@@ -252,6 +282,8 @@ class PendingCalls:
                 break
             self.abort(id)
             request.callback(NoLeader(self.describe_target()))
+        if self._connected and not (self._is_resumed or self._check_id):
+            self._check_position()
         self._send_new_writes(now)
         return len(self) < before
 
@@ -261,7 +293,7 @@ class PendingCalls:
         self._unsequenced.clear()
         if self._loan is not None:
             self.return_session(self._loan)
-        if self._connected and self._session is not None:
+        if self._is_resumed and self._session is not None:
             self._send(EndSession(self._session.id))
         self._session = None
 
@@ -269,7 +301,7 @@ class PendingCalls:
 
     def lend_session(self) -> Loan | None:
         """Give up the session, unless one of its writes may still be applied. The next write opens another one."""
-        session = self._session
+        session = None if self._connected and not self._is_resumed else self._session
         if session is None or self._loan or self._writes or self._last_applied != (session.id, session.last_sequence):
             return None
         self._session, self._loan = None, Loan(session)
@@ -293,7 +325,7 @@ class PendingCalls:
         self._writes[id] = _PendingWrite(command, callback, deadline, 1, session, sequence, session.used_at, 1)
         if reply is not None:
             self.handle_reply(now, attrs.evolve(reply, id=id))
-        elif self._connected:
+        elif self._is_resumed:
             self._send_write(id)
         return id
 
@@ -306,13 +338,13 @@ class PendingCalls:
         session.acked_below = session.oldest_pending
         if self._session is None and self._session_request is None:
             self._session = session
-        elif self._connected:
+        elif self._is_resumed:
             self._send(EndSession(session.id))
 
     # ------------------------------------------------------------------ connections
 
-    def on_connected(self, now: int, version: int = RPC_VERSION) -> None:
-        """Handle a new connection to a node with this RPC *version*.
+    def on_connected(self, now: int, version: int = RPC_VERSION, *, has_positions: bool = False) -> None:
+        """Handle a new connection to a node with this RPC *version*; see ``ClientWelcome`` for *has_positions*.
 
         Resend the pending calls in their original order, and then send the writes that have never been sent.
         """
@@ -329,29 +361,65 @@ class PendingCalls:
                 )
         self._session_request = None
         self._outgoing.clear()
+        self._is_resumed, self._check_id = False, 0
+        if self._position is None or not has_positions:
+            self._resume(now, list(self._requests.values()))
+            return
+        self._check_position()
+        for request in self._requests.values():
+            if not request.resumes:
+                self._send(request.message)
+
+    def _check_position(self) -> None:
+        self._check_id = self._last_id = self._last_id + 1
+        self._send(NodeRequest(self._check_id, "has_position", msgspec.msgpack.encode(self._position)))
+
+    def _handle_position_reply(self, now: int, reply: ClientReply) -> None:
+        self._check_id = 0
+        if isinstance(decode_error(reply), NoLeader | Overloaded):
+            return  # The next ``expire`` asks again.
+        if reply.data == msgspec.msgpack.encode(False):
+            self._forget_history()
+        self._resume(now, [request for request in self._requests.values() if request.resumes])
+
+    def _forget_history(self) -> None:
+        """Fail the calls that may depend on what a rollback has undone, such as the acknowledgement of a job."""
+        self.rollbacks += 1
+        for callback in tuple(self.on_rollback):
+            callback()
+        self.forget_cluster(f"{ROLLED_BACK_MESSAGE}; the write may have happened")
+        calls: dict[int, _PendingWrite | _PendingRequest] = {**self._writes}
+        calls.update({id: request for id, request in self._requests.items() if request.resumes})
+        for id, call in calls.items():
+            self.abort(id)
+            call.callback(NoLeader(f"{ROLLED_BACK_MESSAGE}; nothing was written"))
+
+    def _resume(self, now: int, requests: list[_PendingRequest]) -> None:
+        """Send the pending writes, and *requests*."""
+        self._is_resumed = True
         sequenced = [(write.session.id, write.sequence, id) for id, write in self._writes.items() if write.session]
         for _, _, id in sorted(sequenced):
             self._send_write(id)
-        for request in self._requests.values():
+        for request in requests:
             self._send(request.message)
         self._send_new_writes(now)
 
     def on_disconnected(self) -> None:
         """Record that the connection was lost."""
-        self._connected = False
+        self._connected = self._is_resumed = False
         self._outgoing.clear()
 
-    def forget_cluster(self) -> None:
+    def forget_cluster(self, message: str = REPLACED_MESSAGE) -> None:
         """Discard the session and the last seen revision, because the client is connecting to a different cluster.
 
         Pending writes that were already sent fail with ``OutcomeUnknown``.
         """
-        self._session = self._loan = None
+        self._session = self._loan = self._position = None
         self.revision = 0
         for id, write in list(self._writes.items()):
             if write.session is not None:
                 self.abort(id)
-                write.callback(OutcomeUnknown(REPLACED_MESSAGE))
+                write.callback(OutcomeUnknown(message))
 
     def _send(self, message: ClientMessage) -> None:
         self._outgoing.append(encode_client_frame(message))
@@ -361,7 +429,7 @@ class PendingCalls:
 
         If the client has no usable session, request a session first.
         """
-        while self._connected and self._unsequenced:
+        while self._is_resumed and self._unsequenced:
             id = self._unsequenced[0]
             write = self._writes.get(id)
             if write is None:
@@ -397,6 +465,11 @@ class PendingCalls:
         """Complete the call that *reply* belongs to, if it is still pending."""
         self.revision = max(self.revision, reply.revision)
         self.lag_count += reply.behind
+        if self._is_resumed:
+            self._position = reply.position or self._position
+        elif self._check_id and reply.id == self._check_id:
+            self._handle_position_reply(now, reply)
+            return
         if self._session_request is not None and reply.id == self._session_request[0]:
             self._handle_session_reply(now, reply)
             return

@@ -242,7 +242,7 @@ class Failover:
         self._members.set_current(link.address, welcome)
         self._status_at = now
         self._on_welcome_update(now, link, welcome)
-        self._calls.on_connected(now, welcome.version)
+        self._calls.on_connected(now, welcome.version, has_positions=welcome.has_positions)
 
     # ------------------------------------------------------------------ the search for another member
 

@@ -59,6 +59,7 @@ ROTATIONS: Final = (
     *_short_runs("wire", {"reconnects": 12, "remote-clients": 4, "full-disks": 3, "moments": 3, "failover": 1}),
     # The production node, with its threads and files: 4,000 events per run.
     Rotation("core", 4 * SECOND, ("real-node",), 16),
+    Rotation("core", 4 * SECOND, ("rollback",), 4),
     # Long runs under load: 20,000 events per run.
     Rotation("core", 10 * SECOND, DEFAULT_PROFILES, 1),
     Rotation("wire", 10 * SECOND, ("moves", "swarm", "flaky-net", "disk", "programs", "churn"), 1),
@@ -85,7 +86,7 @@ def fresh_settings(seed: int) -> tuple[str, str, int]:
     cycles, position = divmod(seed, len(MIX))
     rotation, turn = MIX[position]
     profile = rotation.profiles[(cycles * rotation.runs + turn) % len(rotation.profiles)]
-    if IS_WINDOWS and profile == "real-node":  # That profile needs POSIX files.
+    if IS_WINDOWS and profile in ("real-node", "rollback"):  # They need POSIX files.
         profile = "restarts"
     return profile, rotation.tier, rotation.duration_ns
 

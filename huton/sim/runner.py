@@ -21,10 +21,10 @@ from huton.sim.trace import Trace
 from huton.sim.world import World
 from huton.system import IS_WINDOWS
 
-__all__ = ["REAL_NODE_PROFILE", "RunReport", "run_world", "simulate"]
+__all__ = ["REAL_NODE_PROFILES", "RunReport", "run_world", "simulate"]
 
-REAL_NODE_PROFILE: Final = "real-node"
-"""The profile whose runs have production nodes instead of a ``World``. They have their own faults and checks."""
+REAL_NODE_PROFILES: Final = ("real-node", "rollback")
+"""The profiles whose runs have production nodes instead of a ``World``. They have their own faults and checks."""
 
 REAL_NODE_MODULE: Final = "huton.testing.real_nodes.run"
 """The module that executes those runs. It is on a higher layer."""
@@ -54,11 +54,11 @@ def simulate(
         checks: the checks to run.
         until: stop at this virtual time. The report's evidence then describes each member's state.
     """
-    if schedule.profile == REAL_NODE_PROFILE:
+    if schedule.profile in REAL_NODE_PROFILES:
         if IS_WINDOWS:
             from click import UsageError  # Only the command line selects this profile.
 
-            raise UsageError(f"the profile {REAL_NODE_PROFILE} simulates POSIX files: run it on Linux or macOS")
+            raise UsageError(f"the profile {schedule.profile} simulates POSIX files: run it on Linux or macOS")
         report: RunReport = import_module(REAL_NODE_MODULE).simulate(schedule, trace)
         return report
     return run_world(World(schedule, trace, checks), trace=trace, until=until)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from huton.errors import CompareFailed, NoLeader, NotUpgraded, OutcomeUnknown, SessionExpired
@@ -114,6 +115,25 @@ def test_write_in_expired_session_is_retried_only_if_sent_once() -> None:
     assert isinstance(client.results[b"a"], SessionExpired)
     client.grant_session(8)
     assert write_ids(client.sent_messages()) == [(8, 1, b"b")]
+
+
+def test_writes_wait_until_a_node_with_a_quorum_confirms_the_position() -> None:
+    client = ClientHarness()
+    client.calls.on_connected(0)
+    client.write(b"a")
+    client.grant_session()
+    client.calls.handle_reply(0, ClientReply(99, position=(5, 6)))
+    client.calls.on_connected(0, has_positions=True)
+    (check,) = client.sent_messages()
+
+    client.calls.handle_reply(0, ClientReply(check.id, error="NoLeader"))
+    client.calls.handle_reply(0, ClientReply(99, position=(1, 1)))
+    client.calls.expire(0)
+    (repeated,) = client.sent_messages()
+    client.calls.handle_reply(0, ClientReply(repeated.id, msgspec.msgpack.encode(True)))
+
+    assert msgspec.msgpack.decode(repeated.arguments) == [5, 6]
+    assert write_ids(client.sent_messages()) == [(7, 1, b"a")]
 
 
 def test_overtaken_write_is_resent_with_a_new_number() -> None:

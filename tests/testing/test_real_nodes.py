@@ -56,6 +56,19 @@ def test_a_node_that_reports_lag_without_waiting_is_caught(monkeypatch: pytest.M
     assert any(simulate(schedule(seed, 3)).check in ("stale-read", "linearizability") for seed in range(20))
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_clients_survive_a_rollback_of_all_disks(nodes: int) -> None:
+    """The mutants whose names start with RB show what the profile catches."""
+    text, run = StringIO(), draw_schedule(0, profile="rollback", nodes=nodes, duration_ns=3 * SECOND)
+
+    report = simulate(run, trace=Trace(text))
+
+    assert report.failure is None, report.evidence
+    assert "fault: rollback" in text.getvalue()
+    assert report == simulate(run)
+
+
 def test_the_default_mix_has_real_nodes() -> None:
     assert sum(fresh_settings(seed)[0] == "real-node" for seed in range(len(MIX))) >= len(MIX) / 20
 

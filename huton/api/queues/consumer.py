@@ -56,6 +56,7 @@ class Consumer:
         self.ledger: Final[Ledger] = Ledger(name, backend.clock.now, self._on_change, isolation)
         self.ledger.was_delayed_since = backend.was_delayed_since
         self.ledger.release_counts = backend.held_leases.release_counts
+        self.ledger.revoked = backend.held_leases.revoked
         self.guard: Final = backend.guard
         self.users = 0
         self._backend = backend

@@ -8,7 +8,7 @@ the token of an expired lease.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from functools import partial
 from typing import Final, Protocol
 
@@ -63,6 +63,7 @@ class LockLease:
         loss_reason: why the lock was lost; "" if it was not.
         requested: whether the cluster may have recorded this request.
         ended: whether the lock was lost or the caller no longer needs it.
+        revoked: the fencing tokens that the caller must not get; see ``HeldLeases``.
     """
 
     def __init__(
@@ -76,6 +77,7 @@ class LockLease:
         self.fence = 0
         self.loss_reason = ""
         self.requested = False
+        self.revoked: Container[int] = ()
         self._backend = backend
         self._sleeper = sleeper
         self._command = command
@@ -149,6 +151,9 @@ class LockLease:
             if isinstance(error, CommandFailed) and error.code == QUEUE_FULL:
                 raise Overloaded(str(error)) from None
             raise
+        if result.fence in self.revoked:
+            await submit(self._backend, self._release_command(), ChangeResult)
+            return await self._try_acquire()
         self.fence, self._renewed_at = result.fence, sent_at
         self.requested = bool(result.fence) or self._command.waits
         return bool(result.fence)
@@ -197,16 +202,20 @@ class LockLease:
         """Mark the lease as no longer needed. The caller must still call ``release``."""
         self.ended = True
 
-    async def release(self) -> None:
-        """Release the lock or leave its queue, so that other callers need not wait for the TTL."""
-        self.ended = True
-        sleeper, request = self._sleeper, self._command
+    def _release_command(self) -> Release | Withdraw:
+        request = self._command
         command: Release | Withdraw = Release(request.name, request.token)
         if isinstance(request, AcquireAttempt):
             # Withdraw only this attempt: the client may have sent the same token to other nodes.
             command = Withdraw(request.name, request.attempt)
         elif isinstance(request, AcquirePermit):
             command = ReleasePermit(request.name, request.token)
+        return command
+
+    async def release(self) -> None:
+        """Release the lock or leave its queue, so that other callers need not wait for the TTL."""
+        self.ended = True
+        sleeper, command = self._sleeper, self._release_command()
         deadline = sleeper.now() + self._command.ttl
         while self.requested:
             try:

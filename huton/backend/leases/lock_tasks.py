@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -13,6 +14,7 @@ from huton.backend.write_behind import WriteBehind
 from huton.eventloop.env import Clock
 from huton.eventloop.thread_guard import Closed
 from huton.replica.watchers import Watcher
+from huton.rpc.client_protocol import ROLLED_BACK_MESSAGE
 
 if TYPE_CHECKING:
     from huton.backend.leases.job_ledger import Ledger
@@ -23,6 +25,9 @@ TOKEN_BYTES: Final = 16
 
 RELEASE_TIMEOUT_S: Final = 1.0
 """How long ``Lock.release`` waits for the cluster to confirm. After that, the release continues in the background."""
+
+LOST_LOCKS_MAX: Final = 1_024
+"""A rollback also revokes this many locks that were lost before, because their holders may still be running."""
 
 NODE_CLOSED_REASON: Final = "the node was closed"
 
@@ -45,6 +50,7 @@ class HeldLeases:
         release_counts: see ``huton.backend.leases.job_ledger.Ledger``. An idle consumer ends, but its counts stay.
         write_behind: the cache writes that must finish before the locks are released.
         is_cache_down: whether memoized functions with ``fail_open`` skip the cache, because the cluster has no quorum.
+        revoked: the fencing tokens that this process held before a rollback. The cluster may issue them again.
     """
 
     def __init__(self) -> None:
@@ -54,6 +60,8 @@ class HeldLeases:
         self.release_counts: Final[dict[int, int]] = {}
         self.write_behind: Final = WriteBehind()
         self.is_cache_down = False
+        self.revoked: Final[set[int]] = set()
+        self._lost_fences: deque[int] = deque(maxlen=LOST_LOCKS_MAX)
         self._leases: dict[LockLease, tuple[trio.CancelScope, trio.Event]] = {}
         self._writes: dict[trio.Event, None] = {}
         self._closing = False
@@ -70,12 +78,26 @@ class HeldLeases:
     def add(self, lease: LockLease, cancel_scope: trio.CancelScope) -> None:
         """Register *lease*, whose task runs in *cancel_scope*. Raises ``Closed`` if the node is closing."""
         self.check_open()
+        lease.revoked = self.revoked
         self._leases[lease] = cancel_scope, trio.Event()
 
     def remove(self, lease: LockLease) -> None:
         """Unregister *lease* after it has been released."""
         if lease in self._leases:
             self._leases.pop(lease)[1].set()
+            if lease.fence and lease.loss_reason:
+                self._lost_fences.append(lease.fence)
+
+    def revoke_all(self) -> None:
+        """Lose all locks and jobs, because the cluster's data was rolled back. Waiters keep waiting."""
+        self.revoked.update(self._lost_fences)
+        for lease, (cancel_scope, _) in tuple(self._leases.items()):
+            if lease.fence:
+                self.revoked.add(lease.fence)
+                cancel_scope.cancel()
+                lease.mark_lost(ROLLED_BACK_MESSAGE)
+        for consumer in tuple(self.consumers.values()):
+            consumer.ledger.revoke_all(ROLLED_BACK_MESSAGE)
 
     def delay_close(self) -> Callable[[], None]:
         """Make ``release_all`` wait for a background write too. Return the function to call when the write ends."""

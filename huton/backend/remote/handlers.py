@@ -55,6 +55,7 @@ from huton.node.read_snapshots import ReadSnapshot
 from huton.node.system import accept_with_retry, stream_from_socket
 from huton.node.transport.handshake_policy import rpc_clients_max
 from huton.peers.eviction import EVICTION_WARNING_KIND, PendingConnections
+from huton.raft.types import Index
 from huton.rpc.server import Reply, authenticate_client, serve_connection
 from huton.rpc.shared_config import describe_settings
 from huton.rpc.shared_directory import SharedDirectory, inspection_socket_location
@@ -97,6 +98,7 @@ _message_poll_decoder: Final = msgspec.msgpack.Decoder(MessagePoll)
 _view_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Revision | None])
 _view_query_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, bytes])
 _backup_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Annotated[int, msgspec.Meta(ge=0)], bool])
+_position_decoder: Final = msgspec.msgpack.Decoder(tuple[Revision, Revision])
 _handle_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle])
 
 
@@ -202,6 +204,7 @@ class RpcConnectionState:
             "look": self._handle_view_query,
             "backup": self._handle_backup_block,
             "leave": self._handle_close,
+            "has_position": self._handle_position_check,
         }
 
     async def close(self) -> None:
@@ -237,6 +240,23 @@ class RpcConnectionState:
             raise Overloaded(
                 f"this client already has {HANDLES_MAX} watches, subscriptions, views and backups open: close one first"
             )
+
+    async def _handle_position_check(self, arguments: bytes) -> bytes:
+        """Return false if the cluster has lost the entry that a ``ClientReply.position`` named.
+
+        A compacted entry cannot be compared, and counts as present.
+        """
+        number, stamp = _position_decoder.decode(arguments)
+        index, driver = Index(number), await self._core.wait_for_driver()
+        raft = driver.replica.raft
+        if raft.applied < index:
+            await linearizable_state(self._backend)
+        if raft.applied < index:
+            return msgspec.msgpack.encode(False)
+        entries = raft.log.cached_entries(index, index, 1) or await driver.disk.read_entry(index)
+        # The disk may still hold an uncommitted entry of another term, which the applied one replaces.
+        is_replaced = any(entry.stamp != stamp and entry.term == raft.log.term_at(index) for entry in entries)
+        return msgspec.msgpack.encode(not is_replaced)
 
     # ------------------------------------------------------------------ locks
 
@@ -446,6 +466,7 @@ def _build_welcome(core: NodeCore, admin: NodeAdmin) -> ClientWelcome:
         members=tuple([member.address for member in status.members]),
         cluster_id=status.cluster_id or "",
         in_contact=driver is not None and driver.replica.contact.is_in_contact(core.env.clock.now()),
+        has_positions=True,
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from socket import socket  # noqa: TID251  # used only as a type
@@ -19,13 +20,16 @@ from huton.eventloop.thread_guard import DirectoryGone, check_trio
 from huton.node.system import stream_from_socket, system_clock, system_network
 from huton.rpc.blocking_client import BlockingClient
 from huton.rpc.client import RpcClient, SharedNodeClient
+from huton.rpc.client_protocol import ROLLED_BACK_MESSAGE
 from huton.rpc.endpoints import ClientConfig, make_clients
 from huton.rpc.mapped_reader import MappedReader
 from huton.rpc.shared_directory import AGENT_FILE, LOG_FILE, RELEASE_FILE, SharedDirectory
 from huton.rpc.thread_writes import ThreadWriter
 from huton.storage.markers import DirectoryIdentity
 
-__all__ = ["open_cluster", "open_shared", "release_directory"]
+__all__ = ["open_cluster", "open_shared", "release_directory", "run_backend"]
+
+log: Final = logging.getLogger("huton.node")
 
 CONNECT_RETRY_S: Final = 0.005
 """The delay between connection attempts while the node's process is starting, or is replacing one that exited."""
@@ -80,7 +84,7 @@ async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
     blocking_client = BlockingClient(connect, config.request_timeout, directory.describe_owner)
     client.check_directory = check_directory
     with closing(identity):
-        async with _run_backend(client, blocking_client, mapped_reader) as backend:
+        async with run_backend(client, blocking_client, mapped_reader) as backend:
             identity.remember(keep_open=True)
             # An unpickled node knows only some of its sender's settings.
             if not (isinstance(config, DirectoryConfig) and config.is_from_handle):
@@ -110,12 +114,16 @@ async def open_cluster(cluster: ClientConfig) -> AsyncIterator[RpcBackend]:
     """
     check_trio("huton.connect")
     client, blocking_client = make_clients(cluster, system_network(), system_clock())
-    async with _run_backend(client, blocking_client, None) as backend:
+    async with run_backend(client, blocking_client, None) as backend:
         yield backend
 
 
+def _warn_of_rollback() -> None:
+    log.warning("%s: this client's locks and jobs are lost, and its watches start again", ROLLED_BACK_MESSAGE)
+
+
 @asynccontextmanager
-async def _run_backend(
+async def run_backend(
     client: RpcClient, blocking_client: BlockingClient, mapped_reader: MappedReader | None
 ) -> AsyncIterator[RpcBackend]:
     """Keep the async and the blocking RPC client connected during the block, then release this process's locks."""
@@ -126,6 +134,7 @@ async def _run_backend(
                 await nursery.start(client.run)
                 thread_writer = ThreadWriter(client, blocking_client.open_link, nursery, system_clock())
                 connection = RpcConnection(client, blocking_client, nursery, mapped_reader, thread_writer)
+                client.calls.on_rollback.extend((_warn_of_rollback, connection.held_leases.revoke_all))
                 try:
                     yield RpcBackend(connection)
                 finally:

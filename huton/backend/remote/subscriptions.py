@@ -24,6 +24,7 @@ from huton.errors import MessagesLost, NoLeader
 from huton.eventloop.thread_guard import Closed
 from huton.kv.field_types import LockName, Revision
 from huton.replica.channels import Publication
+from huton.rpc.client_protocol import ROLLED_BACK_MESSAGE
 
 __all__ = ["MessagePoll", "RpcMessageSource", "ServedSubscription"]
 
@@ -119,6 +120,7 @@ class RpcMessageSource:
         self._handle = b""
         self._position: MessagePosition | None = None
         self._cluster_id: str | None = None
+        self._rollbacks = 0
         self._poll_scope = trio.CancelScope()
         self._is_retrying = False
 
@@ -128,6 +130,7 @@ class RpcMessageSource:
 
     async def open(self) -> None:
         self._handle, self._position, self._cluster_id = self._connection.new_handle(), None, None
+        self._rollbacks = self._connection.client.calls.rollbacks
         await self._poll(0)
 
     async def fetch(self) -> Sequence[Publication]:
@@ -141,6 +144,8 @@ class RpcMessageSource:
         return ()
 
     async def _poll(self, wait_ns: int) -> Sequence[Publication]:
+        if self._rollbacks != self._connection.client.calls.rollbacks:
+            raise MessagesLost(f"{ROLLED_BACK_MESSAGE}: subscribe again")
         poll = MessagePoll(self._handle, *self._names, self._position, self._cluster_id, wait_ns)
         reply = await self._connection.client.call_node("messages", msgspec.msgpack.encode(poll), MESSAGES_MIN_VERSION)
         if poll.handle != self._handle:

@@ -39,6 +39,7 @@ class RpcCursor:
         # The cluster that the position belongs to, and the connection on which that was last checked.
         self._position_cluster_id = cluster_id
         self._checked_welcome: ClientWelcome | None = None
+        self._rollbacks = connection.client.calls.rollbacks
         self._handle = b""
         self._batches: deque[Batch[bytes]] = deque()
         self._poll_scope = trio.CancelScope()
@@ -84,16 +85,22 @@ class RpcCursor:
 
     async def _fetch(self, wait_ns: int) -> None:
         """Fetch the batches of changes that arrive within *wait_ns*. If this call is cancelled, no batch is lost."""
+        if self._rollbacks != (rollbacks := self._connection.client.calls.rollbacks):
+            self._rollbacks = rollbacks
+            self._start_over()
         reply = await self._connection.call("changes", self._handle, *self._watch_args, self._position, wait_ns)
         if await self._is_other_cluster():
-            # The revision belongs to the previous cluster and means something else in this one. Restart with a reset.
-            self._connection.close_handle(self._handle)
-            self._handle, self._position = self._connection.new_handle(), (0, 0)
-            self._batches.clear()
+            self._start_over()
             return
         for batch in _batches_decoder.decode(reply):
             self._batches.append(batch)
             self._position = position_after(self._position, batch)
+
+    def _start_over(self) -> None:
+        """Restart with a reset, because the revision means something else in another cluster or after a rollback."""
+        self._connection.close_handle(self._handle)
+        self._handle, self._position = self._connection.new_handle(), (0, 0)
+        self._batches.clear()
 
     async def _is_other_cluster(self) -> bool:
         """Return whether the client is now connected to a different cluster than the one this watch last read from.

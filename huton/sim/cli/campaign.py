@@ -41,7 +41,7 @@ from huton.sim.cli.failures import failure_file, format_verdict, load_schedule, 
 from huton.sim.dask_cluster import DaskClusterError, connect_to_dask, is_dask_address
 from huton.sim.events import SITUATIONS
 from huton.sim.profile import PROFILE_NAMES
-from huton.sim.runner import REAL_NODE_PROFILE, RunReport
+from huton.sim.runner import REAL_NODE_PROFILES, RunReport
 from huton.sim.shrink import BUDGET_S
 
 __all__ = ["campaign"]
@@ -151,7 +151,9 @@ def campaign(
                 if fail_fast:
                     break
     if explain_s:
-        shrinkable = [report for report in stats.failures if config.schedule(report.seed).profile != REAL_NODE_PROFILE]
+        shrinkable = [
+            report for report in stats.failures if config.schedule(report.seed).profile not in REAL_NODE_PROFILES
+        ]
         # Iterate in reverse, so that the dict keeps the first failure of each check.
         for report in {report.check: report for report in reversed(shrinkable)}.values():
             explain_failure(

@@ -12,7 +12,7 @@ from huton.base.text import read_text
 from huton.sim.campaign import CampaignConfig
 from huton.sim.mix import fresh_settings
 from huton.sim.options import SECOND, format_duration
-from huton.sim.runner import REAL_NODE_PROFILE, RunReport
+from huton.sim.runner import REAL_NODE_PROFILES, RunReport
 from huton.sim.schedule import Schedule, read_schedule, write_schedule
 
 __all__ = [
@@ -39,8 +39,8 @@ def load_schedule(file: Path) -> Schedule:
 def load_world_schedule(file: Path) -> Schedule:
     """Like ``load_schedule``, for a command that needs the steps of a ``World``."""
     schedule = load_schedule(file)
-    if schedule.profile == REAL_NODE_PROFILE:
-        raise click.UsageError(f"{file}: a {REAL_NODE_PROFILE} run can only be replayed whole: use replay --trace")
+    if schedule.profile in REAL_NODE_PROFILES:
+        raise click.UsageError(f"{file}: a {schedule.profile} run can only be replayed whole: use replay --trace")
     return schedule
 
 

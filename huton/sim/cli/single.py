@@ -35,7 +35,7 @@ from huton.sim.cli.failures import (
 from huton.sim.cli.summary import format_count, format_summary
 from huton.sim.options import SECOND, options_to_json
 from huton.sim.profile import PROFILE_NAMES
-from huton.sim.runner import REAL_NODE_PROFILE, RunReport, run_world, simulate
+from huton.sim.runner import REAL_NODE_PROFILES, RunReport, run_world, simulate
 from huton.sim.schedule import Schedule, ScheduleError, change_schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World
@@ -91,7 +91,7 @@ def run(
     click.echo(f"seed {seed}: profile {profile}, {format_count(schedule.options.nodes, 'node')}")
     if save is not None:
         save_schedule(schedule, save)
-    if profile == REAL_NODE_PROFILE:
+    if profile in REAL_NODE_PROFILES:
         report = simulate(schedule, trace=None if trace is None else Trace(trace))
         click.echo(f"{report.events:,} events, {report.operations:,} operations ({report.unknown} unknown)")
     else:

@@ -22,7 +22,7 @@ from huton.sim.mutation.expression_probes import DIFFERENCES
 from huton.sim.mutation.generated import GeneratedMutant, probed_source
 from huton.sim.mutation.mutants import package_copy
 from huton.sim.mutation.score import CopyFailed, cpu_seconds, fails_without_mutant, run_in_copy
-from huton.sim.runner import REAL_NODE_PROFILE, simulate
+from huton.sim.runner import REAL_NODE_PROFILES, simulate
 from huton.system.signals import CPU_LIMIT_EXIT_CODE, limit_cpu_time
 
 __all__ = ["ProbedRun", "Verdict", "probe_campaign", "try_mutant"]
@@ -114,7 +114,7 @@ def try_mutant(mutant: GeneratedMutant, campaign: Sequence[ProbedRun], effort: i
     # Probes can move the preemptions of real nodes, so the probed run does not prove that the real code passes.
     if (
         last.check
-        and fresh_settings(last.seed)[0] == REAL_NODE_PROFILE
+        and fresh_settings(last.seed)[0] in REAL_NODE_PROFILES
         and fails_without_mutant(fresh_schedule(last.seed))
     ):
         return try_mutant(mutant, [run for run in campaign if run.seed != last.seed], effort)

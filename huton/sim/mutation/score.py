@@ -25,7 +25,7 @@ from huton.sim.campaign import CampaignConfig, reduce_gc_frequency
 from huton.sim.mix import fresh_schedule, fresh_settings
 from huton.sim.mutation.mutants import PACKAGE_DIR, Mutant, mutated_package, read_mutant
 from huton.sim.options import SECOND
-from huton.sim.runner import REAL_NODE_PROFILE, simulate
+from huton.sim.runner import REAL_NODE_PROFILES, simulate
 from huton.sim.schedule import Schedule, read_schedule
 from huton.system.boot_clock import process_time
 
@@ -229,7 +229,7 @@ def _iter_schedules(saved: Sequence[Path], mutant: Mutant, first_seed: int) -> I
 def _suits(mutant: Mutant, mix_seed: int) -> bool:
     """Return whether the run of *mix_seed* has the mutant's profile, or its tier if the mutant names no profile."""
     profile, tier, _ = fresh_settings(mix_seed)
-    return profile == mutant.profile if mutant.profile else tier == mutant.tier and profile != REAL_NODE_PROFILE
+    return profile == mutant.profile if mutant.profile else tier == mutant.tier and profile not in REAL_NODE_PROFILES
 
 
 def _iter_replays(saved: Sequence[Path], first_seed: int) -> Iterator[tuple[str, Schedule]]:

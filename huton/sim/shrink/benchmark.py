@@ -22,7 +22,7 @@ from huton.sim.campaign import reduce_gc_frequency
 from huton.sim.explain import explain_run, record_run
 from huton.sim.mutation.mutants import Mutant, mutated_package
 from huton.sim.mutation.score import MutantResult, failing_schedule
-from huton.sim.runner import REAL_NODE_PROFILE, simulate
+from huton.sim.runner import REAL_NODE_PROFILES, simulate
 from huton.sim.schedule import read_schedule, write_schedule
 from huton.sim.shrink.shrink import BUDGET_S, shrink
 from huton.sim.viewer import page_data, render_page
@@ -90,7 +90,7 @@ def shrink_mutants(
     def run_and_shrink(mutant: Mutant) -> tuple[MutantResult, ShrinkScore | None]:
         result = run_mutant(mutant)
         # Exceeding a queue limit inherently takes many operations.
-        can_shrink = mutant.checks != ("bounds",) and mutant.profile != REAL_NODE_PROFILE
+        can_shrink = mutant.checks != ("bounds",) and mutant.profile not in REAL_NODE_PROFILES
         return result, _shrink_in_subprocess(result) if result.caught and can_shrink else None
 
     with ThreadPoolExecutor(jobs) as pool:

@@ -24,7 +24,7 @@ from huton.storage.lmdb_env import DATA_FILE
 from huton.testing.real_nodes.scheduler import Scheduler, calling_process
 from huton.testing.runtime.threads import SimulatedLock
 
-__all__ = ["FREE_BYTES", "Disk"]
+__all__ = ["FREE_BYTES", "Disk", "Image"]
 
 SECTOR_BYTES: Final = 64
 """The unit in which a write is torn. It is smaller than a real sector, so that small records tear too."""
@@ -70,7 +70,7 @@ class _Inode:
         return bytes(data)
 
 
-_Image = list[tuple[Path, bytes | None, bytes | None, list[int]]]
+Image = list[tuple[Path, bytes | None, bytes | None, list[int]]]
 """Each path, with its contents (None for a directory), its synced contents and its dropped sectors."""
 
 
@@ -183,10 +183,13 @@ class Disk:
             return False
         return inode.synced is None or inode.synced[:size] == inode.read()[:size]
 
+    def image(self, *, loses_power: bool) -> Image:
+        """Return what a crash at this moment would leave in the directory."""
+        return self._capture(self.path, self._inode(self.path), loses_power)
+
     @contextmanager
-    def crash(self, *, loses_power: bool) -> Iterator[None]:
-        """After the block, leave the directory as a crash at the start of the block would have left it."""
-        image = self._capture(self.path, self._inode(self.path), loses_power)
+    def crash(self, image: Image) -> Iterator[None]:
+        """After the block, replace the directory's contents with *image*."""
         yield
         self.close()
         self.has_failed = self.has_failed_publication = False
@@ -200,9 +203,9 @@ class Disk:
             inode = self._inode(path.parent).entries[path.name] = self._inode(path)
             inode.synced, inode.dropped = synced, dropped
 
-    def _capture(self, path: Path, directory: _Inode, loses_power: bool) -> _Image:
+    def _capture(self, path: Path, directory: _Inode, loses_power: bool) -> Image:
         random = self._scheduler.random
-        image: _Image = []
+        image: Image = []
         entries = directory.entries if loses_power and random.random() < 0.7 else self._list(directory)
         for name, inode in entries.items():
             if inode.is_directory:

@@ -28,7 +28,7 @@ from huton.sim.violation import Violation
 from huton.storage.interface import Storage
 from huton.storage.lmdb import LmdbStorage
 from huton.system.locks import _pack_lock
-from huton.testing.real_nodes.disk import Disk
+from huton.testing.real_nodes.disk import Disk, Image
 from huton.testing.real_nodes.durability import CheckedStorage, DurableLog
 from huton.testing.real_nodes.network import ProcessNetwork
 from huton.testing.real_nodes.scheduler import Process, Scheduler, calling_process, run_trio
@@ -67,10 +67,15 @@ class Host:
             self.scheduler.record(f"{self.config.name} starts")
             self.process = NodeProcess(self)
 
-    def crash(self, down_ns: int, *, loses_power: bool) -> None:
-        """Kill the node's process, if there is one, and restart it after *down_ns*."""
+    def copy_disk(self, *, loses_power: bool = True) -> tuple[Image, list[DurableLog]]:
+        """Return a snapshot of the volume, and the logs that it may hold."""
+        return self.disk.image(loses_power=loses_power), list(self.durable_logs)
+
+    def crash(self, down_ns: int, *, loses_power: bool, copy: tuple[Image, list[DurableLog]] | None = None) -> None:
+        """Kill the node's process, if there is one, and restart it after *down_ns*, from *copy* if that is given."""
         if self.process is not None:
-            with self.disk.crash(loses_power=loses_power):
+            image, self.durable_logs[:] = copy or self.copy_disk(loses_power=loses_power)
+            with self.disk.crash(image):
                 self.process.kill()
             self.process = None
             self.scheduler.call_at(self.scheduler.now + down_ns, self.start)

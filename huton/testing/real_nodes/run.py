@@ -1,4 +1,4 @@
-"""One run of the profile ``real-node``: a cluster of real nodes, its clients and its faults, all drawn from a seed."""
+"""One run of the profiles ``real-node`` and ``rollback``: real nodes, their clients and faults, drawn from a seed."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ from pathlib import Path
 from traceback import format_exception
 from typing import Any, Final
 
+import attrs
+
 from huton.config import Config
 from huton.rpc.mapped_reader import MappedReader
 from huton.sim.options import MS, SECOND
@@ -28,6 +30,7 @@ from huton.testing.real_nodes.disk import FREE_BYTES, Disk
 from huton.testing.real_nodes.host import Host, NodeProcess, patch_system
 from huton.testing.real_nodes.inspector import Inspector
 from huton.testing.real_nodes.network import PORT, ProcessNetwork
+from huton.testing.real_nodes.rollback import RollbackClients
 from huton.testing.real_nodes.scheduler import SHARED_MODULES, Process, Scheduler
 from huton.testing.runtime.cooperative_thread import CooperativeThread
 from huton.testing.runtime.loops import trio_scheduler_rng
@@ -88,7 +91,8 @@ def simulate(schedule: Schedule, trace: Trace | None) -> RunReport:
         failure, check, evidence = None, None, ""
         try:
             with closing(cluster):
-                cluster.run(schedule.options.duration_ns)
+                run = cluster.run_rollbacks if schedule.profile == "rollback" else cluster.run
+                run(schedule.options.duration_ns)
         except Exception as error:
             if trace is not None:
                 trace.write_line(scheduler.now, "".join(format_exception(error)))
@@ -184,6 +188,20 @@ class _Cluster:
         self._require(self._is_verified, "every member to serve after a blackout")
         self._damage_first_host()
         history.check()
+
+    def run_rollbacks(self, duration_ns: int) -> None:
+        """Run the profile ``rollback``, with one round for each second of *duration_ns*."""
+        self._inspectors.clear()
+        for host in self._hosts:
+            # Members recognize a rollback only within their log.
+            host.config = attrs.evolve(host.config, log_entries_kept=1_000, log_bytes_kept=1 << 20)
+            host.on_open, host.on_moment = lambda _: None, lambda *_: None
+            host.start()
+        self._require(lambda: all(host.process and host.process.is_at_rest for host in self._hosts), "the start")
+        rounds = max(1, duration_ns // SECOND)
+        clients = RollbackClients(self._scheduler, self._hosts, rounds)
+        while (finished := clients.finished_rounds) < rounds:
+            self._require(lambda: clients.finished_rounds > finished, "the clients to finish a round")
 
     def _damage_first_host(self) -> None:
         host = self._hosts[0]

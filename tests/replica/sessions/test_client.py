@@ -17,7 +17,13 @@ from huton.replica.sessions.encoding import (
     encode_command,
     encode_open_client_session,
 )
-from huton.replica.sessions.table import CLIENT_SESSION_ID_BASE, SESSION_OWNERS_SINCE, SessionTable, session_owner
+from huton.replica.sessions.table import (
+    CLIENT_SESSION_ID_BASE,
+    SALTED_SESSIONS_SINCE,
+    SESSION_OWNERS_SINCE,
+    SessionTable,
+    session_owner,
+)
 from huton.storage.interface import Identity
 from huton.storage.memory import MemoryStorage
 from huton.storage.overlay import Overlay
@@ -78,6 +84,19 @@ def test_client_sessions_opened_in_one_entry_get_distinct_ids() -> None:
     assert min(first, second) >= CLIENT_SESSION_ID_BASE
     assert list(log.sessions.member_sessions) == [NODE_SESSION]
     assert log.machine.commands == []
+
+
+def test_salted_ids_differ_at_one_revision_and_skip_open_sessions() -> None:
+    """The revision repeats after a rollback. Equal salts stand for a collision of the hash."""
+    ids = []
+    for salt in (1, 2):
+        log = Log()
+        for _ in range(2):
+            log.revisions.version, log.revisions.last = SALTED_SESSIONS_SINCE, 5
+            ids += map(decode_session_id, log.apply_in_node_session(encode_open_client_session(7, salt)))
+
+    assert len(set(ids)) == 4
+    assert {session_owner(id) for id in ids} == {7}
 
 
 def test_session_keeps_its_owner_after_many_restores() -> None:

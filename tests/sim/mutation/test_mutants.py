@@ -30,7 +30,7 @@ MUTANTS = Path(__file__).parents[2] / "mutants"
 PACKAGE = Path(huton.__file__).parent
 
 ERRORS = (
-    *("core-assertion", "unhandled-error", "sound-disk", "damage-unseen", "stale-read", "node-progress"),
+    *("core-assertion", "unhandled-error", "sound-disk", "damage-unseen", "stale-read", "node-progress", "rollback"),
     *("copy-admitted", "honest-refused", "former-process", "stranger-heard", "bootstrap-once", "direct-reads"),
     *(name for workload in WORKLOADS for name in workload.violations),
 )
