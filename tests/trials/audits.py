@@ -17,11 +17,8 @@ from huton.kv.backup_records import SizeLimitRecord
 from huton.kv.queues.backup import JobsRecord, QueueBackupRecord
 from huton.kv.record_families import audit_state
 from huton.kv.size_limit import limited_buckets
-from huton.sim.violation import Violation
 from huton.statemachine import StateReader
 from huton.storage.memory import MemoryState
-
-__all__ = ["damage_records"]
 
 REFERENCED: Final = tuple(b"Sn St b cl cm cn cp e jj jp jv k l pe pw r s u v w x+".split())
 """The kinds of records whose loss contradicts another record."""
@@ -42,7 +39,7 @@ DERIVED: Final = tuple(b"Sn c cm cn d e f h i j jk jp n o pe pw v x x+".split())
 def damage_records(state: MemoryState, deleted: Mapping[bytes, bytes], below: Callable[[int], int]) -> None:
     """Try each kind of damage on a random record of *state*. *deleted* has records that *state* once had."""
     for problem in audit_state(state):
-        raise Violation("drills", f"after a trial, {problem}")
+        raise AssertionError(f"after a trial, {problem}")
     records, data = dict([*initial_state_records((), 0), *state.scan(b"", None)]), _user_data(state)
     # No audit is responsible for the records that only wait for a sweep.
     garbage = tuple([key[1:] if key[:1] == b"g" else b"c" + key[1:9] for key in records if key[:1] in b"gh"])
@@ -59,19 +56,19 @@ def damage_records(state: MemoryState, deleted: Mapping[bytes, bytes], below: Ca
         is_needed |= kind in (b"n", b"o") and any(size is None for _, _, size, _ in limited_buckets(state))
         is_needed |= kind == b"i" and any(value[8:10] == b"k\0" for _, value in state.scan(b"b", b"c"))
         if (new is not None or is_needed) and next(audit_state(damaged), None) is None:
-            raise Violation("drills", f"{where}, the audit finds no defect")
+            raise AssertionError(f"{where}, the audit finds no defect")
         if new is None:
             losses = repair_state(damaged, damaged.apply_changes)
             for problem in audit_state(damaged):
-                raise Violation("drills", f"{where} and a repair, {problem}")
+                raise AssertionError(f"{where} and a repair, {problem}")
             for counter, prefix in COUNTERS.items():
                 number = damaged.get(counter) or b""
                 is_reused = any(each[len(prefix) :][:8] > number for each, _ in damaged.scan(prefix, prefix + b"\1"))
                 if is_reused or (key != counter and number < records.get(counter, b"")):
-                    raise Violation("drills", f"{where} and a repair, the counter {counter!r} would repeat a number")
+                    raise AssertionError(f"{where} and a repair, the counter {counter!r} would repeat a number")
             is_intact = _user_data(damaged) == data
             if (losses or not is_intact) if kind in DERIVED else not (losses or is_intact):
-                raise Violation("drills", f"{where}, a repair reports {losses}; the data is intact: {is_intact}")
+                raise AssertionError(f"{where}, a repair reports {losses}; the data is intact: {is_intact}")
 
 
 def _kind(key: bytes) -> bytes:

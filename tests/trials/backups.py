@@ -16,18 +16,15 @@ from huton.kv.backup_records import BackupRecord, CollectionRecord, ElementsReco
 from huton.kv.queues.backup import JobsRecord, LastJobIdRecord
 from huton.kv.record_families import audit_state
 from huton.raft.types import DATA_VERSION
-from huton.sim.violation import Violation
 from huton.statemachine import StateReader
 from huton.storage.memory import MemoryState
-
-__all__ = ["damage_backup", "restore"]
 
 
 def restore(state: StateReader) -> MemoryState:
     """Return the state of a cluster that starts with a backup of *state*."""
     restored = MemoryState(dict(restored_records(_read(_back_up(state)), DATA_VERSION)))
     for problem in audit_state(restored):
-        raise Violation("drills", f"after a restore, {problem}")
+        raise AssertionError(f"after a restore, {problem}")
     return restored
 
 
@@ -38,15 +35,15 @@ def damage_backup(state: StateReader, below: Callable[[int], int]) -> None:
     if state.get(b"c") is None and all(isinstance(each, tuple) for each in records) != file.startswith(
         b"huton-backup 1"
     ):
-        raise Violation("drills", f"a backup of {records} has the wrong format version")
+        raise AssertionError(f"a backup of {records} has the wrong format version")
     if _read(_write(records)) != records:
-        raise Violation("drills", f"a backup with one block for each of {records} is read differently")
+        raise AssertionError(f"a backup with one block for each of {records} is read differently")
     copies: dict[str, list[list[BackupRecord]]] = {}
     for at, record in enumerate(records):
         if isinstance(record, CollectionRecord) and record.value_type == "stream":
             is_plain = (len(record.metadata), len(record.lengths)) == (16, 1)
             if is_plain != (record.type_name == "stream"):
-                raise Violation("drills", f"an older release must be able to read exactly the plain streams: {record}")
+                raise AssertionError(f"an older release must be able to read exactly the plain streams: {record}")
         for damage, others in _damage(record, records[at + 1 :]):
             name = f"{damage} in a {getattr(record, 'type_name', type(record).__name__)}"
             copies.setdefault(name, []).append([*records[:at], *others])
@@ -61,7 +58,7 @@ def damage_backup(state: StateReader, below: Callable[[int], int]) -> None:
             _read(file)
         except CorruptRecord:
             continue
-        raise Violation("drills", f"a backup with {name} is accepted: {file!r:.1000}")
+        raise AssertionError(f"a backup with {name} is accepted: {file!r:.1000}")
 
 
 def _damage(record: BackupRecord, later: list[BackupRecord]) -> Iterator[tuple[str, list[BackupRecord]]]:

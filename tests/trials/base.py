@@ -17,11 +17,8 @@ from huton.kv.scratch import ScratchState
 from huton.raft.types import DATA_VERSION
 from huton.sim.limits import LimitOptions
 from huton.sim.option_types import MS, SECOND
-from huton.sim.violation import Violation
 from huton.statemachine import ApplyContext, ChangeRecord
 from huton.storage.memory import MemoryState
-
-__all__ = ["MACHINE", "Trial"]
 
 T = TypeVar("T")
 
@@ -34,14 +31,12 @@ class Trial:
     """One trial, which starts with an empty state. *below* returns a random number below its argument.
 
     Attributes:
-        check: the name of the check that a failure violates.
         has_drills: whether copies of the final state are damaged, audited and repaired.
         limit_choices: the options of ``LimitOptions`` that the trial sets, with their possible values.
         context: that of the last command.
         deleted: the last value of each record that a command has deleted.
     """
 
-    check: ClassVar[str]
     has_drills: ClassVar[bool] = True
     steps: ClassVar[int] = 100
     versions: ClassVar[Sequence[int]] = (DATA_VERSION, DATA_VERSION, DATA_VERSION, 9)
@@ -140,4 +135,4 @@ class Trial:
     def require(self, holds: object, problem: str) -> None:
         if not holds:
             where = f"{type(self).__name__} at time {self.now} and data version {self.version}"
-            raise Violation(self.check, f"{where}, after {self._last_command!r:.500}: {problem}")
+            raise AssertionError(f"{where}, after {self._last_command!r:.500}: {problem}")

@@ -32,8 +32,6 @@ from huton.sim.workloads.app.history import Failed, outcome_of
 from huton.sim.workloads.app.model import BUCKETS, KEYS, BucketModel, StoreModel, TransactionModel, read_store
 from tests.trials.base import Trial
 
-__all__ = ["BucketTrial"]
-
 R = TypeVar("R")
 
 
@@ -47,7 +45,6 @@ class _AimedDraw(Draw):
 class BucketTrial(Trial):
     """Compares results and stored keys with ``StoreModel``. The trial is also the backend of its transactions."""
 
-    check = "app-model"
     steps = 70
     versions = (*Trial.versions, 5, 6, 7, 8)
     limit_choices: ClassVar[Mapping[str, Sequence[int]]] = {

@@ -14,13 +14,10 @@ from huton.sim.option_types import MS
 from huton.sim.workloads.cache import CACHE_BUCKET
 from tests.trials.base import SWEEP, Trial
 
-__all__ = ["CacheTrial"]
-
 
 class CacheTrial(Trial):
     """Compares evictions and sizes with ``ReferenceCache``."""
 
-    check = "size-limits"
     limit_choices: ClassVar[Mapping[str, Sequence[int]]] = {
         "size_limit_step_keys": (1, 2, 256),
         "size_limit_step_bytes": (130, 1 << 20),

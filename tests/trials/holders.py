@@ -15,8 +15,6 @@ from huton.replica.watchers import Watchers
 from huton.sim.option_types import MS, SECOND
 from tests.trials.base import Trial
 
-__all__ = ["HolderTrial"]
-
 RETRY_NS: Final = 100 * MS
 REQUESTS_MAX: Final = 100
 
@@ -24,7 +22,6 @@ REQUESTS_MAX: Final = 100
 class HolderTrial(Trial):
     """Checks when a holder sends its requests, and until when it believes in its lease. A wait advances the clock."""
 
-    check = "lock-told"
     has_drills = False
     steps = 30
     limit_choices: ClassVar[Mapping[str, Sequence[int]]] = {"lock_waiters": (2,)}

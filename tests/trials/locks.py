@@ -29,8 +29,6 @@ from huton.sim.checks.reference_limiters import SemaphoreModel, TokenBucketModel
 from huton.sim.option_types import MS, SECOND
 from tests.trials.base import Trial
 
-__all__ = ["LockTrial", "RateLimitTrial", "SemaphoreTrial"]
-
 NAME: Final = turn_lock_name((b"bucket", b""))
 TOKENS: Final = (b"ada", b"bob", b"eve", b"ian", b"joe")
 
@@ -71,7 +69,6 @@ class _LeaseTrial(Trial):
 class LockTrial(_LeaseTrial):
     """Compares results, wake-ups and fences with ``LockModel``."""
 
-    check = "locks"
     versions = (*Trial.versions, 5, 6)
 
     def start(self) -> None:
@@ -110,8 +107,6 @@ class LockTrial(_LeaseTrial):
 
 class SemaphoreTrial(_LeaseTrial):
     """Compares results, wake-ups and fences with ``SemaphoreModel``."""
-
-    check = "semaphores"
 
     def start(self) -> None:
         self._model = SemaphoreModel()
@@ -159,8 +154,6 @@ class SemaphoreTrial(_LeaseTrial):
 
 class RateLimitTrial(Trial):
     """Compares hits with ``TokenBucketModel``, at the times that earlier results have named."""
-
-    check = "rate-limits"
 
     def start(self) -> None:
         self._rate = self.pick(1, 3, 7), self.pick(30 * MS, SECOND), self.pick(1, 2, 5)

@@ -9,8 +9,6 @@ from typing import Final
 from huton.kv.redis.patterns import compile_pattern
 from tests.trials.base import Trial
 
-__all__ = ["PatternTrial"]
-
 _CHARACTERS: Final = b"abc-\\"
 _TEXTS: Final = tuple([bytes(text) for length in range(3) for text in product(_CHARACTERS, repeat=length)])
 _MEMBER: Final = rb"\\(.)|([^]])-(.)|([^]])"
@@ -20,7 +18,6 @@ _ATOM: Final = re.compile(rb"\[(?P<negation>\^?)(?P<members>(?:%b)*)]?|\\?." % _
 class PatternTrial(Trial):
     """Compares ``compile_pattern`` with a backtracking matcher."""
 
-    check = "value-model"
     has_drills = False
 
     def step(self) -> None:

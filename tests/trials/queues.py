@@ -21,15 +21,12 @@ from huton.sim.workloads.queues.stored import differences, stored_queues
 from tests.trials.backups import restore
 from tests.trials.base import Trial
 
-__all__ = ["QueueTrial"]
-
 NAMES: Final = (*[b"mail"] * 6, b"mail/bulk", b"video")
 
 
 class QueueTrial(Trial):
     """Compares each result, the stored jobs and restored backups with ``QueuesModel``."""
 
-    check = "jobs"
     steps = 150
     limit_choices: ClassVar[Mapping[str, Sequence[int]]] = {
         "take_bytes": (10, 20, 1_000),

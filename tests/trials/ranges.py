@@ -19,8 +19,6 @@ from huton.sim.workloads.datatypes.generator import UNIX_TIME_NS
 from huton.storage.memory import MemoryState
 from tests.trials.base import Trial
 
-__all__ = ["RangeTrial"]
-
 Range = tuple[int | None, int | None]
 """The lowest and the highest valid number. None stands for an end that is not tried."""
 
@@ -132,7 +130,6 @@ OLD_VERSIONS: Final[tuple[tuple[int, int, Callable[[int], commands.Command]], ..
 class RangeTrial(Trial):
     """Tries the ends of all ranges, each on the same data."""
 
-    check = "value-model"
     has_drills = False
     steps = 1
     versions = Trial.versions[:1]

@@ -12,8 +12,6 @@ from huton.kv.scripts.store import digest
 from huton.sim.workloads.script_cases import BUCKET, CASES, EXTENDED_API_STEPS, REFUSALS, SCAN_STEPS, TRIAL_STEPS, Step
 from tests.trials.base import Trial
 
-__all__ = ["ScriptTrial"]
-
 TEXTS: Final = tuple(b"return %d" % number for number in range(5))
 NEWER_STEPS: Final = tuple(
     Step((b"EVAL", b"return " + text, b"0"), None)
@@ -25,7 +23,6 @@ NEWER_STEPS: Final = tuple(
 class ScriptTrial(Trial):
     """Checks replies, and that a full store drops its oldest script."""
 
-    check = "scripts"
     steps = 60
     limit_choices: ClassVar[Mapping[str, Sequence[int]]] = {"stored_scripts": (2, 3), "scan_whole_elements": (1,)}
 

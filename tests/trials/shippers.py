@@ -32,8 +32,6 @@ from huton.sim.option_types import MS
 from huton.sim.workloads.archive import SILENT, WALL_OFFSET_NS
 from tests.trials.base import Trial
 
-__all__ = ["ShipperTrial"]
-
 T = TypeVar("T")
 
 POLL_NS: Final = 25 * MS
@@ -59,7 +57,6 @@ class ShipperTrial(Trial):
         refused: the beginnings of the names that the storage refuses. "delete" stands for all deletions.
     """
 
-    check = "archive"
     has_drills = False
     steps = 20
 

@@ -10,6 +10,7 @@ from hypothesis import HealthCheck, Phase, given, note, settings, strategies
 
 from huton.sim.checks.reference_cache import BrokenRule
 from huton.sim.limits import LimitOptions, lowered_limits
+from huton.sim.option_types import MS
 from huton.sim.workloads.datatypes.store import Mismatch
 from tests.trials.audits import damage_records
 from tests.trials.backups import damage_backup
@@ -52,6 +53,12 @@ _LIMIT_CHOICES: Final = {
     "tree_page_entries": (3, 4, 8),
     "tree_removed_at_once": (1, 4),
     "backup_block_bytes": (1, 1 << 16),
+    # A 0 keeps the production value.
+    **dict.fromkeys(("keys_only_page_bytes", "transaction_changes", "scan_changes", "entry_work"), (0, 1)),
+    "history_segments": (0, 2, 4),
+    "cached_record_bytes": (0, 30),
+    "sorted_chunk_keys": (0, 2, 4),
+    "limiter_sweep_interval": (0, 300 * MS),
 }
 
 

@@ -11,7 +11,6 @@ from typing import Any
 import hypothesis
 import pytest
 
-from huton.sim.violation import Violation
 from tests.trials.table import TRIALS, make_property
 
 pytestmark = pytest.mark.slow
@@ -58,5 +57,5 @@ def test_a_change_is_caught(kind: str, path: str, old: str, new: str, monkeypatc
     exec(dedent(getsource(function)).replace(old, new), namespace)  # compiles the changed function
     monkeypatch.setattr(function, "__code__", namespace[function.__name__].__code__)
 
-    with pytest.raises(Violation):
+    with pytest.raises(AssertionError):
         hypothesis.seed(1)(make_property(KINDS[kind], 10 * TRIALS[KINDS[kind]], shrink=False))()

@@ -27,8 +27,6 @@ from huton.statemachine import ApplyContext
 from huton.storage.memory import MemoryState
 from tests.trials.base import MACHINE, SWEEP, Trial
 
-__all__ = ["CollectionTrial"]
-
 BUCKET: Final = BUCKETS[0]
 PUSHES: Final = (b"LPUSH", b"RPUSH", b"SADD", b"ZADD", b"XADD", b"SUNIONSTORE")
 
@@ -36,7 +34,6 @@ PUSHES: Final = (b"LPUSH", b"RPUSH", b"SADD", b"ZADD", b"XADD", b"SUNIONSTORE")
 class CollectionTrial(Trial):
     """Compares replies, change events and stored values with ``ModelObserver``."""
 
-    check = "value-model"
     steps = 100
     limit_choices: ClassVar[Mapping[str, Sequence[int]]] = {"scan_whole_elements": (1, 4)}
 

@@ -19,8 +19,6 @@ from huton.replica.watchers import Watchers
 from huton.sim.option_types import SECOND
 from tests.trials.base import Trial
 
-__all__ = ["WatchTrial"]
-
 BUCKET: Final = b"watched"
 PREFIX: Final = b"w"
 KEYS: Final = (b"a", b"w1", b"w2", b"w3", b"w4", b"w5", b"z")
@@ -43,7 +41,6 @@ class _Reader:
 class WatchTrial(Trial):
     """Each complete batch must make the reader's copy equal to the bucket at its revision. Pages have their limits."""
 
-    check = "watched-whole"
     has_drills = False
     steps = 200
     limit_choices: ClassVar[Mapping[str, Sequence[int]]] = {

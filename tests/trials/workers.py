@@ -21,8 +21,6 @@ from huton.sim.option_types import MS, SECOND
 from huton.sim.workloads.queues.model import LOST_WORKER
 from tests.trials.base import Trial
 
-__all__ = ["WorkerTrial"]
-
 ISOLATED_NS: Final = 300 * SECOND
 POLL_NS: Final = 500 * MS
 TIMERS_MAX: Final = 20
@@ -106,7 +104,6 @@ class _Consumer:
 class WorkerTrial(Trial):
     """Checks when leases are renewed and lost, what their holders are told, and which jobs may run together."""
 
-    check = "job-told"
     has_drills = False
     steps = 400
 

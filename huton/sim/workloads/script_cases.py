@@ -187,7 +187,7 @@ TRIAL_STEPS: Final = (
     _eval("redis.call('DEL', 'k') return redis.call('GET', 'k')", None, only_frees=True),
     _eval("return redis.call('ECHO', type(redis.call('PUBLISH', 'scripts/c', 'm')))", b"number", (BUCKET,)),
 )
-"""Further steps, which only ``ScriptTrial`` runs. Adding to ``CASES`` would change the saved schedules."""
+"""Further steps, which only tests/trials/scripts.py runs. Adding to ``CASES`` would change the saved schedules."""
 
 _WRITE: Final = "return redis.call('SET', 'k', 'new')"
 
