@@ -420,6 +420,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "workers": Check("python -m tests.workers", release=Form("--seconds 20", 0.2), nightly=Form("", 3), default=""),
     "macos": Check(PYTEST, release=Form("tests/cluster/macos_check.py", 0.4)),
     "random-workflows": Check("python -m tests.tasks.random_workflows", nightly=Form(seeds(8), 10)),
+    "trials": Check("python -m tests.trials", nightly=Form(str, 10), default="0"),
     "mistakes": Check("python -m tests.testing.mistakes", nightly=Form("", 40)),
     "web-mistakes": Check("python -m tests.testing.web_mistakes", nightly=Form("", 20)),
     "benchmarks": Check("python -m huton.bench", nightly=Form(lambda number: BENCHMARKS[number % len(BENCHMARKS)], 20)),
@@ -449,11 +450,6 @@ define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
     ),
     "changed-mutants": Check(mutants_for_release, release=Form("60", 3.2), lane="background"),
     "mutants": Check(f"{SIM} mutants --budget 300", nightly=Form(share("tests/mutants/*.toml", 8), 10)),
-    "reach": Check(
-        f"{SIM} reach --sample 100 --effort 50000 --pass-mark 45",
-        nightly=Form(lambda number: f"--seed {number} --first {1000 * number}", 30),
-        default="",
-    ),
     "shrink": Check(f"{SIM} mutants --shrink --budget 300", nightly=Form("--sample 30", 20)),
     "coverage": Check("python -m tools.sim_coverage", needs=groups("tests")),
 })
