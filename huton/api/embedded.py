@@ -28,6 +28,7 @@ from huton.node.adoption import check_cluster_id, check_stored_cluster, open_sto
 from huton.node.backups.restore import check_restore, read_origin, save_origin
 from huton.node.core import NodeCore
 from huton.node.credentials_file import CredentialsFile, warn_if_clients_can_join
+from huton.node.driver import wait_for_tick
 from huton.node.key_file import load_cluster_keys
 from huton.node.system import system_env
 from huton.node.transport.listener import listen, watch_address, wrap_tls
@@ -40,9 +41,6 @@ __all__ = ["open_embedded"]
 
 PORTS_MODULE: Final = "huton.server.embedded_ports"
 """The module that serves HTTP and Redis clients. It is on a higher layer, and is loaded only if a port is set."""
-
-DIRECTORY_CHECK_INTERVAL_NS: Final = 250_000_000
-"""How often a node checks that its data directory is still there. It also checks before each write to its log."""
 
 
 @asynccontextmanager
@@ -158,10 +156,9 @@ def _check_directory(guard: ThreadGuard, identity: DirectoryIdentity) -> None:
 
 
 async def _watch_directory(core: NodeCore) -> None:
-    """Stop the node once its data directory is gone."""
-    clock = core.env.clock
+    """Stop the node once its data directory is gone. The node also checks before each write to its log."""
     while True:
-        await clock.sleep_until(clock.now() + DIRECTORY_CHECK_INTERVAL_NS)
+        await wait_for_tick(core.env.clock, core.driver)
         core.check_directory()
 
 

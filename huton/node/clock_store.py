@@ -12,6 +12,7 @@ import trio
 
 from huton.errors import NoRoom, StorageError
 from huton.eventloop.env import Env
+from huton.eventloop.ticker import sleep_aligned
 from huton.kv.leases import may_have_leases
 from huton.replica import Replica
 from huton.replica.clock_record import changed_record, restore_clock
@@ -58,7 +59,7 @@ class ClockStore:
             if self._storage.clock and not self._replica.raft.config.counts_downtime:
                 await run_sync(lambda: self._write(b""))
             while True:
-                await clock.sleep_until(clock.now() + CHECK_INTERVAL_NS)
+                await sleep_aligned(clock, CHECK_INTERVAL_NS)
                 if self._changed() is not None:
                     await run_sync(self.save)
         except OSError as error:

@@ -11,6 +11,7 @@ from huton.base.secret_files import read_regular_file, warn_if_readable_by_other
 from huton.config import Config
 from huton.errors import ConfigError
 from huton.eventloop.env import Env
+from huton.eventloop.ticker import sleep_aligned
 
 __all__ = ["CredentialsFile", "warn_if_clients_can_join"]
 
@@ -39,7 +40,7 @@ class CredentialsFile:
         """Poll the file until cancelled. If the file becomes unreadable or invalid, keep the current credentials."""
         previous = self._loaded
         while True:
-            await env.clock.sleep_until(env.clock.now() + POLL_INTERVAL_NS)
+            await sleep_aligned(env.clock, POLL_INTERVAL_NS)
             content = await env.offload.run_sync(self._read)
             if content == previous != self._loaded:
                 self._loaded = content

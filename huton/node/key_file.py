@@ -14,6 +14,7 @@ from huton.base.secret_files import warn_if_readable_by_others
 from huton.config import Config
 from huton.errors import ConfigError
 from huton.eventloop.env import Env
+from huton.eventloop.ticker import sleep_aligned
 
 __all__ = ["ClusterKeys", "load_cluster_keys"]
 
@@ -68,7 +69,7 @@ class ClusterKeys:
         handled: str = self._keys
         previous = handled
         while isinstance(self._source, Path):
-            await env.clock.sleep_until(env.clock.now() + POLL_INTERVAL_NS)
+            await sleep_aligned(env.clock, POLL_INTERVAL_NS)
             content = await env.offload.run_sync(self._read)
             if content == previous != handled:
                 try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, NoReturn
 
 from huton.eventloop.env import Clock
+from huton.eventloop.ticker import sleep_aligned
 from huton.node.disk import DiskDriver
 
 __all__ = ["scrub"]
@@ -33,5 +34,5 @@ async def scrub(clock: Clock, disk: DiskDriver) -> NoReturn:
     """
     start: bytes | None = b""
     while True:
-        await clock.sleep_until(clock.now() + PAUSE_NS * (PAUSES_BETWEEN_SCRUBS if start is None else 1))
+        await sleep_aligned(clock, PAUSE_NS * (PAUSES_BETWEEN_SCRUBS if start is None else 1))
         start = await disk.verify_pages(start or b"", PAGES_PER_STEP)

@@ -1,4 +1,9 @@
-"""The timers of the replica driver, and its handling of process stalls."""
+"""The timers of the replica driver, and its handling of process stalls.
+
+A sole member's heartbeats only advance its clock. Without work, it therefore *sleeps* through them, and gives the
+replica the missed ``Timeout`` events when it wakes up. The replica cannot tell the difference, and so does not take the
+sleep for a suspend, which it would record in its log.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +14,7 @@ import trio
 
 from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
+from huton.eventloop.ticker import IDLE_TICK_NS, Ticker, next_multiple
 from huton.eventloop.timer import DeadlineTimer
 from huton.raft.types import Role
 from huton.replica import Replica
@@ -30,6 +36,9 @@ COALESCE_NS: Final = 10_000_000
 One wakeup then serves both.
 """
 
+QUIET_DEADLINES: Final = 2
+"""A sole member may sleep once this many deadlines have passed without any other event."""
+
 
 class _HasDeadline(Protocol):
     def deadline(self) -> int | None: ...
@@ -42,6 +51,12 @@ class ReplicaTimers:
 
     Args:
         on_deadline: called in the node's I/O loop whenever a deadline has passed. A disk failure ends these calls.
+        on_missed: called with a time during a sleep. It must pass the replica a ``Timeout`` at that time.
+
+    Attributes:
+        ticker: paces the node's periodic checks, and is slow while the member sleeps.
+        quiet_deadlines: the deadlines since the last ``wake``. Unless it is 0, the driver must call ``wake`` before it
+            passes the replica an event other than ``Timeout``.
     """
 
     def __init__(
@@ -51,7 +66,12 @@ class ReplicaTimers:
         replica: Replica,
         *delays: _HasDeadline,
         on_deadline: Callable[[], None],
+        on_missed: Callable[[int], None],
     ) -> None:
+        self.ticker: Final = Ticker(env.clock)
+        self.quiet_deadlines = 0
+        self._on_missed = on_missed
+        self._asleep_until: int | None = None
         self._env = env
         self._reactor = reactor
         self._replica = replica
@@ -68,6 +88,40 @@ class ReplicaTimers:
                 await self._recover_from_stall()
             else:
                 self._reactor.run_iteration(self._on_deadline)
+            self.quiet_deadlines += 1
+            if self.quiet_deadlines >= QUIET_DEADLINES:
+                await self._sleep_while_idle()
+
+    async def _sleep_while_idle(self) -> None:
+        while self.quiet_deadlines and self._is_idle_until(until := next_multiple(self._env.clock.now(), IDLE_TICK_NS)):
+            self._asleep_until = until
+            self.ticker.slow_down()
+            await self.ticker.wait()
+            self._reactor.run_iteration(self._on_idle_tick)
+        self.ticker.resume()
+
+    def _is_idle_until(self, until: int) -> bool:
+        # With the extra tick, nothing is due yet if the wakeup is late.
+        return self._replica.is_idle_until(until + IDLE_TICK_NS) and self._earliest_deadline(until) >= until
+
+    def _on_idle_tick(self) -> None:
+        self._end_sleep()
+        self._on_deadline()
+
+    def wake(self) -> None:
+        """Record that the member has work, and end its sleep."""
+        self.quiet_deadlines = 0
+        self._end_sleep()
+        self.ticker.resume()
+
+    def _end_sleep(self) -> None:
+        """Advance the replica's clock by the time slept. Any time beyond the planned end is a real pause."""
+        if self._asleep_until is not None:
+            raft, end = self._replica.raft, min(self._asleep_until, self._env.clock.now())
+            self._asleep_until, time = None, raft.stepped_at or 0
+            while time < end:
+                time = min(time + raft.config.election_timeout_ns, end)
+                self._on_missed(time)
 
     async def _recover_from_stall(self) -> None:
         """After a process stall, handle the pending input first and the expired deadline afterwards.

@@ -29,8 +29,10 @@ from huton.backend.remote.local_clients import peek_data_version
 from huton.base.text import EscapingFormatter
 from huton.config import Config
 from huton.errors import AddressUnavailable, ConfigError, DirectoryLocked, HutonError, RemoteError, StorageError
+from huton.eventloop.ticker import TICK_NS
 from huton.node.closed_state import leave_closed_state, wait_until_settled
 from huton.node.core import NodeCore
+from huton.node.driver import wait_for_tick
 from huton.node.system import accept_with_retry, stream_from_socket, system_env
 from huton.raft.types import DATA_VERSION
 from huton.rpc.deployments import DataVersionHold
@@ -52,9 +54,6 @@ log = logging.getLogger("huton.owner")
 
 IDLE_TIMEOUT_S: Final = 5.0
 """How long the process keeps running without a connected client."""
-
-POLL_INTERVAL_S: Final = 0.25
-"""How often the process checks that clients are connected and that a standby process is ready to replace it."""
 
 KEEP_ALIVE_INTERVAL_S: Final = 1.0
 """How often clients get a keep-alive while the node is opening."""
@@ -385,7 +384,10 @@ class _SharedNodeProcess:
     async def _monitor(self) -> None:
         """Follow the clients: keep a standby and the right deployment for them, and shut down once they have left."""
         while True:
-            await trio.sleep(POLL_INTERVAL_S)
+            if self._core is not None and self._clients and not self._shutdown_requested:
+                await wait_for_tick(self._core.env.clock, self._core.driver)
+            else:
+                await trio.sleep(TICK_NS / 1e9)
             self._check_directory()
             if self._shutdown.is_set():
                 if self._core is None:
@@ -431,7 +433,7 @@ class _SharedNodeProcess:
 
     def _ensure_standby(self) -> None:
         """Keep a standby process running, which takes over the node if this process is killed or hangs."""
-        self._heartbeat.needs_successor = True
+        self._heartbeat.request_successor()
         if self._has_standby():
             return
         if self._standby_lock is not None and not self._directory.is_standby_lock(self._standby_lock):

@@ -21,8 +21,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
-import trio
-
+from huton.eventloop.ticker import IDLE_TICK_NS, sleep_aligned
+from huton.node.system import system_clock
 from huton.storage.permissions import inherit_access
 from huton.system.process_usage import Activity, read_activity, read_lock_wait
 from huton.system.processes import kill_process, read_available, wait_readable
@@ -38,7 +38,7 @@ HANG_TIMEOUT_S: Final = 30.0
 RECOVERY_S: Final = 600.0
 """How long an owner that has replaced a hung one keeps its longer timeout."""
 
-INTERVAL_S: Final = 1.0
+INTERVAL_S: Final = 3.0
 """The time between two heartbeats, and between two checks of the standby."""
 
 NEEDED_HEARTBEAT: Final = b"!"
@@ -62,16 +62,15 @@ IDLE_CPU_SHARE: Final = 0.02
 
 
 class Heartbeat:
-    """The side of the process that runs the node, whose event loop is in the main thread.
-
-    Attributes:
-        needs_successor: set once the open node has a client. Until then, a forked standby does not take over, so that
-            a node that fails while it starts is not restarted forever.
-    """
+    """The side of the process that runs the node, whose event loop is in the main thread."""
 
     def __init__(self) -> None:
-        self.needs_successor = False
         self._ticks = 0
+        self._message = b"."
+        self._thread: threading.Thread | None = None
+        self._watch: Callable[[bool], None] | None = None
+        self._pipe: int | None = None
+        self._pipe_lock = threading.Lock()
 
     async def run(self, directory: Path, has_standby: Callable[[], bool] = lambda: False) -> NoReturn:
         """Show that the event loop runs. Until cancelled, exit with code 1 if the process hangs without a standby.
@@ -80,51 +79,59 @@ class Heartbeat:
             directory: the data directory.
             has_standby: is called in another thread.
         """
-        stopped = threading.Event()
-        watch = partial(self._watch_self, directory, has_standby, stopped)
+        self._watch = partial(_watch_self, directory, has_standby, Silence(load_timeout(directory)))
+        clock = system_clock()
         try:
-            threading.Thread(target=watch, name="huton-watchdog", daemon=True).start()
+            self._start_thread()
         except RuntimeError as error:
             log.warning("cannot watch process %d for hangs: %s", os.getpid(), error)
         try:
             while True:
                 self._ticks += 1
-                await trio.sleep(INTERVAL_S / 2)
+                await sleep_aligned(clock, IDLE_TICK_NS)
         finally:
-            stopped.set()
+            self._watch = None
 
     def send_to(self, pipe: int) -> None:
-        """Write heartbeats to *pipe* until its read end is closed, and then close it.
+        """Write heartbeats to *pipe* from now on, and close the previous pipe.
 
         Raises:
             RuntimeError: the process is out of threads. The caller must close *pipe*.
         """
-        threading.Thread(target=self._send, args=(pipe,), name="huton-heartbeat", daemon=True).start()
+        self._start_thread()
+        with self._pipe_lock:
+            if self._pipe is not None:
+                os.close(self._pipe)
+            self._pipe = pipe
 
-    def _send(self, pipe: int) -> None:
-        with suppress(OSError):
-            for is_alive in self._check_regularly():
-                if is_alive:
-                    os.write(pipe, NEEDED_HEARTBEAT if self.needs_successor else b".")
-        os.close(pipe)
+    def request_successor(self) -> None:
+        """Tell the standby to take over if this process ends. Call this once the open node has a client.
 
-    def _watch_self(self, directory: Path, has_standby: Callable[[], bool], stopped: threading.Event) -> None:
-        silence = Silence(load_timeout(directory))
+        Until then, a forked standby exits instead, so that a node that fails while it starts is not restarted forever.
+        """
+        if self._message != NEEDED_HEARTBEAT:
+            self._message = NEEDED_HEARTBEAT
+            self._send()
+
+    def _start_thread(self) -> None:
+        if self._thread is None:
+            thread = threading.Thread(target=self._report_regularly, name="huton-heartbeat", daemon=True)
+            thread.start()
+            self._thread = thread
+
+    def _report_regularly(self) -> None:
         for is_alive in self._check_regularly():
-            if stopped.is_set():
-                return
-            if is_alive or has_standby():
-                was_longer = silence.timeout_s > HANG_TIMEOUT_S
-                silence.end()
-                if was_longer and silence.timeout_s == HANG_TIMEOUT_S:
-                    with suppress(OSError):
-                        (directory / TIMEOUT_FILE).unlink()
-            elif silence.extend(read_activity(os.getpid())):
-                exit_after(EXIT_TIMEOUT_S)
-                _save_timeout(directory, 2 * silence.timeout_s)
-                stack = "".join(traceback.format_stack(sys._current_frames()[threading.main_thread().ident or 0]))
-                log.error("exiting after a hang of %g s; the event loop is at:\n%s", silence.timeout_s, stack.rstrip())
-                os._exit(1)
+            if is_alive:
+                self._send()
+            if (watch := self._watch) is not None:
+                watch(is_alive)
+            elif self._ticks:
+                return  # ``run`` has ended.
+
+    def _send(self) -> None:
+        with self._pipe_lock, suppress(OSError):
+            if self._pipe is not None:
+                os.write(self._pipe, self._message)
 
     def _check_regularly(self) -> Iterator[bool]:
         """Yield every ``INTERVAL_S`` whether the node has run in that time, or is delayed by something else."""
@@ -138,6 +145,22 @@ class Heartbeat:
                 yield False
             else:
                 yield self._ticks != ticks or _is_loop_in(DEBUGGER_MODULES) or (is_idle and _is_loop_in(DISK_MODULES))
+
+
+def _watch_self(directory: Path, has_standby: Callable[[], bool], silence: Silence, is_alive: bool) -> None:
+    """Record one check of this process, and exit if it hangs without a standby."""
+    if is_alive or has_standby():
+        was_longer = silence.timeout_s > HANG_TIMEOUT_S
+        silence.end()
+        if was_longer and silence.timeout_s == HANG_TIMEOUT_S:
+            with suppress(OSError):
+                (directory / TIMEOUT_FILE).unlink()
+    elif silence.extend(read_activity(os.getpid())):
+        exit_after(EXIT_TIMEOUT_S)
+        _save_timeout(directory, 2 * silence.timeout_s)
+        stack = "".join(traceback.format_stack(sys._current_frames()[threading.main_thread().ident or 0]))
+        log.error("exiting after a hang of %g s; the event loop is at:\n%s", silence.timeout_s, stack.rstrip())
+        os._exit(1)
 
 
 def _is_loop_in(modules: tuple[str, ...]) -> bool:
@@ -224,7 +247,7 @@ class Watchdog:
 
     Args:
         directory: the data directory.
-        is_needed: whether the standby takes over even if no heartbeat has said so; see ``Heartbeat.needs_successor``.
+        is_needed: whether the standby takes over even if no heartbeat has said so; see ``Heartbeat.request_successor``.
 
     Attributes:
         next_timeout_s: the timeout for the next owner. It doubles after a kill, because the next owner applies the same

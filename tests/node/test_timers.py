@@ -22,7 +22,7 @@ def make_timers(reactor, action, *, heartbeat: int = 0, quorum: int = 0) -> Repl
     raft = SimpleNamespace(heartbeat_deadline=heartbeat, quorum_deadline=quorum)
     replica = SimpleNamespace(deadline=lambda: 1 << 61, raft=raft, watchers=NOTHING)
     env = SimpleNamespace(clock=system_clock())
-    return ReplicaTimers(env, reactor, replica, NOTHING, NOTHING, on_deadline=action)
+    return ReplicaTimers(env, reactor, replica, NOTHING, NOTHING, on_deadline=action, on_missed=print)
 
 
 @pytest.mark.parametrize(("heartbeat", "woken"), [(COALESCE_NS // 2, COALESCE_NS // 2), (2 * COALESCE_NS, 0)])
@@ -34,7 +34,9 @@ def test_quorum_check_is_coalesced_with_a_nearby_heartbeat(heartbeat: int, woken
 def test_stalled_follower_gets_one_grace_period(role: Role, waits: bool) -> None:
     clock = SimpleNamespace(at=1_000, now=lambda: clock.at)
     replica = SimpleNamespace(deadline=lambda: 100, raft=SimpleNamespace(role=role), watchers=NOTHING)
-    timers = ReplicaTimers(SimpleNamespace(clock=clock), None, replica, NOTHING, NOTHING, on_deadline=print)
+    timers = ReplicaTimers(
+        SimpleNamespace(clock=clock), None, replica, NOTHING, NOTHING, on_deadline=print, on_missed=print
+    )
     assert timers.replica_deadline() == 100
 
     for _ in range(2):

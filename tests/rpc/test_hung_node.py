@@ -20,7 +20,7 @@ from huton.backend.remote import open as remote_open
 from huton.config import make_directory_config
 from huton.rpc import shared_directory
 from huton.rpc.shared_directory import LOG_FILE
-from huton.server.shared_watchdog import HANG_TIMEOUT_S, RECOVERY_S, Silence, _find_storage_waits
+from huton.server.shared_watchdog import HANG_TIMEOUT_S, INTERVAL_S, RECOVERY_S, Silence, _find_storage_waits
 from huton.system.process_usage import Activity, read_activity
 from tests.rpc.test_handover import open_directory
 from tests.rpc.test_shared import owner_pid
@@ -104,6 +104,7 @@ shared_directory.NODE_PROCESS_CODE = (
 if pathlib.Path({directory!r}, "no fork").exists():
     shared_process.can_fork_safely = lambda: False
 shared_watchdog.HANG_TIMEOUT_S = {timeout}
+shared_watchdog.INTERVAL_S = 1.0
 if sys.argv[1] == "agent":
     from huton.config import Config
     config = Config(name="a", data_dir=sys.argv[2], bind="127.0.0.1:0", expect=1, shared=True)
@@ -308,23 +309,23 @@ def test_looking_for_a_deadlock_keeps_no_variable_alive() -> None:
 
 def checks_until_hung(silence: Silence, state: str | None = None, cpu_share: float = 0) -> int | None:
     for number in range(1, 1000):
-        if silence.extend(state and Activity(state, number * cpu_share)):
+        if silence.extend(state and Activity(state, number * INTERVAL_S * cpu_share)):
             return number
     return None
 
 
 @pytest.mark.parametrize(
     ("state", "cpu_share", "checks"),
-    [(None, 0, 30), ("waiting", 0, 30), ("running", 2, 31), ("running", 1 / 8, 241), ("held", 0, None)],
+    [(None, 0, 10), ("waiting", 0, 10), ("running", 2, 11), ("running", 1 / 8, 81), ("held", 0, None)],
 )
 def test_only_time_in_which_the_node_could_run_counts(state: str | None, cpu_share: float, checks: int | None) -> None:
     assert checks_until_hung(Silence(HANG_TIMEOUT_S), state, cpu_share) == checks
 
 
-@pytest.mark.parametrize(("heartbeats", "checks"), [(1, 60), (int(RECOVERY_S), 30)])
+@pytest.mark.parametrize(("heartbeats", "checks"), [(1, 20), (int(RECOVERY_S / INTERVAL_S), 10)])
 def test_a_heartbeat_ends_the_silence_and_many_restore_the_timeout(heartbeats: int, checks: int) -> None:
     silence = Silence(2 * HANG_TIMEOUT_S)
-    assert not any(silence.extend(None) for _ in range(59))
+    assert not any(silence.extend(None) for _ in range(19))
 
     for _ in range(heartbeats):
         silence.end()

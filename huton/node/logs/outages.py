@@ -9,6 +9,7 @@ from typing import Final, NoReturn
 import attrs
 
 from huton.eventloop.env import Clock
+from huton.eventloop.ticker import sleep_aligned
 from huton.raft import Raft
 from huton.raft.types import NodeId
 from huton.wire import member_name
@@ -55,7 +56,7 @@ class OutageLogger:
     async def run(self) -> NoReturn:
         """Check the members every ``CHECK_INTERVAL_NS``."""
         while True:
-            await self._clock.sleep_until(self._clock.now() + CHECK_INTERVAL_NS)
+            await sleep_aligned(self._clock, CHECK_INTERVAL_NS)
             peers = self._raft.other_voters if self._voters_only else self._raft.peers
             down = [peer for peer in peers if self._is_down(peer)]
             self.check(self._clock.now(), peers, down, has_leader=self._raft.leader is not None)

@@ -15,6 +15,7 @@ from huton.base.address import Address, is_address, parse_address
 from huton.config import ANY_HOST, NO_ADDRESS, Config, DirectoryConfig, Tls
 from huton.errors import AddressUnavailable, ConfigError
 from huton.eventloop.env import Env, Network
+from huton.eventloop.ticker import sleep_aligned
 from huton.node.transport.names import SEARCH_INTERVAL_NS, resolve_all
 from huton.system.tcp import gethostname, is_missing_address
 
@@ -81,7 +82,7 @@ async def watch_address(config: Config, env: Env, advertised: Address) -> None:
         return
     was_lost = False
     while True:
-        await env.clock.sleep_until(env.clock.now() + ADDRESS_CHECK_INTERVAL_NS)
+        await sleep_aligned(env.clock, ADDRESS_CHECK_INTERVAL_NS)
         is_lost = not _is_local(env.network, advertised)
         if is_lost and was_lost and (found := await _own_addresses(config, env.network, "")):
             change = f"this machine's address has changed from {advertised.host} to {found[0].host}"
