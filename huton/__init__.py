@@ -113,6 +113,7 @@ if TYPE_CHECKING:
     from huton.errors import OutdatedCopy as OutdatedCopy
     from huton.errors import Overloaded as Overloaded
     from huton.errors import PermissionDenied as PermissionDenied
+    from huton.errors import ReadOnly as ReadOnly
     from huton.errors import RemoteError as RemoteError
     from huton.errors import RequestError as RequestError
     from huton.errors import RunsElsewhere as RunsElsewhere
@@ -213,6 +214,7 @@ _HOMES = {
     "QueueCounts": "huton.kv.queues.reads",
     "RankingView": "huton.api.collections.views_and_transactions",
     "RateLimitResult": "huton.api.rate_limits",
+    "ReadOnly": "huton.errors",
     "RemoteError": "huton.errors",
     "RequestError": "huton.errors",
     "RunsElsewhere": "huton.errors",

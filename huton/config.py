@@ -540,9 +540,17 @@ class Config:
             raise ConfigError(f"backup_dir: expected a directory outside the data directory, got {self.backup_dir}")
 
 
-class Settings(TypedDict, total=False):
-    """The keyword arguments of ``open``. Each has the same meaning as in ``Config``."""
+WRITER_SETTINGS: Final = (
+    *("bind", "peers", "join", "autopilot", "cluster_id", "take_over"),
+    *("http", "resp", "restore", "backup_dir", "backup_url"),
+)
+"""The settings that ``read_only=True`` refuses, because ignoring them would mislead the caller."""
 
+
+class Settings(TypedDict, total=False):
+    """The keyword arguments of ``open``. Except for ``read_only``, each has the same meaning as in ``Config``."""
+
+    read_only: bool
     name: str | None
     bind: str | Address | None
     advertise: str | Address | None
@@ -597,9 +605,11 @@ class DirectoryConfig(Config):
 
     Attributes:
         given: the names of the settings that the caller passed.
+        read_only: see ``open``.
     """
 
     given: tuple[str, ...] = attrs.field(converter=tuple[str, ...])
+    read_only: bool = False
 
     @property
     def listens(self) -> bool:
@@ -646,6 +656,13 @@ def make_directory_config(path: str | os.PathLike[str], settings: Mapping[str, o
     # Any: ``Config`` checks the types.
     given: dict[str, Any] = {setting: value for setting, value in settings.items() if value is not None}
     defaults: dict[str, Any] = {"name": DEFAULT_NAME, "bind": NO_ADDRESS, "shared": True}
+    defaults["read_only"] = read_only = given.pop("read_only", False)
+    if not isinstance(read_only, bool):
+        raise ConfigError(f"read_only: expected True or False, got {type(read_only).__name__}")
+    if read_only:
+        given.pop("shared", None)
+        if refused := [setting for setting in WRITER_SETTINGS if given.get(setting)]:
+            raise ConfigError(f"{refused[0]}, read_only: a read-only program starts no node: set only one of them")
     if given.get("autopilot"):
         if "peers" in given:
             given["peers"] = peers = _convert_peers(given["peers"])

@@ -11,6 +11,7 @@ HutonError
         StorageFull         a disk or quota is full; nothing was written: free some space
         NotUpgraded         a member's version does not support the request: upgrade the remaining members
         PermissionDenied    the client's credential does not allow the request; nothing was written
+            ReadOnly        the directory is open for reading only; nothing was written
         AdminRequestRefused  a membership or leadership change was refused (older name: OrderRefused)
         ViewExpired         a view was open for too long: open a new one
         MessagesLost        a subscription has missed messages: read the current state, and subscribe again
@@ -80,6 +81,7 @@ __all__ = [
     "OutdatedCopy",
     "Overloaded",
     "PermissionDenied",
+    "ReadOnly",
     "RemoteError",
     "RequestError",
     "RunsElsewhere",
@@ -155,6 +157,10 @@ class NotUpgraded(RequestError):
 
 class PermissionDenied(RequestError):
     """The role or the buckets of the client's credential do not allow the request. Nothing was written."""
+
+
+class ReadOnly(PermissionDenied):
+    """The program passed ``read_only=True``, or may not write to the data directory. Nothing was written."""
 
 
 class OrderRefused(RequestError):

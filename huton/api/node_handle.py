@@ -18,7 +18,7 @@ class NodeHandle:
         cluster_id: the receiver refuses any other cluster, because an address or path can mean something else there.
         request_timeout: see ``Config``.
         directory: the absolute path of a shared data directory; None if the receiver connects to ``addresses``.
-        limits: the values of the settings in ``LIMITS`` with which the shared directory was opened.
+        limits: the values of the settings in ``LIMITS`` with which the shared directory was opened, and ``read_only``.
         addresses: the peer addresses of the members.
         needs_token, needs_tls: which credentials the receiver must take from its environment.
     """

@@ -45,7 +45,7 @@ from huton.rpc.shared_config import describe_settings
 if TYPE_CHECKING:
     from huton.backend.remote.backend import RpcBackend
 
-__all__ = ["connect", "make_client_config", "open", "open_node", "open_or_connect"]
+__all__ = ["connect", "make_client_config", "open", "open_node", "open_or_connect", "open_shared_backend"]
 
 log: Final = logging.getLogger("huton.node")
 
@@ -80,13 +80,17 @@ async def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> As
     The last program's ``close`` returns when the background process has exited, so you can then copy the directory. If
     that program is killed, the process exits 5 seconds later.
 
+    With ``read_only=True``, the directory must exist, and may be on a read-only file system. huton then starts no
+    process and changes no file, and writes raise ``ReadOnly``. So do the writes of any program that lacks write access
+    to the directory.
+
     If the directory is deleted, moved or replaced while it is open, the node stops, and calls raise ``StorageError``. A
-    write in flight raises ``OutcomeUnknown``, and reads can return the old data for a quarter of a second. Call
+    write in flight raises ``OutcomeUnknown``, and reads can return the old data for up to a second. Call
     ``open`` again to use what is at the path now. huton does not notice files that are overwritten in place.
 
     Args:
         path: the data directory.
-        settings: any other attributes of ``Config``. ``shared=False`` runs the node in this process instead.
+        settings: ``read_only``, and any other attributes of ``Config``. ``shared=False`` runs the node in this process.
 
     Raises:
         ConfigError: a setting is invalid; or the directory contains other files but no database; or its node has
@@ -165,19 +169,20 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
     check_config(config)
     process = simulated_process.get()
     if process is not None:
+        if _is_read_only(config):
+            raise ConfigError("read_only: a simulated cluster has no files to read: omit this setting")
         simulated = process.join(config)
         async with simulated.run([]):
             yield Node(simulated)
         return
     if config.shared:
-        from huton.backend.remote.open import open_shared
-
-        async with open_shared(config) as shared:
+        async with open_shared_backend(config) as shared:
             if shared.name != config.name and not (isinstance(config, DirectoryConfig) and config.adopts_name):
                 raise ConfigError(
                     f"name: {config.data_dir} belongs to the node {shared.name!r}, not to {config.name!r}"
                 )
-            await _warn_on_different_settings(config, shared)
+            if not _is_read_only(config):
+                await _warn_on_different_settings(config, shared)
             allow_pickling(shared, config)
             yield Node(shared)
         return
@@ -185,6 +190,21 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
 
     async with open_embedded(config, env) as node:
         yield node
+
+
+def open_shared_backend(config: Config) -> AbstractAsyncContextManager[RpcBackend]:
+    """Connect to the shared data directory of *config* for the duration of a block."""
+    if _is_read_only(config):
+        from huton.backend.remote.read_only import open_read_only
+
+        return open_read_only(config, Node)
+    from huton.backend.remote.open import open_shared
+
+    return open_shared(config)
+
+
+def _is_read_only(config: Config) -> bool:
+    return isinstance(config, DirectoryConfig) and config.read_only
 
 
 async def _warn_on_different_settings(config: Config, shared: RpcBackend) -> None:

@@ -30,7 +30,7 @@ from huton.api.transactions import Transaction
 from huton.api.views import View
 from huton.api.watch import Watch
 from huton.backend.interface import NodeBackend
-from huton.config import NO_ADDRESS, Config
+from huton.config import NO_ADDRESS, Config, DirectoryConfig
 from huton.errors import NoLeader
 from huton.rpc.client_config import ClientConfig
 
@@ -118,6 +118,8 @@ def _make_handle(backend: NodeBackend, config: Config | ClientConfig) -> NodeHan
         addresses, needs_token = (*map(str, config.addresses), *addresses), config.token is not None
     elif config.shared:
         limits = tuple((name, getattr(config, name)) for name in LIMITS)
+        if isinstance(config, DirectoryConfig) and config.read_only:
+            limits += (("read_only", True),)
         return NodeHandle(cluster_id, timeout_s, directory=str(config.data_dir), limits=limits)
     else:
         if config.autopilot:  # The receiver may outlive all current members.

@@ -29,6 +29,8 @@ def check_directory(config: DirectoryConfig) -> None:
             f"expected cluster {config.cluster_id} in {path}, but found no data directory there. Only processes on "
             "the same machine can use a shared node: send a node from connect() to other machines"
         )
+    if config.read_only:
+        return
     # Autopilot chooses a name, unless the name must match a certificate or a list.
     needs_name = config.adopts_name and not (config.autopilot and not {"tls", "allow_members"} & set(config.given))
     if needs_name and (config.join or config.cluster_id or (config.expect or 1) > 1) and not is_data_directory(path):

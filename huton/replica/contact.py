@@ -29,11 +29,13 @@ class ContactTracker:
     Attributes:
         timeout_ns: how long the member still counts as in contact after the last message. This covers the longest wait
             for a silent leader plus one split vote, so an ordinary election does not interrupt contact.
+        is_always_in_contact: set for a sole member that only serves reads, and so never becomes the leader.
     """
 
     def __init__(self, raft: Raft) -> None:
         config = raft.config
         self.timeout_ns: Final = max(TIMEOUT_NS_MIN, 2 * config.silence_ns + 3 * config.election_timeout_ns)
+        self.is_always_in_contact = False
         self._raft = raft
         self._last_contact_at: int | None = None
         # The commit index at which the member was last behind its leader, and when it first knew that.
@@ -73,6 +75,8 @@ class ContactTracker:
         """Return how long ago the member last heard from its cluster, or None if it has heard nothing since startup."""
         raft = self._raft
         if raft.role is LEADER and raft.quorums == ((raft.config.id,),):
+            return 0
+        if self.is_always_in_contact:
             return 0
         contact_at = self._latest_contact()
         return None if contact_at is None else now - contact_at

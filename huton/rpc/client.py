@@ -11,7 +11,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from huton.errors import FrameError, HutonError, NoLeader
+from huton.errors import FrameError, HutonError, NoLeader, ReadOnly
 from huton.eventloop.env import Clock
 from huton.eventloop.thread_guard import DirectoryGone, ThreadGuard
 from huton.eventloop.wakeup import TaskWaiter, Wakeup
@@ -73,12 +73,14 @@ class RpcClient(ABC):
         welcome: the node's latest welcome message.
         guard: rejects calls from outside the event loop that created the client.
         check_directory: raises ``DirectoryGone`` if the node's shared data directory is gone. Thread-safe.
+        write_refusal: why this client may not write; empty if it may.
     """
 
     def __init__(self, clock: Clock, timeout_s: float) -> None:
         self.calls: Final = PendingCalls(round((timeout_s + GRACE_S) * 1e9))
         self.guard: Final = ThreadGuard()
         self.check_directory: Callable[[], None] = lambda: None
+        self.write_refusal = ""
         self.welcome: ClientWelcome
         self.timeout_s: Final = timeout_s
         self._clock = clock
@@ -138,6 +140,12 @@ class RpcClient(ABC):
 
     # ------------------------------------------------------------------ calls
 
+    def check_writable(self) -> None:
+        """Raise ``ReadOnly`` if this client may not write."""
+        if self.write_refusal:
+            self.guard.check_usable()
+            raise ReadOnly(f"{self.write_refusal}; nothing was written")
+
     async def write(self, command: bytes, min_version: int = 1) -> bytes:
         """Execute *command* exactly once, and return its result.
 
@@ -148,6 +156,7 @@ class RpcClient(ABC):
         Raises:
             RequestError: the write failed or its outcome is unknown. The subclass gives the reason.
         """
+        self.check_writable()
         return await self._call(partial(self.calls.write, self._clock.now(), command), min_version)
 
     async def query(self, query: bytes, min_version: int = 1, *, since: int | None = None) -> bytes:

@@ -21,6 +21,8 @@ def launch_if_absent(path: str | os.PathLike[str], settings: Mapping[str, object
         return
     with suppress(HutonError, OSError):
         config = make_directory_config(path, settings)
+        if config.read_only:
+            return
         directory = SharedDirectory(config.data_dir)
         if config.shared and not directory.is_agent_owned and not (directory.path / SOCKET_FILE).exists():
             check_directory(config)

@@ -41,7 +41,7 @@ from huton.system import local_sockets
 from huton.system.child_reaper import reap_launched, reap_peer
 from huton.system.files import open_file, pwrite
 from huton.system.lock_files import open_locked
-from huton.system.permissions import private_runtime_directory, set_mode
+from huton.system.permissions import is_write_protected, private_runtime_directory, set_mode
 from huton.system.processes import DAEMONIZE_CODE, Process, find_python, handle_of, open_log
 
 __all__ = [
@@ -154,7 +154,8 @@ class SharedDirectory:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
             lock_fd = self.try_lock()
         except OSError as error:
-            raise StorageError(f"{error.filename or self.path}: {error.strerror or error}") from error
+            advice = "; to only read the directory, pass read_only=True" if is_write_protected(self.path) else ""
+            raise StorageError(f"{error.filename or self.path}: {error.strerror or error}{advice}") from error
         if lock_fd is None:
             return  # A standby exists, or another client is starting one.
         try:

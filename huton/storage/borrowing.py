@@ -1,8 +1,9 @@
-"""Let the ``huton`` command borrow a closed data directory until a program wants it.
+"""Let the ``huton`` command or read-only programs borrow a closed data directory until a program wants it.
 
 Two locks on existing files carry the signals, so nothing goes stale:
 
-    DIR/log/     locked by the borrower, from before it locks the directory until after it has unlocked it
+    DIR/log/     locked by the borrower, from before it locks the directory until after it has unlocked it.
+                 Read-only programs share both locks
     DIR/format   locked (shared) by each program that waits for the borrower. The borrower polls this lock
 """
 
@@ -10,14 +11,24 @@ from __future__ import annotations
 
 import os
 import time  # noqa: TID251  # runs before a node exists
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from huton.errors import StorageError
 from huton.storage.markers import FORMAT_FILE
 from huton.system.locks import lock_path, open_lock, try_lock, unlock
 
-__all__ = ["LOG_DIRECTORY", "adopt_loan", "borrow", "is_loan_current", "is_wanted", "lock_directory"]
+__all__ = [
+    "LOG_DIRECTORY",
+    "adopt_loan",
+    "borrow",
+    "borrow_for_reading",
+    "is_loan_current",
+    "is_wanted",
+    "lock_directory",
+]
 
 LOG_DIRECTORY: Final = "log"
 
@@ -36,10 +47,32 @@ def borrow(path: Path) -> int | None:
         OSError: a disk or permission error.
     """
     loan = open_lock(path, LOG_DIRECTORY)
-    if try_lock(loan) and not is_wanted(path) and not _is_locked(path, "", shared=True):
+    is_locked = try_lock(loan)
+    if not is_locked and not _is_locked(path, LOG_DIRECTORY, shared=True):
+        with _requesting(path):  # Read-only programs have the directory. Another command may get it first.
+            _wait_until(lambda: not _has_readers(path))
+            is_locked = try_lock(loan)
+    if is_locked and not is_wanted(path) and not _is_locked(path, "", shared=True):
         return loan
     os.close(loan)
     return None
+
+
+def borrow_for_reading(path: Path) -> int | None:
+    """Like ``borrow``, but share the directory with other readers. Raise ``StorageError`` if it is unreadable."""
+    try:
+        loan = open_lock(path, LOG_DIRECTORY)
+    except OSError as error:
+        raise StorageError(f"{error.filename}: {error.strerror or error}") from error
+    # In this order, because ``is_wanted`` would look like a request to the ``huton`` command.
+    if try_lock(loan, shared=True) and not is_wanted(path) and not _is_locked(path, "", shared=True):
+        return loan
+    os.close(loan)
+    return None
+
+
+def _has_readers(path: Path) -> bool:
+    return _is_locked(path, LOG_DIRECTORY, shared=False) and not _is_locked(path, LOG_DIRECTORY, shared=True)
 
 
 def adopt_loan(path: Path) -> None:
@@ -67,11 +100,18 @@ def lock_directory(path: Path, fd: int) -> bool:
         return True
     if path in _borrowed_here or not (path / FORMAT_FILE).exists():
         return False
+    with _requesting(path):
+        _wait_until(lambda: not _is_locked(path, LOG_DIRECTORY, shared=False))
+        return try_lock(fd)
+
+
+@contextmanager
+def _requesting(path: Path) -> Iterator[None]:
+    """Ask the borrowers of *path* to return it, and keep new ones away, during the block."""
     request = open_lock(path, FORMAT_FILE)
     try:
         _wait_until(lambda: try_lock(request, shared=True))
-        _wait_until(lambda: not _is_locked(path, LOG_DIRECTORY, shared=True))
-        return try_lock(fd)
+        yield
     finally:
         unlock(request)  # A child that was forked meanwhile has the file open too.
         os.close(request)

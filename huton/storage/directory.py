@@ -35,7 +35,7 @@ from huton.storage.markers import FORMAT_FILE, REPLACEMENT_DIRECTORY, TEMP_FORMA
 from huton.storage.permissions import inherit_access, inherit_access_recursively
 from huton.system import files
 from huton.system.fsync import sync_directory, sync_file
-from huton.system.locks import open_lock, unlock
+from huton.system.locks import open_lock, try_lock, unlock
 
 __all__ = [
     "JOURNAL_FILE",
@@ -69,6 +69,7 @@ class DataDirectory:
     Args:
         path: the directory. If missing, it is created with its parents, readable only by its owner.
         populate: creates and syncs ``log/`` and ``state.0/`` in a new directory.
+        is_read_only: whether to change nothing, and to share the lock with other readers.
 
     Raises:
         DirectoryLocked: this or another process already has the directory open.
@@ -81,15 +82,20 @@ class DataDirectory:
         version: the data version in the format file.
     """
 
-    def __init__(self, path: Path, populate: Callable[[], None]) -> None:
+    def __init__(self, path: Path, populate: Callable[[], None], *, is_read_only: bool = False) -> None:
         self.path = path
+        self.is_read_only = is_read_only
         self.version = 1
         self._fd = -1
         release_in_children(self)
-        _make_directories(path)
+        if not is_read_only:
+            _make_directories(path)
         self._fd = open_lock(path)
         try:
             self._lock()
+            if is_read_only:
+                self._check_readable()
+                return
             _finish_replacement(path)
             self._inherit_access()
             if not self._is_complete():
@@ -146,11 +152,15 @@ class DataDirectory:
             self._fd = -1
 
     def _lock(self) -> None:
-        if not lock_directory(self.path, self._fd):
+        if not (try_lock(self._fd, shared=True) if self.is_read_only else lock_directory(self.path, self._fd)):
             raise DirectoryLocked(
                 f"{self.path}: this data directory is in use by another process, or by another node in this "
                 f"process. {MULTIPROCESS_HINT}"
             )
+
+    def _check_readable(self) -> None:
+        if (self.path / REPLACEMENT_DIRECTORY).exists() or not self._is_complete():
+            raise StorageError(f"{self.path} is incomplete: copy all its files, or open it once without read_only")
 
     def _inherit_access(self) -> None:
         """Copy the data directory's owner and permissions to its files, including those from older releases."""

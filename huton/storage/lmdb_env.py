@@ -62,13 +62,17 @@ class LmdbEnvironment:
         readahead: whether the operating system should read ahead.
         headroom_bytes: extra address space that is not reported as free. It allows for fragmentation, because large
             values need contiguous pages.
+        is_read_only: whether to write no file, not even LMDB's lock file. The caller must keep writers away.
 
     Attributes:
         page_bytes: the environment's page size, which is that of the system that created it.
         is_open: false after ``close``, and in a forked child.
     """
 
-    def __init__(self, path: Path, map_size_bytes: int, *, readahead: bool, headroom_bytes: int = 0) -> None:
+    def __init__(
+        self, path: Path, map_size_bytes: int, *, readahead: bool, headroom_bytes: int = 0, is_read_only: bool = False
+    ) -> None:
+        self.is_read_only: Final = is_read_only
         self.path = path
         self._map_size_bytes = map_size_bytes
         self._closed = False
@@ -77,11 +81,12 @@ class LmdbEnvironment:
         file = path / DATA_FILE
         if not file.exists() or file.stat().st_size == 0:
             raise CorruptRecord(f"{file} is missing or empty")  # LMDB would silently create a new, empty database.
-        _rewrite_meta_pages(file)
+        if not is_read_only:
+            _rewrite_meta_pages(file)
         self._map_bytes_max = map_size_bytes + headroom_bytes
         file_bytes = file.stat().st_size
-        map_bytes = initial_map_bytes(file_bytes, self._map_bytes_max)
-        self.lmdb = _open(path, map_bytes, readahead)
+        map_bytes = file_bytes if is_read_only else initial_map_bytes(file_bytes, self._map_bytes_max)
+        self.lmdb = _open(path, map_bytes, readahead, is_read_only=is_read_only)
         # Accessing a mapped page beyond the end of a truncated file crashes the process.
         self.page_bytes: Final[int] = self.lmdb.stat()["psize"]
         size = (self.lmdb.info()["last_pgno"] + 1) * self.page_bytes
@@ -95,7 +100,7 @@ class LmdbEnvironment:
             self.lmdb.close()
             raise
         self._growing: GrowingMap | None = None
-        if map_bytes < self._map_bytes_max or MAP_EXTENDS_FILE:
+        if (map_bytes < self._map_bytes_max or MAP_EXTENDS_FILE) and not is_read_only:
             margin = STATE_MARGIN if headroom_bytes else LOG_MARGIN
             self._growing = GrowingMap(self.lmdb, file, self._map_bytes_max, margin)
             self.lmdb = cast("lmdb.Environment", self._growing)
@@ -113,6 +118,8 @@ class LmdbEnvironment:
 
         Those calls would otherwise use the parent process's slots in LMDB's table of readers.
         """
+        if self.is_read_only and not self._is_inherited:
+            self.lmdb.close()  # It has no such table, and the child could not open it a second time.
         self._is_inherited = True
         self._growing = None
         self._close_file()
@@ -301,7 +308,7 @@ def _translate_error(error: lmdb.Error, path: Path) -> Exception:
     return OSError(cause.errno, f"{cause.strerror} ({error})", str(path))
 
 
-def _open(path: Path, map_size_bytes: int, readahead: bool) -> lmdb.Environment:
+def _open(path: Path, map_size_bytes: int, readahead: bool, *, is_read_only: bool = False) -> lmdb.Environment:
     try:
         environment = lmdb.open(
             os.fsencode(path),  # The lmdb package requires a str path to be valid UTF-8, but file names need not be.
@@ -312,7 +319,8 @@ def _open(path: Path, map_size_bytes: int, readahead: bool) -> lmdb.Environment:
             sync=True,
             metasync=True,
             writemap=False,
-            lock=True,
+            readonly=is_read_only,
+            lock=not is_read_only,
             meminit=True,
             readahead=readahead,
             max_readers=READERS_MAX,
@@ -328,5 +336,6 @@ def _open(path: Path, map_size_bytes: int, readahead: bool) -> lmdb.Environment:
             )
             raise OSError(errno.ENOMEM, message, str(path)) from error
         raise translated from error
-    inherit_access_recursively(path)  # LMDB may have just created files, which need the directory's permissions.
+    if not is_read_only:
+        inherit_access_recursively(path)  # LMDB may have just created files, which need the directory's permissions.
     return environment

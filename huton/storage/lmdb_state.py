@@ -61,10 +61,12 @@ class LmdbState:
         pinned_records: the open ``PinnedRecords``. Any thread may add or remove one.
     """
 
-    def __init__(self, path: Path, generation: int, map_size_bytes: int) -> None:
+    def __init__(self, path: Path, generation: int, map_size_bytes: int, *, is_read_only: bool = False) -> None:
         self.generation = generation
         headroom = map_size_bytes // HEADROOM_DIVISOR
-        self.environment = LmdbEnvironment(path, map_size_bytes, readahead=False, headroom_bytes=headroom)
+        self.environment = LmdbEnvironment(
+            path, map_size_bytes, readahead=False, headroom_bytes=headroom, is_read_only=is_read_only
+        )
         self.reader = LmdbStateReader(self.environment, generation)
         self.checkpoint: Snapshot
         self.pinned_records: set[PinnedRecords] = set()
@@ -210,13 +212,15 @@ def open_state(
     map_size_bytes: int,
     salt: int,
     check: Callable[[LmdbEnvironment, int], None] = lambda environment, salt: None,
+    *,
+    is_read_only: bool = False,
 ) -> LmdbState:
     """Open the state in the directory *path*, run *check* on it, and load its checkpoint metadata.
 
     Raises:
         CorruptRecord: the state is corrupt or belongs to another cluster. The environment is closed again.
     """
-    state = LmdbState(path, generation, map_size_bytes)
+    state = LmdbState(path, generation, map_size_bytes, is_read_only=is_read_only)
     try:
         check(state.environment, salt)
         state.load(salt)

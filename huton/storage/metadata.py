@@ -35,15 +35,15 @@ class NodeMetadata:
         self.generation = 0
         self.salt: int
 
-    def load(self, transaction: lmdb.Transaction[bytes], name: str, path: Path) -> None:
-        """Load the metadata and check that the directory *path* belongs to the node *name*.
+    def load(self, transaction: lmdb.Transaction[bytes], name: str | None, path: Path) -> None:
+        """Load the metadata and check that the directory *path* belongs to the node *name*, if one is given.
 
         Raises:
             CorruptRecord: a record is missing or corrupt.
             WrongIdentity: the directory belongs to another node.
         """
         self.identity = layout.decode_identity(require_record(transaction, layout.IDENTITY_KEY, "log: identity"))
-        if self.identity.name != name:
+        if name is not None and self.identity.name != name:
             error = WrongIdentity(f"{path} belongs to node {self.identity.name!r}, not {name!r}")
             error.stored_name = self.identity.name
             raise error

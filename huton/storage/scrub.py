@@ -56,7 +56,8 @@ def check_at_startup(environment: LmdbEnvironment, salt: int) -> None:
             key = min(max(key, layout.STATE_PREFIX), layout.STATE_STOP)
             list(islice(records.scan(key, layout.STATE_STOP, reverse=False), 2))
             list(islice(records.scan(layout.STATE_PREFIX, key, reverse=True), 2))
-        marker.unlink()
+        if not environment.is_read_only:
+            marker.unlink()
 
 
 def scrub_until(environment: LmdbEnvironment, salt: int, should_stop: Callable[[], bool], keys: KeyFilter) -> None:
@@ -100,6 +101,8 @@ def has_damage_mark(environment: LmdbEnvironment) -> bool:
 
 def mark_damage(environment: LmdbEnvironment, key: bytes) -> None:
     """Have the next start check the state around LMDB's *key*, so that the member repairs it before it serves."""
+    if environment.is_read_only:
+        return
     with suppress(OSError):
         (environment.path / CORRUPTION_MARKER_FILE).write_bytes(key)
         inherit_access(environment.path / CORRUPTION_MARKER_FILE)

@@ -12,7 +12,13 @@ from pathlib import Path
 
 from huton.errors import StorageError
 
-__all__ = ["inherit_from_parent", "other_readers", "private_runtime_directory", "set_mode"]
+__all__ = ["inherit_from_parent", "is_write_protected", "other_readers", "private_runtime_directory", "set_mode"]
+
+
+def is_write_protected(path: Path) -> bool:
+    """Return whether the directory *path* exists, but its permissions or its mount keep this process from writing."""
+    is_effective = os.access in os.supports_effective_ids
+    return os.path.isdir(path) and not os.access(path, os.W_OK, effective_ids=is_effective)  # noqa: PTH112  # never raises
 
 
 def other_readers(path: Path) -> str | None:

@@ -43,6 +43,7 @@ from huton.errors import (
     NotUpgraded,
     OutcomeUnknown,
     Overloaded,
+    ReadOnly,
     RequestError,
     StorageFull,
     ValueTooLarge,
@@ -233,7 +234,7 @@ class Computation:
             return await self._claim(started, follows_failure=failed is not None)
         except (StorageFull, ValueTooLarge) as error:
             await self._skip(error)
-        except (LockLost, Overloaded):
+        except (LockLost, Overloaded, ReadOnly):
             pass  # The caller computes a result only for itself.
         return None
 

@@ -26,6 +26,7 @@ from huton.rpc.mapped_reader import MappedReader
 from huton.rpc.shared_directory import AGENT_FILE, LOG_FILE, RELEASE_FILE, SharedDirectory
 from huton.rpc.thread_writes import ThreadWriter
 from huton.storage.markers import DirectoryIdentity
+from huton.system.permissions import is_write_protected
 
 __all__ = ["open_cluster", "open_shared", "release_directory", "run_backend"]
 
@@ -83,11 +84,13 @@ async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
     client = SharedNodeClient(dial, clock, config.request_timeout, directory.describe_owner)
     blocking_client = BlockingClient(connect, config.request_timeout, directory.describe_owner)
     client.check_directory = check_directory
+    if is_write_protected(directory.path):  # A read-only mount does not keep a program from using the socket.
+        client.write_refusal = f"this program has no write access to {directory.path}"
     with closing(identity):
         async with run_backend(client, blocking_client, mapped_reader) as backend:
             identity.remember(keep_open=True)
-            # An unpickled node knows only some of its sender's settings.
-            if not (isinstance(config, DirectoryConfig) and config.is_from_handle):
+            # An unpickled node knows only some of its sender's settings, and a reader could not start a node.
+            if not (isinstance(config, DirectoryConfig) and config.is_from_handle) and not client.write_refusal:
                 backend.start_soon(offer_deployment, backend, config, directory)
             yield backend
 

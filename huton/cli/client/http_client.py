@@ -14,6 +14,7 @@ import base64
 import http.client
 import ipaddress
 import json
+import re
 import ssl
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -57,6 +58,9 @@ PAGE_KEYS: Final = 1_000
 
 CHUNK_BYTES: Final = 1 << 17
 """Number of bytes read at a time when downloading a backup."""
+
+READING_TARGETS: Final = re.compile(r"/v1/verification\?.*|/v1/buckets/[^/]+/commands")
+"""A PUT of these targets need not write. A caller that sends writing commands calls ``check_writable`` itself."""
 
 RETRY_DELAY_S: Final = 0.2
 """Seconds to wait before retrying a request."""
@@ -274,6 +278,9 @@ class NodeClient:
         return (
             None if response.status == http.HTTPStatus.NOT_FOUND else self._parse_json(response, "elements", "cursor")
         )
+
+    def check_writable(self) -> None:
+        """Raise ``ReadOnly`` if this client is known to lack write access."""
 
     def run_commands(self, bucket: str, commands: Sequence[Sequence[bytes]]) -> dict[str, Any]:
         """Run Redis commands atomically, and return the response of ``/v1/buckets/{bucket}/commands``."""
@@ -570,6 +577,8 @@ class NodeClient:
 
     def _request_json(self, method: str, target: str, *fields: str) -> dict[str, Any] | None:
         """Like ``_get_json`` for any *method*, but return None for a "not found" reply."""
+        if method != "GET" and not READING_TARGETS.fullmatch(target):
+            self.check_writable()
         response = self._request(method, target)
         return None if response.status == http.HTTPStatus.NOT_FOUND else self._parse_json(response, *fields)
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from huton.cli.client.http_client import KeyValuePair, NodeClient, NotSent
-from huton.errors import NotUpgraded, StorageError
+from huton.errors import NotUpgraded, ReadOnly, StorageError
 from huton.rpc.shared_directory import (
     HTTP_PREFACE,
     SharedDirectory,
@@ -29,6 +29,7 @@ from huton.rpc.shared_directory import (
 from huton.storage.borrowing import LOG_DIRECTORY
 from huton.storage.markers import is_claimed
 from huton.system import IS_WINDOWS
+from huton.system.permissions import is_write_protected
 from huton.wire.frames import FrameReader
 from huton.wire.rpc import ClientHello, ClientKeepAlive, decode_client_frame
 
@@ -54,6 +55,10 @@ class LocalNodeClient(NodeClient):
     @property
     def target(self) -> str:
         return f"the node that has {self.path} open"
+
+    def check_writable(self) -> None:
+        if is_write_protected(self.path):
+            raise ReadOnly(f"this program has no write access to {self.path}; nothing was written")
 
     def open_http_socket(self) -> socket.socket:
         """Return a new connection on which the node expects HTTP requests, and grants them full rights.

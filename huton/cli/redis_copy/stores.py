@@ -235,6 +235,7 @@ class BucketStore(Store):
         return [Refused(reply["message"]) if isinstance(reply, dict) else reply for reply in replies]
 
     def write(self, commands: Sequence[Command]) -> list[Any]:
+        self._client.check_writable()
         try:
             return list(self._client.run_commands(self._bucket, commands)["replies"])
         except (InvalidRequest, CommandFailed) as error:

@@ -1,0 +1,157 @@
+"""``open(read_only=True)``: a client of the directory's node if one is running, and otherwise of a ``FileServer``."""
+
+from __future__ import annotations
+
+import threading  # noqa: TID251  # never simulated
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing, suppress
+from copy import copy
+from socket import socket  # noqa: TID251  # used only as a type
+from typing import Final
+from weakref import WeakValueDictionary
+
+import attrs
+import trio
+
+from huton.backend.local import LocalBackend
+from huton.backend.remote.backend import RpcBackend
+from huton.backend.remote.file_server import FileServer
+from huton.backend.remote.open import RELEASE_TIMEOUT_S, run_backend
+from huton.backend.server_context import NodeAdmin
+from huton.base.declined import DECLINED, Declined
+from huton.config import Config
+from huton.errors import DirectoryLocked, StorageError
+from huton.eventloop.thread_guard import DirectoryGone
+from huton.node.system import stream_from_socket, system_clock
+from huton.rpc.blocking_client import BlockingClient
+from huton.rpc.client import SharedNodeClient
+from huton.rpc.mapped_reader import MappedReader
+from huton.rpc.shared_directory import SharedDirectory
+from huton.storage.borrowing import borrow_for_reading
+from huton.storage.markers import IDENTIFYING_FILE, DirectoryIdentity
+from huton.system.forks import register_at_fork
+
+__all__ = ["open_read_only"]
+
+CONNECT_RETRY_S: Final = 0.02
+
+
+@attrs.define
+class _Database:
+    """The server that all clients of one database share, because LMDB can open it only once in a process."""
+
+    server: FileServer | None = None
+    clients: int = 0
+
+    @property
+    def is_served(self) -> bool:
+        return (server := self.server) is not None and server.is_running
+
+
+_databases: Final[WeakValueDictionary[tuple[int, int], _Database]] = WeakValueDictionary()
+_lock = threading.Lock()
+
+
+@asynccontextmanager
+async def open_read_only(config: Config, make_admin: Callable[[LocalBackend], NodeAdmin]) -> AsyncIterator[RpcBackend]:
+    """Read the data directory of *config*. Start no process, and write no file.
+
+    Raises:
+        StorageError: the directory holds no readable database.
+        DirectoryLocked: a node that this program cannot reach has the directory open.
+    """
+    directory, clock = SharedDirectory(config.data_dir), system_clock()
+    config, identity = attrs.evolve(config, data_dir=directory.path), DirectoryIdentity(directory.path)
+
+    def check_directory() -> None:
+        if loss := identity.describe_loss():
+            reader.close()
+            client.guard.close(loss)
+            raise DirectoryGone(loss)
+
+    def connect() -> socket | None:
+        check_directory()
+        with suppress(StorageError):  # Only a user who may write can use the socket.
+            if not database.is_served and (connection := directory.connect()) is not None:
+                return connection
+        with _lock:
+            if not database.is_served:
+                ended, database.server = database.server, None
+                if ended is not None and ended.error is not None:
+                    raise copy(ended.error)
+                if (loan := borrow_for_reading(directory.path)) is not None:
+                    database.server = FileServer(config, loan, make_admin)
+            return None if database.server is None else database.server.connect()
+
+    async def dial() -> trio.abc.Stream:
+        waited_s = 0.0
+        while (connection := connect()) is None:
+            waited_s += 0 if database.is_served else CONNECT_RETRY_S
+            if waited_s >= config.request_timeout:
+                raise DirectoryLocked(
+                    f"{directory.path} is open in a node that this program cannot reach: that node must run with "
+                    "shared=True, and this user needs access to its socket"
+                )
+            await trio.sleep(CONNECT_RETRY_S)
+        return stream_from_socket(trio.socket.from_stdlib_socket(connection))
+
+    client = SharedNodeClient(dial, clock, config.request_timeout, directory.describe_owner)
+    client.check_directory = check_directory
+    client.write_refusal = f"{directory.path} was opened with read_only=True"
+    blocking_client = BlockingClient(connect, config.request_timeout, directory.describe_owner)
+    async with _use_database(directory) as database:
+        reader = _Reader(directory, identity, database)
+        with closing(identity):
+            identity.remember(keep_open=True)
+            async with run_backend(client, blocking_client, reader) as backend:
+                yield backend
+
+
+@asynccontextmanager
+async def _use_database(directory: SharedDirectory) -> AsyncIterator[_Database]:
+    """Count a client during the block. The last client stops the server."""
+    try:
+        file = (directory.path / IDENTIFYING_FILE).stat()
+    except (FileNotFoundError, NotADirectoryError):
+        raise StorageError(f"{directory.path} is not a huton data directory, and read_only=True creates none") from None
+    except OSError as error:
+        raise StorageError(f"{error.filename}: {error.strerror or error}") from error
+    with _lock:
+        database = _databases.setdefault((file.st_dev, file.st_ino), _Database())
+        database.clients += 1
+    try:
+        yield database
+    finally:
+        with _lock:
+            database.clients -= 1
+            server = None if database.clients else database.server
+        if server is not None:
+            server.stop()
+            with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True):
+                while server.is_running:  # noqa: ASYNC110  # an exiting interpreter cannot start a thread to wait in
+                    await trio.sleep(CONNECT_RETRY_S)
+
+
+class _Reader(MappedReader):
+    """Makes direct reads from the ``FileServer`` while it runs, and otherwise from the files that a node publishes."""
+
+    def __init__(self, directory: SharedDirectory, identity: DirectoryIdentity, database: _Database) -> None:
+        super().__init__(directory.path, lambda: identity.describe_loss() is None)
+        self._database = database
+
+    def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> bytes | Declined | None:
+        server = self._database.server
+        value = DECLINED if server is None else server.try_get(bucket, key)
+        return super().try_get(bucket, key, min_revision) if value is DECLINED else value
+
+    def close(self) -> None:
+        self._database = _Database()
+        super().close()
+
+
+def _after_fork() -> None:
+    global _lock  # noqa: PLW0603  # a thread of the parent may have held it
+    _lock = threading.Lock()
+
+
+register_at_fork(after_in_child=_after_fork)
