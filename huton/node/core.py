@@ -51,7 +51,7 @@ from huton.node.transport.redis_ports import RedisPorts
 from huton.peers import Peers
 from huton.raft.effects import ChangeFinished, ConfigurationChanged, Removed, RoleChanged, SendSnapshot
 from huton.raft.types import DATA_VERSION, Configuration, Member, NodeId
-from huton.replica import StatesDiffer
+from huton.replica import DisputeChanged, StatesDiffer
 from huton.statemachine import StateReader
 from huton.storage.directory import PREVIOUS_DIRECTORY
 from huton.storage.interface import FreeSpace, LiveState, Storage
@@ -137,6 +137,7 @@ class NodeCore:
         self.event_log: Final = EventLog(env.clock)
         self.redis_ports: Final[RedisPorts] = RedisPorts(env.clock, lambda: (self.peers, self.transport))
         self._failed = False
+        self._dispute_lock = trio.Lock()
         # Why client requests are refused; None while they are accepted.
         self._refusal: str | None = None
         self._cross_thread_reader: Final = CrossThreadReader(self.guard, self._checked_state)
@@ -509,6 +510,7 @@ class NodeCore:
     async def _start_replica(self) -> None:
         """Recover the replica from disk and start it. The cluster info must already be durable."""
         replica = await recover_replica(self.config, self.env, self.me.id, self._storage)
+        replica.comparison.resume_dispute(self._storage.dispute)
         clock_store = self._clock_store = ClockStore(self.env, self._storage, replica)
         storage = cast("Storage", GuardedStorage(self._storage, self.guard, self.check_directory, clock_store.save))
         driver: ReplicaDriver = ReplicaDriver(
@@ -526,6 +528,7 @@ class NodeCore:
                 Removed: lambda effect: self._on_removed(driver, effect),
                 RoleChanged: self._on_role_changed,
                 StatesDiffer: lambda effect: self._on_states_differ(driver, effect),
+                DisputeChanged: lambda effect: self._on_dispute_changed(driver, effect),
             },
             reads_max=replica.config.requests_max,
         )
@@ -587,16 +590,20 @@ class NodeCore:
         if effect.is_outvoted:
             self._retire(driver, QUARANTINED)
             self._member_nursery.start_soon(self._quarantine, driver)
-        elif driver.replica.comparison.is_disputed:
-            self._member_nursery.start_soon(self._mark_disputed)
 
-    async def _mark_disputed(self) -> None:
-        """Protect the state from a snapshot. A member that has fallen behind can no longer show that it differs."""
+    def _on_dispute_changed(self, driver: ReplicaDriver, effect: DisputeChanged) -> None:
+        self.event_log.on_dispute_changed(effect)
+        self._member_nursery.start_soon(self._save_dispute, driver)
+
+    async def _save_dispute(self, driver: ReplicaDriver) -> None:
+        """Store the current rivals. These tasks can start in any order, so the effect's own list may be outdated."""
         try:
             with trio.CancelScope(shield=True):
-                await self.env.offload.run_sync(self._storage.mark_disputed)
+                async with self._dispute_lock:
+                    rivals = driver.replica.comparison.rivals
+                    await self.env.offload.run_sync(partial(self._storage.save_dispute, rivals))
         except OSError as error:
-            log.error("cannot mark this member's state as disputed, so a snapshot may delete it: %s", error)
+            log.error("cannot store whether this member's state is disputed, so a restart may forget it: %s", error)
 
     async def _quarantine(self, driver: ReplicaDriver) -> None:
         """Mark the state of the retired *driver*, so that no later start serves it. Then end this member's tasks."""

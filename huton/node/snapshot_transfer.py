@@ -295,27 +295,29 @@ class SnapshotTransfers:
             await self._env.offload.run_sync(source.close)
         return await self._driver.disk.read_snapshot(), 0
 
-    async def _send_chunks(self, stream: trio.abc.Stream, source: SnapshotReader, start_offset: int) -> None:
+    async def _send_chunks(
+        self, stream: trio.abc.Stream, source: SnapshotReader, start_offset: int, *, repairs: NodeId | None = None
+    ) -> None:
         for offset in range(start_offset, source.size, CHUNK_BYTES):
             data = await self._env.offload.run_sync(partial(source.read, offset, CHUNK_BYTES))
-            self._check_undisputed()
+            self._check_undisputed(repairs)
             with trio.fail_after(CHUNK_TIMEOUT_S):
                 await stream.send_all(encode_frame(FrameKind.CHUNK, data))
 
-    def _check_undisputed(self) -> None:
+    def _check_undisputed(self, repairs: NodeId | None = None) -> None:
         """Refuse to copy a state that may be wrong. The copy could give that state a majority."""
-        if self._driver.replica.comparison.is_disputed:
+        if not self._driver.replica.comparison.may_give_state(repairs):
             raise RemoteError("this member's state differs from another member's, and no majority confirms it")
 
     async def _serve_repair(self, stream: trio.abc.Stream, to: NodeId, request: SnapshotRequest) -> None:
         """Send the last checkpoint to the member *to*, whose state is corrupt or quarantined.
 
-        Decline if that member is unknown or cannot use the checkpoint, if another repair is being served, or if this
-        member's own state is disputed.
+        Decline if that member is unknown or cannot use the checkpoint, if another repair is being served, or if a
+        dispute forbids it.
         """
         replica = self._driver.replica
         is_usable = replica.knows_member(to) and request.format == SNAPSHOT_FORMAT
-        if self._serving_repair or not is_usable or not replica.offer_repair(request.index):
+        if self._serving_repair or not is_usable or not replica.offer_repair(request.index, to):
             await send_message(stream, SnapshotReply(False, SNAPSHOT_FORMAT))
             return
         self._serving_repair = True
@@ -326,7 +328,7 @@ class SnapshotTransfers:
                     "sending a snapshot at index %d to repair %s: %d bytes", source.snapshot.index, to, source.size
                 )
                 await send_message(stream, SnapshotHeader(source.snapshot, source.size, source.digest))
-                await self._send_chunks(stream, source, 0)
+                await self._send_chunks(stream, source, 0, repairs=to)
             finally:
                 with trio.CancelScope(shield=True):
                     await self._env.offload.run_sync(source.close)

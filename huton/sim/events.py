@@ -18,6 +18,7 @@ SITUATIONS: Final = {
     # ---- damaged data
     "record_damaged": "copies of a member's records were flipped, torn and misdirected",
     "state_repaired": "a copy of a member's state lost records and was repaired",
+    "disputed": "a member found that its state differs from another, and no majority had decided",
     # ---- duplicates in elections
     "vote_request_repeated": "a member received the same RequestVote again in that term",
     "vote_repeated": "a candidate that still lacked a quorum received the same vote again",

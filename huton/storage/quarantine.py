@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from huton.raft.types import Index
+import msgspec
+
+from huton.raft.types import Index, NodeId
 from huton.storage.permissions import inherit_access
 from huton.system import files
-from huton.system.fsync import sync_directory
+from huton.system.fsync import sync_directory, sync_file
 
-__all__ = ["QUARANTINE_DIRECTORY", "discard_state", "mark_disputed", "mark_quarantined", "read_quarantine"]
+__all__ = [
+    "QUARANTINE_DIRECTORY",
+    "discard_state",
+    "mark_quarantined",
+    "read_dispute",
+    "read_quarantine",
+    "save_dispute",
+]
 
 QUARANTINE_DIRECTORY: Final = "quarantine"
 
@@ -18,6 +28,7 @@ MARKER_PREFIX: Final = "differs-at-"
 """The marker's name ends with the index. The file is empty, so that it is atomic and fits on a full disk."""
 
 DISPUTED_MARKER: Final = "disputed"
+"""Lists the rivals in JSON. Release 0.5.0, a full disk or a crash can leave the file without that list."""
 
 
 def mark_quarantined(state: Path, index: Index) -> None:
@@ -25,9 +36,27 @@ def mark_quarantined(state: Path, index: Index) -> None:
     _mark(state, f"{MARKER_PREFIX}{index}")
 
 
-def mark_disputed(state: Path) -> None:
-    """Durably record that the state in the directory *state* has differed from another one, and may be correct."""
-    _mark(state, DISPUTED_MARKER)
+def save_dispute(state: Path, rivals: tuple[NodeId, ...]) -> None:
+    """Durably record the *rivals* that dispute the state in the directory *state*. Without any, remove the record."""
+    marker = state / DISPUTED_MARKER
+    if not rivals:
+        files.remove_file(marker)
+        sync_directory(state)
+    elif rivals != read_dispute(state):
+        _mark(state, DISPUTED_MARKER)
+        with suppress(OSError), marker.open("wb", buffering=0) as file:
+            file.write(msgspec.json.encode(rivals))
+            sync_file(file.fileno())
+
+
+def read_dispute(state: Path) -> tuple[NodeId, ...] | None:
+    """Return the rivals of ``save_dispute``, an empty tuple if they are unknown, or None if there is no dispute."""
+    try:
+        return msgspec.json.decode((state / DISPUTED_MARKER).read_bytes(), type=tuple[NodeId, ...])
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, msgspec.DecodeError):
+        return ()
 
 
 def _mark(state: Path, name: str) -> None:

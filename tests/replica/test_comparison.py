@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from huton.raft.events import ChangeMembers, DiskSpaceChanged, Timeout
+from huton.raft.events import ChangeMembers, DiskSpaceChanged, PeerUnreachable, Timeout
 from huton.raft.types import DATA_VERSION, Member, MemberRole
 from huton.replica import Replica
 from huton.replica.applier import HOLDER_KEY, AppliedState
@@ -194,3 +194,62 @@ def test_leader_without_reserve_starts_a_scan_only_for_a_copy(is_copy: bool) -> 
     run(cluster)
 
     assert len(asker.comparison.scans) == (3 if is_copy else 0)
+
+
+def run_without(cluster: Cluster, absent: str) -> None:
+    others = frozenset(cluster.names) - {absent}
+    for name in sorted(others):
+        cluster.step(name, PeerUnreachable(absent))
+    for _ in range(40):
+        cluster.tick()
+        cluster.deliver(others)
+
+
+@pytest.mark.parametrize("size", [1, 2, 3])
+def test_scan_ends_a_stored_dispute_among_equal_members_even_on_full_disks(size: int) -> None:
+    cluster = started(size)
+    for name in reversed(cluster.names):
+        cluster.step(name, DiskSpaceChanged(has_space=False, log_full=True))
+        run(cluster)
+    leader = cluster.nodes[cluster.leader()]
+    leader.comparison.resume_dispute(())
+    assert not leader.offer_repair(0)
+
+    run(cluster)
+
+    assert leader.offer_repair(0)
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_only_a_majority_of_originals_ends_a_dispute_with_an_absent_rival(is_copy: bool) -> None:
+    cluster = started(3)
+    rival, third = sorted(set(cluster.names) - {cluster.leader()})
+    leader = cluster.nodes[cluster.leader()]
+    leader.comparison.request_scan(cluster.now)
+    run(cluster)  # This scan shows equal states, but is older than the dispute.
+    leader.comparison.resume_dispute((rival,))
+    cluster.nodes[third].comparison.scans.clear()
+    cluster.nodes[third]._applied.is_copy = is_copy
+
+    run_without(cluster, rival)
+
+    assert leader.offer_repair(0, third) is not is_copy
+    assert leader.offer_repair(0, rival)
+    last_index = leader.raft.log.last_index
+    run_without(cluster, rival)
+    assert leader.raft.log.last_index == last_index, "the member keeps asking for scans"
+
+
+def test_dispute_ends_when_the_rival_is_removed() -> None:
+    cluster = started(2)
+    name = cluster.leader()
+    [rival], leader = set(cluster.names) - {name}, cluster.nodes[name]
+    commit(leader.overlay, {b"k": b"other"})
+    run(cluster, is_writing=True)
+    assert not leader.offer_repair(0, rival)
+
+    cluster.step(name, ChangeMembers(1, (), (rival,)))
+    cluster.deliver()
+    run_without(cluster, rival)
+
+    assert not leader.comparison.is_disputed

@@ -103,7 +103,7 @@ class Metrics:
         autopilot: autopilot's recent decisions; None if it is disabled, or this node has no cluster yet.
         failures_tolerated: as in ``NodeStatus``. Only on the leader does it count full and frozen voters as failed.
         agreed_index: the latest log index at which a majority of the voters confirmed the hash of this node's changes.
-        differing_members: the names of the connected members whose states differ from this node's.
+        differing_members: the members whose states differ from this node's, or did in a dispute that is still open.
         state_differences: how often this node has reported such a difference.
         quarantined: whether this node refuses requests while it replaces a state that differs from the majority's.
         other_cluster_addresses: the nodes of another cluster that this node's ``peers`` list, or that list this node.

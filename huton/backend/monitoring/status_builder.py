@@ -230,7 +230,10 @@ def _autopilot_status(core: NodeCore) -> AutopilotStatus | None:
 
 
 def _differing_members(core: NodeCore) -> tuple[str, ...]:
-    return () if core.driver is None else tuple(map(member_name, core.driver.replica.comparison.differing))
+    if core.driver is None:
+        return ()
+    comparison = core.driver.replica.comparison
+    return tuple(map(member_name, sorted({*comparison.differing, *comparison.rivals})))
 
 
 def _backup_status(core: NodeCore, state: StateReader) -> BackupStatus | None:

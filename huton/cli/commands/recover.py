@@ -116,7 +116,7 @@ def _recover(salvaged: Sequence[SalvagedDirectory], config: Config, *, take_over
     """
     from random import SystemRandom
 
-    from huton.node.recovery.force_new_cluster import force_new_cluster
+    from huton.node.recovery.force_new_cluster import force_new_cluster, is_disputed
 
     newest = salvaged[0]
     for candidate in salvaged:
@@ -129,6 +129,8 @@ def _recover(salvaged: Sequence[SalvagedDirectory], config: Config, *, take_over
         )
         for damage in candidate.losses:
             _echo(f"  corrupt: {damage}")
+        if is_disputed(candidate):
+            _echo("  disputed: its data differed from another member's, and may be wrong")
     objection = _check_quorum_lost(newest, config)
     if objection:
         exit_with_error(EXIT_UNAVAILABLE, escape_controls(objection))

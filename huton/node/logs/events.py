@@ -11,7 +11,7 @@ import attrs
 from huton.eventloop.env import Clock
 from huton.raft.effects import RoleChanged
 from huton.raft.types import LEADER, Configuration, Decision, DecisionKind, MemberRole, NodeId
-from huton.replica import StatesDiffer
+from huton.replica import DisputeChanged, StatesDiffer
 from huton.wire import member_name
 
 __all__ = ["EVENTS_MAX", "ClusterEvent", "EventLog", "describe_decision"]
@@ -142,6 +142,17 @@ class EventLog:
         if effect.is_outvoted:
             text += ", and a majority of the voters agrees on another state"
         log.error("%s", text)
+        self._record(text)
+
+    def on_dispute_changed(self, effect: DisputeChanged) -> None:
+        """Record and log that a dispute has begun, has outlived a restart, or has ended."""
+        if effect.rivals:
+            names = ", ".join(map(member_name, effect.rivals))
+            text = f"the state of this member is disputed by {names}"
+            log.error("%s. It withholds snapshots until a majority or an operator decides: run huton verify", text)
+        else:
+            text = "the state of this member is no longer disputed"
+            log.warning("%s", text)
         self._record(text)
 
     def on_peer_unreachable(self, peer: NodeId) -> None:

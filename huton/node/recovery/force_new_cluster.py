@@ -17,11 +17,19 @@ from huton.replica.applier import AppliedState
 from huton.storage.directory import state_directory
 from huton.storage.interface import ClusterInfo
 from huton.storage.lmdb import open_lmdb_storage
-from huton.storage.quarantine import read_quarantine
+from huton.storage.quarantine import read_dispute, read_quarantine
 from huton.storage.salvage import SalvagedDirectory
 from huton.system import files
 
-__all__ = ["close_all", "force_new_cluster", "is_quorum", "known_members", "local_member", "open_salvaged_directories"]
+__all__ = [
+    "close_all",
+    "force_new_cluster",
+    "is_disputed",
+    "is_quorum",
+    "known_members",
+    "local_member",
+    "open_salvaged_directories",
+]
 
 UNKNOWN_ADDRESS: Final = "localhost:0"
 """The placeholder for an unknown member address. The member announces its real address when it starts."""
@@ -89,6 +97,11 @@ def _last_addresses(salvaged: SalvagedDirectory) -> dict[NodeId, str]:
     members = salvaged.cluster_info.configuration.members + salvaged.last.configuration.members
     known = AddressBook.decode(salvaged.peers).members()
     return {member.id: member.address for member in members + known}
+
+
+def is_disputed(salvaged: SalvagedDirectory) -> bool:
+    """Return whether the state in *salvaged* differed from another member's, and no majority has judged it."""
+    return any(read_dispute(state) is not None for state in salvaged.directory.path.glob(state_directory("*")))
 
 
 def is_quorum(salvaged: SalvagedDirectory, members: Collection[NodeId]) -> bool:

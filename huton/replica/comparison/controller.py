@@ -2,6 +2,8 @@
 
 Each member judges only itself, and the leader has no special weight. A member is *outvoted* if a majority of the voters
 agree on another hash for the same index. It is *disputed* if a member differs from it, and no majority takes its side.
+That member is then its *rival*, even across restarts, until a majority confirms this member's state, a later scan shows
+that the two are equal, or the rival leaves the cluster.
 
 A state that came from a snapshot is a *copy*. It repeats any fault of its source, so it does not count towards these
 majorities until a scan of the whole state has confirmed it. A sole voter needs a learner on its side.
@@ -17,7 +19,7 @@ from huton.raft.quorum import vote_result
 from huton.raft.types import LEADER, NodeId
 from huton.replica.applier import AppliedState
 from huton.replica.comparison.scan import StateScan
-from huton.replica.driver_interface import Effect, ReplicaConfig, Send, StatesDiffer
+from huton.replica.driver_interface import DisputeChanged, Effect, ReplicaConfig, Send, StatesDiffer
 from huton.wire.comparison import COMPARISON_SINCE, ScanResult, StateReport
 
 __all__ = ["Comparison"]
@@ -45,7 +47,8 @@ class Comparison:
         agreed_index: the latest index at which a majority of the voters had the same hash as this member.
         differing: the connected members whose states differ from this member's.
         is_outvoted: once set, the driver must stop the replica and replace its state.
-        is_disputed: while set, the driver must not give the state to another member.
+        is_disputed: whether the state may be wrong, and must not spread; see ``may_give_state``.
+        rivals: the members with which a dispute is open, whether or not they are connected.
         is_copy_in_doubt: whether the state is a copy that the connected voters may still refute, or that differs.
         needs_checkpoint: set when a scan has judged a copy. The replica clears it, and stores the outcome.
         scans: the last finished scan of each member, including this one.
@@ -58,7 +61,14 @@ class Comparison:
         self.agreed_index = 0
         self.differing: tuple[NodeId, ...] = ()
         self.is_outvoted = self.is_disputed = False
+        self.rivals: tuple[NodeId, ...] = ()
         self.scans: dict[NodeId, ScanResult] = {}
+        # The rivals in the last ``DisputeChanged``, or None if the disk may say something else.
+        self._stored_rivals: tuple[NodeId, ...] | None = ()
+        # Whether the current report of a rival shows the difference.
+        self._is_contested = False
+        # A scan before this entry may predate the difference, so it settles nothing.
+        self._disputed_at = 0
         self._interval_ns = config.compare_interval_ns
         self._scan_interval_ns = config.scan_interval_ns
         self._me = raft.config.id
@@ -100,7 +110,7 @@ class Comparison:
         if self._scan is not None:
             self.due_at = now + SLICE_INTERVAL_NS
         else:
-            self.due_at = self._report_at if self._reachable or self._wants_scan else None
+            self.due_at = self._report_at if self._reachable or self._wants_scan or self.is_disputed else None
         return is_report_due and self._claim_scan()
 
     def _wake(self, now: int) -> None:
@@ -121,7 +131,8 @@ class Comparison:
         self._reports[sender], self._heard_at[sender] = report, now
         if report.scan is not None:
             self.scans[sender] = report.scan
-        if self.differing or self.is_copy or _differences(_hashes(self._own_report()), _hashes(report)):
+        is_open = self.is_disputed or self.is_copy
+        if is_open or self.differing or _differences(_hashes(self._own_report()), _hashes(report)):
             self._judge(now, out)
         if report.wants_scan and self._raft.role is LEADER:
             self._wake(now)
@@ -173,7 +184,7 @@ class Comparison:
             if covered[1] > self.agreed_index and self._has_majority(everyone, self._me, covered):
                 self.agreed_index = covered[1]
         first_differences: dict[NodeId, int] = {}
-        self.is_disputed = False
+        contesting: list[NodeId] = []
         for peer, hashes in everyone.items():
             differences = _differences(own, hashes)
             if not differences:
@@ -182,12 +193,15 @@ class Comparison:
             if any(self._has_majority(everyone, peer, covered) for covered in differences):
                 self.is_outvoted = self.is_disputed = True
             elif not any(self._has_majority(everyone, self._me, covered) for covered in differences):
-                self.is_disputed = True
+                contesting.append(peer)
+                self._disputed_at = max(self._disputed_at, *[index for _, index in differences])
         known, self.differing = self.differing, tuple(sorted(first_differences))
         if self.is_outvoted or any(peer not in known for peer in self.differing):
             self._send_report(now, out)  # The others must learn of it too.
             out.append(StatesDiffer(self.differing, min(first_differences.values()), self.is_outvoted))
             self.needs_checkpoint = self.is_copy
+        if not self.is_outvoted:
+            self._update_dispute(contesting, everyone, out)
         if self.is_copy:
             self._judge_copy(now)
 
@@ -213,6 +227,42 @@ class Comparison:
         value = everyone[member][covered]
         return self.is_majority([node for node, hashes in everyone.items() if hashes.get(covered) == value])
 
+    # ------------------------------------------------------------------ disputes
+
+    def resume_dispute(self, rivals: tuple[NodeId, ...] | None) -> None:
+        """Continue the dispute that an earlier process has stored, if any. Empty *rivals* stand for all members."""
+        if rivals is not None and self._interval_ns:
+            self.is_disputed, self.rivals, self._stored_rivals = True, rivals or tuple(self._raft.peers), None
+            self._disputed_at = self._raft.log.last_index + 1
+            self._wake(0)
+
+    def may_give_state(self, repairs: NodeId | None) -> bool:
+        """Return whether the driver may send a snapshot. *repairs* is its receiver, if that has asked for a repair.
+
+        An operator settles a dispute by quarantining the rivals, so they are served once none of them objects.
+        """
+        return not self.is_disputed or (repairs in self.rivals and not self._is_contested and not self.is_outvoted)
+
+    def _update_dispute(self, contesting: list[NodeId], everyone: dict[NodeId, _Hashes], out: list[Effect]) -> None:
+        """Keep the rivals that are *contesting* this member's state now, and the others unless they are settled."""
+        # A new leader may have truncated the log with which this process started.
+        self._disputed_at = min(self._disputed_at, self._raft.log.last_index + 1)
+        unseen = [peer for peer in self.rivals if peer not in self.differing and not self._is_settled(peer, everyone)]
+        self.rivals = tuple(sorted(contesting + unseen))
+        self.is_disputed, self._is_contested = bool(self.rivals), bool(contesting)
+        if self.rivals != self._stored_rivals:
+            self._stored_rivals = self.rivals
+            out.append(DisputeChanged(self.rivals))
+
+    def _is_settled(self, rival: NodeId, everyone: dict[NodeId, _Hashes]) -> bool:
+        raft, scan = self._raft, self.scans.get(self._me)
+        committed = [member.id for member in raft.log.configurations.at(raft.commit_index).members]
+        if rival not in raft.peers and rival not in committed:
+            return True
+        if scan is None or scan.index < self._disputed_at:
+            return False
+        return self.scans.get(rival) == scan or self._has_majority(everyone, self._me, (_WHOLE_STATE, scan.index))
+
     # ------------------------------------------------------------------ scans
 
     def request_scan(self, now: int) -> None:
@@ -221,7 +271,7 @@ class Comparison:
         self._wake(now)
 
     def _is_scan_needed(self) -> bool:
-        """Return whether a scan is due by the schedule, or to confirm this member's copy."""
+        """Return whether a scan is due by the schedule, to confirm this member's copy, or to settle a dispute."""
         raft, scan = self._raft, self.scans.get(self._me)
         if not raft.peers or raft.leader is None or self._scan is not None:
             return False
@@ -229,8 +279,10 @@ class Comparison:
             self._schedule_scan()
         if raft.cluster_time >= self._next_scan_at:
             return True
-        if not self.is_copy:
+        if not self.is_copy and not self.is_disputed:
             return False
+        if self.is_disputed and not self._is_contested and scan is not None and scan.index < self._disputed_at:
+            return True
         # A member that has missed the last scan, because it was away or has restarted since, may tip the balance.
         return scan is None or any(
             report.applied >= scan.index
@@ -251,8 +303,10 @@ class Comparison:
         if raft.role is not LEADER or self._applied.revisions.version < COMPARISON_SINCE:
             return False
         reports = [self._own_report(), *self._reports.values()]
-        # The end of the reserve is kept for membership changes, and a new member is not ready without its scan.
-        askers = [each for each in reports if each.wants_scan and (each.is_copy or not raft.is_reserve_exhausted)]
+        # The end of the reserve is kept for membership changes. A new member gets no snapshot from a disputed leader,
+        # and is not ready without its own scan.
+        has_room = self.is_disputed or not raft.is_reserve_exhausted
+        askers = [each for each in reports if each.wants_scan and (each.is_copy or has_room)]
         is_wanted = any((raft.current_term, each.applied) >= self._proposed for each in askers)
         if not is_wanted or any(each.is_scanning for each in reports):
             return False
@@ -280,9 +334,11 @@ class Comparison:
         return report is None or report.applied < index or report.is_scanning or report.wants_scan
 
     def on_restored(self, now: int) -> None:
-        """Forget the scans of the state that a snapshot has replaced, and ask for a scan of the copy."""
+        """Forget the scans and the dispute of the replaced state, and ask for a scan of the copy."""
         self.close()
         self.scans.pop(self._me, None)
+        if self.is_disputed:
+            self.is_disputed, self.rivals, self._stored_rivals = self.is_outvoted, (), None
         self.is_copy_in_doubt = self._interval_ns > 0
         self._wake(now)
 

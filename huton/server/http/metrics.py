@@ -162,7 +162,7 @@ def _cluster_metrics(metrics: Metrics) -> Iterator[MetricFamily]:
     yield MetricFamily(
         "huton_differing_members",
         "gauge",
-        "Connected members whose states differ from this node's.",
+        "Members whose states differ from this node's, or did in a dispute that is still open.",
         [({}, len(metrics.differing_members))],
     )
     yield MetricFamily(

@@ -50,6 +50,8 @@ class DivergenceCheck(Check):
         self._holders: dict[bytes, list[str]] = {}
         # Whether snapshots have given one planted value to all members, so that no correct state was left.
         self._has_spread = False
+        # For each wrong member that has reported a difference: its planted value, and the members that differed.
+        self._warned: dict[str, tuple[bytes, list[str]]] = {}
 
     def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
         assert member.replica is not None
@@ -70,9 +72,31 @@ class DivergenceCheck(Check):
 
     def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
         self.note_state(member, member.storage.state())
+        self._check_withheld(member)
+
+    def on_crash(self, member: SimMember) -> None:
+        if member.storage.quarantined_at is not None:
+            self._warned.pop(member.name, None)
 
     def on_snapshot_restore(self, member: SimMember, snapshot: Snapshot, state: StateReader) -> None:
         self.note_state(member, state)
+        self._warned.pop(member.name, None)
+
+    def was_copied(self, value: bytes) -> bool:
+        """Return whether a snapshot has spread *value*. ``_check_withheld`` ensures that its sender was unaware."""
+        return len(set(self._holders[value])) > 1
+
+    def _check_withheld(self, member: SimMember) -> None:
+        """A wrong member keeps its state to itself for as long as a member that it differed from has another one."""
+        if member.name not in self._warned or member.replica is None:
+            return
+        value, witnesses = self._warned[member.name]
+        peers = [self.world.names[peer] for peer in member.replica.raft.peers]
+        remaining = [name for name in witnesses if name in peers and name not in self._holders[value]]
+        if planted_value(member) != value or not remaining or self._has_spread:
+            del self._warned[member.name]
+        elif member.replica.comparison.may_give_state(None):
+            raise self.violation(f"{member.name} has differed from {remaining[0]}, but would give its state to others")
 
     def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
         self._check_alerts(member)
@@ -105,15 +129,13 @@ class DivergenceCheck(Check):
             if type(effect) is not StatesDiffer:
                 continue
             assert member.replica is not None
-            is_correct = planted_value(member) is None
-            has_spread = self._has_spread
             if not self._holders:
                 raise self.violation(f"{member.name} reports a difference at entry {effect.index}, but none exists")
-            if is_correct and effect.is_outvoted and not has_spread:
+            if planted_value(member) is None and effect.is_outvoted and not self._has_spread:
                 raise self.violation(f"{member.name} quarantines a correct state, in favor of copies of a wrong one")
-            is_confirmed = any(self.world.is_quorum(holders) for holders in self._holders.values())
-            if not (is_correct or has_spread or is_confirmed or member.replica.comparison.is_disputed):
-                raise self.violation(f"{member.name} knows that its state differs, but would give it to others")
+            if (value := planted_value(member)) is not None:
+                self._warned[member.name] = value, [self.world.names[each] for each in effect.members]
+        self._check_withheld(member)
 
     def pending_work(self) -> str:
         values = {
@@ -121,4 +143,7 @@ class DivergenceCheck(Check):
             for name, member in self.world.members.items()
             if self._holders and not member.lost_reason
         }
-        return f"a planted difference is not repaired: {values}" if len(set(values.values())) > 1 else ""
+        if len(set(values.values())) > 1:
+            return f"a planted difference is not repaired: {values}"
+        disputed = [name for name in self.world.serving_members() if self.world.members[name].storage.dispute]
+        return f"the states are equal, but those of {disputed} remain disputed" if disputed else ""

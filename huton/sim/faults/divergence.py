@@ -44,7 +44,7 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
             return
         world.call_later(OPERATOR_INTERVAL_NS, operate)
         if _needs_operator(world):
-            kept = _state_to_keep(world)
+            kept = _state_to_keep(world, check)
             for other in world.members.values():
                 if other.replica is not None and planted_value(other) != kept:
                     other.quarantine()
@@ -57,26 +57,28 @@ def _is_correct(member: SimMember) -> bool:
     return not member.lost_reason and not planted_value(member)
 
 
-def _state_to_keep(world: BaseWorld) -> bytes | None:
+def _state_to_keep(world: BaseWorld, check: DivergenceCheck) -> bytes | None:
     """Return the planted value of the state that the operator keeps, or None for the correct state.
 
-    If a snapshot has spread the leader's state, every correct member may be behind the compacted log. None of them can
-    then repair the others, so only the leader's state has all acknowledged writes.
+    If a snapshot has spread the leader's state before its sender knew of a difference, every correct member may be
+    behind the compacted log. None of them can then repair the others, and only that state has all acknowledged writes.
     """
     if (leader := world.leader()) is None or leader.replica is None:
+        return None
+    if (value := planted_value(leader)) is None or not check.was_copied(value):
         return None
     correct = [member.replica for member in world.members.values() if _is_correct(member)]
     if any(each is None or each.raft.log.last_index >= leader.replica.raft.log.base_index for each in correct):
         return None
     world.checks.run_state.count_exemption("correct_states_outdated")
-    return planted_value(leader)
+    return value
 
 
 def _needs_operator(world: BaseWorld) -> bool:
     """Return whether the members report a difference that they cannot settle, and a correct one can repair the rest."""
     running = [(member, member.replica) for member in world.members.values() if member.replica is not None]
     correct = [(member.name, replica) for member, replica in running if _is_correct(member)]
-    if not any(replica.comparison.differing for _, replica in correct):
+    if not any(replica.comparison.differing or replica.comparison.rivals for _, replica in correct):
         return False
     leader = world.leader()
     if world.healed and leader is not None and leader.replica is not None and leader.replica.comparison.is_disputed:

@@ -33,6 +33,7 @@ from huton.raft.types import DATA_VERSION, Entry, Index, NodeId, RequestId, Role
 from huton.replica import (
     Answer,
     Checkpoint,
+    DisputeChanged,
     Effect,
     Event,
     LocalReadReady,
@@ -277,6 +278,7 @@ class SimMember:
         # Request ids restart in each process, although replies to the previous process may still be in flight.
         self._last_id = 0
         self.replica = make_replica(world, self, recovered)
+        self.replica.comparison.resume_dispute(self.storage.dispute)
         self._clock_record = None
         if self.storage.clock:
             record, now = msgspec.msgpack.decode(self.storage.clock, type=ClockRecord), self.now()
@@ -315,7 +317,8 @@ class SimMember:
         if index is None:
             return True
         for name, peer in self.world.members.items():
-            if peer.replica and self.world.network.is_connected(self.name, name) and peer.replica.offer_repair(index):
+            is_connected = self.world.network.is_connected(self.name, name)
+            if peer.replica and is_connected and peer.replica.offer_repair(index, self.world.ids[self.name]):
                 reader = peer.storage.read_snapshot()
                 writer = self.storage.write_snapshot(reader.snapshot, reader.size, reader.digest)
                 writer.write(reader.read(0, reader.size))
@@ -629,6 +632,12 @@ class SimMember:
         if effect.is_outvoted:  # The step's remaining effects come first.
             self.world.call_later(0, lambda: self.quarantine() if self.replica is replica else None)
 
+    def _on_dispute_changed(self, effect: DisputeChanged) -> None:
+        self.storage.save_dispute(effect.rivals)
+        if effect.rivals:
+            self.cut_transfers()
+            self.world.record_event("disputed", self)
+
     def _on_role_changed(self, effect: RoleChanged) -> None:
         is_leader = effect.role is Role.LEADER
         if is_leader != self._was_leader:
@@ -648,6 +657,7 @@ _EFFECT_HANDLERS: Final[Mapping[type, Callable[[SimMember, Any], None]]] = {
     RoleChanged: SimMember._on_role_changed,
     ChangeFinished: SimMember._on_change_ended,
     StatesDiffer: SimMember._on_states_differ,
+    DisputeChanged: SimMember._on_dispute_changed,
     Removed: SimMember._on_removed,
     ConfigurationChanged: SimMember._on_configuration_changed,
     MessageRefused: lambda member, effect: member.world.record_event("message_refused", member),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from huton.api.node import Node
 from huton.errors import NoLeader, ViewExpired
 from huton.node.core import NodeCore
 from huton.node.recovery import repair, startup
-from huton.node.recovery.force_new_cluster import open_salvaged_directories
+from huton.node.recovery.force_new_cluster import force_new_cluster, is_disputed, open_salvaged_directories
 from huton.replica import Replica
 from huton.server.http.diagnostics import diagnose
 from tests.node.cluster import LocalCluster, local_cluster, write
@@ -30,6 +31,10 @@ def _short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def core(node: Node) -> NodeCore:
     return node._backend.core
+
+
+def markers(directory: Path) -> list[Path]:
+    return sorted(directory.glob("n?/state.*/disputed"))
 
 
 async def plant(cluster: LocalCluster, name: str) -> Node:
@@ -149,19 +154,50 @@ async def test_without_a_majority_nothing_changes_until_an_operator_decides(
         assert [await node.bucket("a").get("n") for node in cluster.nodes.values()] == [b"1001"] * 3
 
 
-async def test_snapshot_does_not_destroy_a_disputed_state(tmp_path: Path) -> None:
-    """The only correct member falls behind, and has lost the hashes that showed the difference when it returns."""
+async def test_dispute_survives_a_restart_until_an_operator_ends_it(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The operator chooses the wrong state, so the snapshot that replaces the correct one must not destroy it."""
     async with local_cluster(tmp_path, checkpoint_bytes=20_000, log_entries_kept=1, log_bytes_kept=0) as cluster:
         await plant(cluster, "n1")
         await cluster.stop("n3")
         await write_beyond_log(cluster, 30)
         assert await verify(cluster, "n2") == (1, ["no-majority", "no-majority", "no-reply"])
-        await until(lambda: any(tmp_path.glob("n2/state.*/disputed")), "the marker")
+        await until(lambda: len(markers(tmp_path)) == 2, "the markers")
         await cluster.stop("n2")
+        await cluster.stop("n1")
+        caplog.clear()
+        await cluster.start("n1")
         await cluster.start("n3")
+        await until(lambda: "no majority confirms it" in caplog.text, "a withheld snapshot")
+        assert "disputed by n2" in caplog.text
+        assert (await cluster.node("n1").metrics()).differing_members == ("n2",)
+
+        await cluster.stop("n1")
+        markers(tmp_path)[0].unlink()
+        await cluster.start("n1")
         await cluster.ready()
         await write_beyond_log(cluster, core(cluster.node("n1")).driver.replica.raft.log.last_index + 1)
 
         await cluster.start("n2")
 
         await until((tmp_path / "n2" / "quarantine").exists, "the old state")
+        await until(lambda: not markers(tmp_path), "the end of the dispute")
+
+
+async def test_marker_without_rivals_ends_with_a_scan_or_a_recovery(tmp_path: Path) -> None:
+    """Release 0.5.0 never removed its empty marker, and a crash can tear the list."""
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        for name, content in zip(cluster.names, (b"", b'["n', b""), strict=True):
+            await cluster.stop(name)
+            (next(cluster.directory.glob(f"{name}/state.*")) / "disputed").write_bytes(content)
+
+        (salvaged,) = open_salvaged_directories([tmp_path / "n3"], 1 << 30)
+        assert is_disputed(salvaged)
+        force_new_cluster(salvaged, 1 << 30, os.urandom)
+        await cluster.start("n1")
+        assert (await cluster.node("n1").metrics()).differing_members == ("n2", "n3")
+        await cluster.start("n2")
+
+        await until(lambda: not markers(tmp_path), "the end of the disputes")
