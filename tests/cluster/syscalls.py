@@ -18,7 +18,7 @@ A write is identified by its *marker*, a unique string in its value.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 import attrs
@@ -49,7 +49,7 @@ class Syscall:
 
     Attributes:
         name: the name of the call.
-        descriptor: the first argument with its path, such as ``10</data/a/log/data.mdb>``.
+        descriptor: the first argument with its path, such as ``10</data/a/log/data.mdb>``, or "" if it has none.
         arguments: all arguments, as strace prints them.
         result: the return value; -1 for an error.
         started, ended: the zero-based lines on which the call started and ended. They are equal unless it was
@@ -76,7 +76,7 @@ class Syscall:
 
 
 def read_calls(lines: Iterable[str]) -> list[Syscall]:
-    """Return the calls on file descriptors in strace's output, ordered by completion.
+    """Return the calls in strace's output, ordered by completion.
 
     Calls whose start or end is missing from the trace are skipped.
     """
@@ -90,16 +90,15 @@ def read_calls(lines: Iterable[str]) -> list[Syscall]:
         elif match := END.match(text):
             started, name, arguments = begun.pop(thread, (number, "", ""))
             if name == match["name"]:
-                calls.extend(_call(name, arguments + match["arguments"], match["result"], started, number))
+                calls.append(_call(name, arguments + match["arguments"], match["result"], started, number))
         elif match := WHOLE.match(text):
-            calls.extend(_call(match["name"], match["arguments"], match["result"], number, number))
+            calls.append(_call(match["name"], match["arguments"], match["result"], number, number))
     return calls
 
 
-def _call(name: str, arguments: str, result: str, started: int, ended: int) -> Iterator[Syscall]:
+def _call(name: str, arguments: str, result: str, started: int, ended: int) -> Syscall:
     descriptor = DESCRIPTOR.match(arguments)
-    if descriptor is not None:
-        yield Syscall(name, descriptor[0], arguments, int(result), started, ended)
+    return Syscall(name, descriptor[0] if descriptor else "", arguments, int(result), started, ended)
 
 
 def acknowledged_at(calls: Sequence[Syscall], marker: str) -> int | None:
