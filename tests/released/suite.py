@@ -1,0 +1,36 @@
+"""Run the last release's documented examples and tests of the public API against the installed huton.
+
+Usage: python -m tests.released.suite [PYTEST OPTIONS]
+
+Our own tests change together with the code, so they can miss a change of behavior. These tests come unchanged from the
+git history. ``suite.toml`` selects them, and gives the reason for each exclusion.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+from tests.support.releases import LAST_RELEASE, ROOT, extract_release
+
+SELECTION = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
+
+
+def main() -> int:
+    excluded = [test for exclusion in SELECTION["exclude"] for test in exclusion["tests"]]
+    options = [f"--deselect={test}" if "::" in test else f"--ignore={test}" for test in excluded]
+    # Some of the tests take earlier releases from the git history, so they must run inside the checkout.
+    (ROOT / "build").mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=ROOT / "build") as directory:
+        extract_release(LAST_RELEASE, Path(directory))
+        shutil.rmtree(Path(directory, "huton"))
+        command = [sys.executable, "-m", "pytest", *SELECTION["include"], *options, *sys.argv[1:]]
+        return subprocess.call(command, cwd=directory)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
