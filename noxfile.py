@@ -216,6 +216,14 @@ def campaigns(session: nox.Session, *arguments: str) -> None:
         session.run("python", "-m", "huton.sim", "campaign", f"sim/{name}.toml", *arguments)
 
 
+def mix(session: nox.Session, *arguments: str) -> None:
+    """Run the default mix. Without arguments, run one whole cycle, on seeds that change with the source."""
+    if not arguments:
+        runs = int(session.run("python", "-c", "from huton.sim.mix import MIX; print(len(MIX))", silent=True))
+        arguments = tuple(seeds(runs)(Random(source_hash()).randrange(10**5, 10**6)).split())
+    session.run("python", "-m", "huton.sim", "campaign", "--mix", "--keep", str(FAILURES / "mix"), *arguments)
+
+
 def mutants_for_release(session: nox.Session, count: str) -> None:
     """Test *count* mutants, first those of the modules that have changed since the last release."""
     last_release = re.findall(r'"(\w{7,8})": \d+', Path("tests/support/releases.py").read_text())[-1]
@@ -269,15 +277,20 @@ def lowest_versions(session: nox.Session, *arguments: str) -> None:
     parallel_pytest(session, *arguments)
 
 
+def install_pure_wheel(session: nox.Session) -> None:
+    if not (file := next(Path("dist").glob("*-any.whl"), None)):
+        session.error("dist/ has no wheel: run nox -s build -- distributions")
+    session.install("--force-reinstall", "--no-deps", str(file))
+    session.install(str(file))
+
+
 def distributions(session: nox.Session) -> None:
     """Build the sdist and the pure Python wheel, and type-check the examples against the installed wheel."""
     for file in Path("dist").glob("*"):
         if not file.name.startswith(f"huton-{PROJECT['project']['version']}-cp"):
             file.unlink()
     session.run("python", "-m", "build", "--quiet", "--installer", "uv")
-    (file,) = Path("dist").glob("*-any.whl")
-    session.install("--force-reinstall", "--no-deps", str(file))
-    session.install(str(file))
+    install_pure_wheel(session)
     folders = ("tests/typing", "tests/testing/project", "examples")
     programs = [str(path.resolve()) for folder in folders for path in Path(folder).glob("*.py")]
     with session.chdir(session.create_tmp()):
@@ -293,6 +306,11 @@ def installs(session: nox.Session) -> None:
             session.run("uv", "venv", "--quiet", "venv")
             session.run("uv", "pip", "install", "--quiet", "--compile-bytecode", "--python", "venv", source)
             session.run("venv/bin/huton", "demo", "--once", external=True, silent=True)
+
+
+def last_release_suite(session: nox.Session, *arguments: str) -> None:
+    install_pure_wheel(session)
+    session.run("python", "-m", "tests.released.suite", f"--numprocesses={3 * JOBS}", "--dist=worksteal", *arguments)
 
 
 def copy_into(directory: Path, *paths: str) -> None:
@@ -337,8 +355,8 @@ def compiled_wheel(session: nox.Session, *, optimize: bool) -> Path:
 
 
 def install_compiled(session: nox.Session) -> Path:
-    """Install the wheel that ships, and return it. The gate has no time for the C compiler's optimizations."""
-    file = compiled_wheel(session, optimize=session.name != "compiled" or session.posargs[:1] not in ([], ["--gate"]))
+    """Install the wheel that ships, and return it. Only the check ``unoptimized`` gets another one."""
+    file = compiled_wheel(session, optimize=session.posargs[:1] != ["unoptimized"])
     session.install("--force-reinstall", "--no-deps", str(file))
     session.run("python", "-I", "-c", "import huton.kv.machine as m; assert not m.__file__.endswith('.py')")
     return file
@@ -379,6 +397,11 @@ def equal_traces(session: nox.Session, *numbers: str) -> None:
             session.error(f"the compiled build gives a different run for seed {seed}")
 
 
+def traces_and_tests(session: nox.Session, *arguments: str) -> None:
+    equal_traces(session, "0", "1")
+    parallel_pytest(session, *arguments)
+
+
 def read_cost(session: nox.Session, keys: str) -> None:
     session.run("pytest", "tests/kv/test_read_cost.py", env={"KEYS": keys})
 
@@ -401,8 +424,8 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "pytest": Check(
         parallel_pytest,
         commit=f"{QUICK} -k 'not {WAITING}' -n {2 * JOBS}",
-        gate=Form(f"-m 'not long' -k 'slow or {WAITING}'", 20),
-        release=Form("-m long", 19),
+        gate=Form(f"-m 'not long' -k 'slow or {WAITING}'", 24.5),
+        release=Form("-m long", 19.4),
     ),
     "timing": Check(
         timing_tests,
@@ -418,6 +441,11 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "direct-reads": Check("python -m tests.direct_reads", nightly=Form("--rounds 2", 15)),
     "broken-reads": Check("python -m tests.direct_reads --broken", nightly=Form("", 40)),
     "workers": Check("python -m tests.workers", release=Form("--seconds 20", 0.2), nightly=Form("", 3), default=""),
+    "power-loss": Check(
+        "python -m tests.power_loss",
+        release=Form("", 1.2),
+        nightly=Form(lambda number: f"--seed {number} --images 1000", 15),
+    ),
     "macos": Check(PYTEST, release=Form("tests/cluster/macos_check.py", 0.4)),
     "random-workflows": Check("python -m tests.tasks.random_workflows", nightly=Form(seeds(8), 10)),
     "trials": Check("python -m tests.trials", nightly=Form(str, 10), default="0"),
@@ -436,19 +464,16 @@ define("types", "mypy --strict on the package.", f"-e . {groups('types')}", {
 })
 define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
     "campaigns": Check(
-        campaigns, commit="--seeds 4 --time 5s --keep failures/commit", gate=Form("", 3.6), lane="background",
+        campaigns, commit="--seeds 4 --time 5s --keep failures/commit", nightly=Form(seeds(30), 10), default="",
     ),
+    "saved-runs": Check(f"{SIM} replay", gate=Form("sim/schedules", 1.2), lane="background"),
+    "mix": Check(mix, gate=Form("--seeds 48", 0.5), release=Form("", 3), lane="background"),
     "determinism": Check(determinism, gate=Form("1", 0.2), nightly=Form(str, 5), lane="background"),
     "exhaust": Check(
         f"{SIM} exhaust --jobs {JOBS}", gate=Form("", 0.6), release=Form("--full", 2.5), lane="background",
     ),
-    "exhaust-mutants": Check(
-        f"{SIM} exhaust-mutants --jobs {JOBS}",
-        gate=Form("--one-per-scope", 0.8),
-        release=Form("", 1),
-        lane="background",
-    ),
-    "changed-mutants": Check(mutants_for_release, release=Form("60", 3.2), lane="background"),
+    "exhaust-mutants": Check(f"{SIM} exhaust-mutants --jobs {JOBS}", release=Form("", 1), lane="background"),
+    "changed-mutants": Check(mutants_for_release, release=Form("15", 1.7), lane="background"),
     "mutants": Check(f"{SIM} mutants --budget 300", nightly=Form(share("tests/mutants/*.toml", 8), 10)),
     "shrink": Check(f"{SIM} mutants --shrink --budget 300", nightly=Form("--sample 30", 20)),
     "coverage": Check("python -m tools.sim_coverage", needs=groups("tests")),
@@ -462,10 +487,10 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
         needs=Z3,
         lane="background",
     ),
-    "prover": Check("pytest tests/specs/proof_check.py", gate=Form("", 0.1), needs=Z3, lane="background"),
+    "prover": Check("pytest tests/specs/proof_check.py", release=Form("", 0.1), needs=Z3, lane="background"),
     "single-steps": Check(
         "python -m specs.single_steps",
-        release=Form("--first 30 --seeds 100", 0.1),
+        gate=Form("--first 30 --seeds 300", 0.15),  # pytest runs the first 30.
         nightly=Form(first_and_seeds(2000), 5),
         lane="background",
     ),
@@ -486,7 +511,6 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
     ),
     "saved-traces": Check(
         "python -m specs traces sim/schedules specs/schedules",
-        release=Form("--records 1000", 2.3),
         nightly=Form("", 40),
         default="",
         needs=TLC,
@@ -494,16 +518,17 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
     ),
     "defects": Check(
         "pytest tests/specs/defects_check.py",
-        gate=Form("-k M01", 0.2),
-        release=Form(f"-n {JOBS}", 1.5),
+        release=Form("-k M01", 0.2),
+        nightly=Form(f"-n {JOBS}", 5),
+        default=f"-n {JOBS}",
         needs=TLC,
         lane="background",
     ),
     "models": Check(
         "python -m specs models",
         gate=Form("Proof-disk", 0.2),
-        release=Form("", 12.1),
-        nightly=Form(share("specs/full/*.cfg", 7), 45),
+        release=Form("Raft Proof", 1.3),
+        nightly=Form(share("specs/*/*.cfg", 7), 45),
         default="--full",
         needs=TLC,
         lane="background",
@@ -527,7 +552,7 @@ define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip 
     ),
     "library-scripts": Check(
         "python -m tests.conformance.library_scripts",
-        gate=Form("--seeds 4", 0.4),
+        release=Form("--seeds 4", 0.4),
         nightly=Form(first_and_seeds(20), 5),
         default="--seeds 20",
         needs=f"{groups('queues')} channels-redis>=4.3 limits>=5.8 python-redis-lock>=4",
@@ -542,7 +567,7 @@ define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip 
     "libraries-killed": Check("python -m tests.libraries --kill {tmp}", nightly=Form("", 30)),
     "django": Check("python -m tests.libraries.suites django {tmp}", release=Form("", 0.3)),
     "redis-py": Check("python -m tests.libraries.suites redis {tmp}", release=Form("", 0.3), needs="pytest-asyncio"),
-    "rq": Check("python -m tests.libraries.suites rq {tmp}", release=Form("", 5), needs="rq psutil"),
+    "rq": Check("python -m tests.libraries.suites rq {tmp}", nightly=Form("", 10), needs="rq psutil"),
     "suite": Check("python -m tests.conformance.redis_suite", release=Form("", 8.2)),
 })
 define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e . {groups('queues')}", {
@@ -568,7 +593,7 @@ define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e
 })
 define("django", "The cache, session and task backends.", f"-e . pip celery {groups('quick', 'examples')}", {
     "tasks": Check(parallel_pytest, gate=Form(TASKS, 1.1)),
-    "suite": Check("python -m tests.contrib.django.suite {tmp}", gate=Form("", 0.4)),
+    "suite": Check("python -m tests.contrib.django.suite {tmp}", release=Form("", 0.4)),
     "servers": Check(
         PYTEST, release=Form("tests/contrib/django/test_servers.py tests/contrib/django/celery_check.py", 0.9),
     ),
@@ -576,7 +601,7 @@ define("django", "The cache, session and task backends.", f"-e . pip celery {gro
     "lowest": Check(parallel_pytest, release=Form(TASKS, 0.9), needs="django==6.0"),
 }, python=NEWEST_PYTHON)
 define("dask", "The Dask example, and campaigns on Dask.", f"-e .[dask] {groups('quick')}", {
-    "example": Check("pytest", gate=Form("tests/examples/dask_check.py", 0.3)),
+    "example": Check("pytest", release=Form("tests/examples/dask_check.py", 0.3)),
     "campaign": Check("pytest", release=Form("tests/sim/dask_check.py", 0.7)),
     "lowest": Check("pytest", release=Form("tests/sim/dask_check.py", 0.6), needs=LOWEST_DASK),
 })
@@ -597,29 +622,25 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
         default="campaign sim/long.toml",
     ),
     "mix": Check(compiled(f"{SIM} campaign --mix"), nightly=Form(seeds(500), 20), default="--seeds 4000"),
+    "generate-c": Check("python -m tools.generate_c", gate=Form("", 0.7), needs="mypy[mypyc]", lane="background"),
+    "unoptimized": Check(compiled(traces_and_tests), default=f"{QUICK} {BLACK_BOX}"),
     "wheel": Check(
-        build_compiled,
-        gate=Form("", 3.6),
-        release=Form("dist", 5.3, PYTHONS),
-        lane="background",
-        outputs="dist/*-{abi}-*.whl",
+        build_compiled, release=Form("dist", 6.8, OLDEST_AND_NEWEST), lane="background", outputs="dist/*-{abi}-*.whl",
     ),
     "traces": Check(
         compiled(equal_traces),
-        gate=Form("0 1", 0.2),
         release=Form("2", 0.2, OLDEST_AND_NEWEST),
         nightly=Form(lambda number: " ".join(str(5 * number + each) for each in range(5)), 20),
         lane="background",
     ),
     "pytest": Check(
         compiled(parallel_pytest),
-        gate=Form(f"{QUICK} {BLACK_BOX}", 0.8),
         release=Form(f"{QUICK} {BLACK_BOX}", 0.8, OLDEST_AND_NEWEST),
         nightly=Form(BLACK_BOX, 30, PYTHONS),
         default=BLACK_BOX,
     ),
-    "cluster": Check(compiled(PYTEST), gate=Form(CLUSTER, 0.3), release=Form(CLUSTER, 0.3, OLDEST_AND_NEWEST)),
-    "arguments": Check(compiled(PYTEST), gate=Form(ARGUMENTS, 0.3), release=Form(ARGUMENTS, 0.3, OLDEST_AND_NEWEST)),
+    "cluster": Check(compiled(PYTEST), release=Form(CLUSTER, 0.3, OLDEST_AND_NEWEST)),
+    "arguments": Check(compiled(PYTEST), release=Form(ARGUMENTS, 0.3, OLDEST_AND_NEWEST)),
     "read-cost": Check(compiled(read_cost), nightly=Form("300000", 25), default="300000"),
     "search": Check(compiled(f"{SIM} exhaust"), release=Form("slow-disks snapshots transfer reads", 0.2, PYTHONS[:1])),
     "soak": Check(
@@ -637,7 +658,7 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
         nightly=Form("-m 'not long'", 30, PYTHONS),
         default="-m 'not long'",
     ),
-    "forks": Check(PYTEST, gate=Form("-m 'slow and not long' tests/bridge/test_processes.py", 0.4)),
+    "forks": Check(PYTEST, release=Form("-m 'slow and not long' tests/bridge/test_processes.py", 0.4)),
     "cost": Check("python -m tests.cost", gate=Form("", 0.2)),
     "project": Check(
         sample_project,
@@ -649,9 +670,8 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
 define("lowest", "The lowest supported versions of the dependencies.", "uv", {
     "pytest": Check(
         lowest_versions,
-        gate=Form(f"{QUICK} {VERSION_SENSITIVE}", 0.5),
-        release=Form(f"-m 'slow and not long' {VERSION_SENSITIVE}", 1.8),
-        nightly=Form(f"-m long {VERSION_SENSITIVE}", 10),
+        release=Form(f"{QUICK} {VERSION_SENSITIVE}", 0.5),
+        nightly=Form(f"-m 'slow or long' {VERSION_SENSITIVE}", 10),
         default=VERSION_SENSITIVE,
     ),
 })
@@ -667,6 +687,7 @@ define("build", "Build the sdist and the pure Python wheel into dist/.", f"build
         outputs="dist/*-any.whl dist/*.tar.gz",
     ),
     "installs": Check(installs, release=Form("", 1.5)),
+    "last-release": Check(last_release_suite, release=Form("-m 'not long'", 6), needs=groups("tests", "queues")),
     "cibuildwheel": Check(
         "cibuildwheel --print-build-identifiers", gate=Form("", 0.1), needs="cibuildwheel", lane="background",
     ),

@@ -1,6 +1,6 @@
 """Find and check the TLC models. Each model is a configuration file that states its expected result.
 
-The models in ``specs/quick`` run for every change; those in ``specs/full`` take longer. The first line of a
+The models in ``specs/quick`` are checked by default; those in ``specs/full`` take longer. The first line of a
 configuration describes it. If the model injects a bug or must reach some state, the second line names the property
 that TLC must refute:
 

@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+from huton.sim.mix import MIX, ROTATIONS
 from noxfile import COMMIT_MINUTES, SESSIONS
 from tools.checks.__main__ import level_jobs, searches
 
@@ -14,8 +15,14 @@ LEVELS = ("commit", "gate", "release", "nightly")
 def test_the_budgets_add_up():
     gate, release = (sum(job.minutes for job in level_jobs(level)) for level in ("gate", "release"))
 
-    assert COMMIT_MINUTES + gate <= 50
-    assert COMMIT_MINUTES + gate + release <= 150
+    assert COMMIT_MINUTES + gate <= 42
+    assert COMMIT_MINUTES + gate + release <= 130
+
+
+def test_the_gate_runs_each_frequent_profile_of_the_mix():
+    _, seeds = SESSIONS["sim"]["mix"].arguments_at("gate")
+
+    assert {rotation for rotation, _ in MIX[: int(seeds)]} >= {each for each in ROTATIONS if each.runs >= 3}
 
 
 def test_a_release_tests_the_compiled_wheel_on_the_oldest_and_the_newest_python():
@@ -48,7 +55,7 @@ def test_contributing_lists_each_check_at_each_of_its_levels():
     ]
 
 
-def test_only_the_coverage_reports_run_at_no_level():
+def test_only_the_coverage_reports_and_the_unoptimized_wheel_run_at_no_level():
     unused = {
         label
         for checks in SESSIONS.values()
@@ -56,7 +63,7 @@ def test_only_the_coverage_reports_run_at_no_level():
         if all(getattr(check, level) is None for level in LEVELS)
     }
 
-    assert unused == {"coverage"}
+    assert unused == {"coverage", "unoptimized"}
 
 
 def test_the_docs_name_existing_sessions_and_checks():
