@@ -111,9 +111,11 @@ class DivergenceCheck(Check):
         comparison, raft = member.replica.comparison, member.replica.raft
         ids = [each.id for each in raft.state.configuration.members]
         for size in range(len(ids) + 1):
-            is_majority = size > 1 and is_quorum(raft.state.configuration, ids[:size])
+            # A copy repeats any fault of its sender, so it does not count.
+            witnesses = [id for id in ids[:size] if not (id == raft.state.id and comparison.is_copy)]
+            is_majority = len(witnesses) > 1 and is_quorum(raft.state.configuration, witnesses)
             if comparison.is_majority(ids[:size]) and not is_majority:
-                raise self.violation(f"{member.name} takes {size} of its {len(ids)} members for a majority")
+                raise self.violation(f"{member.name} takes {len(witnesses)} of {len(ids)} members for a majority")
         if comparison.agreed_index > raft.applied:
             raise self.violation(f"{member.name} claims agreement at entry {comparison.agreed_index}, which it lacks")
         if comparison.is_copy_in_doubt and not comparison.is_copy:
