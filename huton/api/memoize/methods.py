@@ -5,7 +5,9 @@ Both classes pass ``isinstance`` checks for what they stand for, because framewo
 
 from __future__ import annotations
 
-from functools import partial
+import sys
+from collections.abc import Callable
+from functools import partial, reduce
 from types import FunctionType, MethodType
 from typing import Any
 
@@ -32,8 +34,15 @@ class MemoizedMethod:
         self._function = function
         self.__dict__ = vars(function)
 
+        def get() -> Any:
+            return function
+
+        # This object may take the function's name. pickle finds the getter by its own name, and cloudpickle copies it.
+        get.__module__, get.__qualname__ = function.__module__, f"{function.__qualname__}.__memoize_getter__"
+        function.__memoize_getter__ = get
+
     def __getattribute__(self, name: str) -> Any:
-        if name in ("_function", "__get__", "__reduce_ex__"):
+        if name in ("_function", "__get__", "__reduce_ex__", "__setstate__"):
             return object.__getattribute__(self, name)
         return getattr(self._function, name)
 
@@ -43,8 +52,21 @@ class MemoizedMethod:
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         return self._function(*args, **kwargs)
 
-    def __reduce_ex__(self, protocol: object) -> str:
-        return str(self._function.__qualname__)
+    def __reduce_ex__(self, protocol: object) -> str | tuple[object, ...]:
+        function = self._function
+        module, name = function.__module__, str(function.__qualname__)
+        found: object = reduce(lambda owner, part: getattr(owner, part, None), name.split("."), sys.modules.get(module))
+        if found is self and module != "__main__":
+            return name
+        return _new_method, (), function.__memoize_getter__
+
+    def __setstate__(self, get: Callable[[], Any]) -> None:
+        self._function = get()
+        self.__dict__ = vars(self._function)
+
+
+def _new_method() -> MemoizedMethod:
+    return object.__new__(MemoizedMethod)
 
 
 class _BoundMethod:
