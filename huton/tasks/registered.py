@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager
 from datetime import UTC, datetime
 from functools import partial
+from inspect import getattr_static
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -48,7 +50,14 @@ class RegisteredTasks(Application):
         if call.path in self._hooks.on_failure:  # A hook runs in the queue of the failed run.
             return call.queue_name if call.queue_name in self.queues() else min(self.queues(), default="default")
         task = self._tasks.get(call.path)
-        return task.options.queue if task is not None and task._has_origin(call.origin) else None
+        return task.options.queue if task is not None and (task._has_origin(call.origin) or self._owns(call)) else None
+
+    def _owns(self, call: Call) -> bool:
+        """Return whether *call* names a module of this application, from which its function must have moved."""
+        names = getattr(sys.modules.get(call.origin or ""), "__dict__", {})
+        if isinstance(names.get(call.path), Task):  # The module declares it for another ``Tasks`` object.
+            return False
+        return any(getattr_static(value, "_connection", None) is self.connection for value in list(names.values()))
 
     def schedules(self) -> Mapping[str, Schedule]:
         options = [task.options for task in self._tasks.values() if task.options.schedule]

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import gc
 import runpy
+import sys
 import time
 from contextlib import suppress
 from functools import wraps
 from itertools import pairwise
 from math import inf
+from types import ModuleType
 
 import pytest
 
@@ -236,6 +238,22 @@ def test_a_run_executes_no_namesake_unless_the_function_has_moved(tasks):
     time.sleep(2)
     declare("shop.baskets", name="purge")[0].work(burst=True)
     assert run.result(0) == "shop.baskets"
+
+
+@simulated
+def test_a_run_follows_a_function_that_has_left_a_module_of_its_application(tasks):
+    (_, old), (application, _) = declare("carts"), declare("baskets")
+    run, module = old.enqueue(), ModuleType("carts")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(sys.modules, "carts", module)
+        module.tasks, module.purge = application, old
+        application.work(burst=True)
+        assert run.info().status == "ready"
+
+        del module.purge
+        time.sleep(2)
+        application.work(burst=True)
+    assert run.result(0) == "baskets"
 
 
 @simulated
