@@ -42,7 +42,7 @@ from huton.api import transactions as inner_transactions
 from huton.api import views as inner_views
 from huton.api import watch as inner_watch
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, item_bytes, keys_bytes
-from huton.api.codecs import Codec, CodecName, Coder, Entry, make_coder
+from huton.api.codecs import Codec, CodecName, Coder, Entry, TypedCodecName, make_coder
 from huton.api.collections.deques import StoredDeque
 from huton.api.collections.dicts import StoredDict
 from huton.api.collections.no_codec import NO_CODEC
@@ -319,12 +319,7 @@ class Node(AsyncClosable):
 
     @overload
     def bucket(
-        self,
-        name: str | bytes,
-        *,
-        codec: Literal["json", "msgpack"] = "json",
-        type: type[V],
-        key_type: type[K] | None = None,
+        self, name: str | bytes, *, codec: TypedCodecName = "json", type: type[V], key_type: type[K] | None = None
     ) -> CodedBucket[V, K]: ...
 
     def bucket(
@@ -337,21 +332,25 @@ class Node(AsyncClosable):
     ) -> Bucket | CodedBucket[Any, Any]:
         """Return the bucket *name*. This does not write anything.
 
-        With *type*, a value is read back equal, or its write raises ``InvalidRequest`` with the path of the part at
-        fault. If the plain encoding loses something, such as a subclass, a ``ZoneInfo``, a date under ``Any`` or which
-        fields of a model were set, huton adds a patch that other readers ignore. The patch counts toward the value's
-        size, and what it restores is not validated again. A reader that has not imported a class that the patch needs
-        gets ``InvalidRequest``.
+        With *type* and the *codec* "plain-json", the bucket stores exactly what pydantic or msgspec writes, after it
+        has checked that this decodes. "plain-msgpack" is the same for MessagePack.
+
+        With *type* and any other codec, a value is read back equal, or its write raises ``InvalidRequest`` with the
+        path of the part at fault. If the plain encoding loses something, such as a subclass, a ``ZoneInfo``, a date
+        under ``Any`` or which fields of a model were set, huton adds a patch that other readers ignore. The patch
+        counts toward the value's size, and what it restores is not validated again. A reader gets the plain version of
+        a part that someone has edited, or whose class it has not imported. An edit of MessagePack ends the whole patch.
 
         A MessagePack value without a map, as with ``type=datetime`` or ``type=list[Any]``, has no patch, and is refused
         unless its plain encoding is equal. A ``datetime`` then keeps its instant, but not its ``ZoneInfo``. JSON has no
         NaN or infinity, so use "msgpack" for floats that can have these values.
 
-        Models need pydantic 2.11 or later. huton stores what pydantic dumps as JSON, under the fields' names instead of
-        their aliases, and refuses a ``SecretStr`` that pydantic would mask; give that field a serializer. For bytes
-        that are not UTF-8, set the model's ``ser_json_bytes`` and ``val_json_bytes`` to "base64". Excluded fields and
-        private attributes are stored in the patch, unless they hold a ``SecretStr`` or something else that cannot be
-        stored, such as a lock.
+        Models need pydantic 2.11 or later. huton refuses a ``SecretStr`` that pydantic would mask; give that field a
+        serializer. For bytes that are not UTF-8, set the model's ``ser_json_bytes`` and ``val_json_bytes`` to "base64".
+        Only "plain-json" writes and reads aliases, so keep that codec for a model with ``serialize_by_alias``.
+        Excluded fields and private attributes are stored in the patch, unless they hold a ``SecretStr`` or something
+        else that cannot be stored, such as a lock. The logger ``huton.values`` warns once about each, unless the codec
+        is "exact-json" or "exact-msgpack".
 
         Args:
             name: 1 to 64 bytes; a str is encoded as UTF-8. The bucket need not exist yet.
@@ -359,7 +358,8 @@ class Node(AsyncClosable):
                 or a pair of functions ``(encode, decode)``. By default values are bytes. With "pickle", anyone who can
                 write to the bucket can run code in the processes that read it.
             type: the type of the values: a dataclass, an attrs class, a ``msgspec.Struct``, a pydantic model, or a type
-                such as ``list[int]``. Values are checked against it, and stored as JSON unless *codec* is "msgpack".
+                such as ``list[int]``. Values are checked against it. *codec* is then "json" (the default) or "msgpack",
+                optionally with the prefix "plain-" or "exact-".
             key_type: ``str`` to get keys back as text. By default they are bytes. Bytes that are not UTF-8 become
                 surrogate escapes, as in ``os.fsdecode``, and you can pass such a key back to the same object.
 
@@ -542,7 +542,7 @@ class Node(AsyncClosable):
 
     @overload
     def subscribe(
-        self, *channels: str | bytes, patterns: Patterns = (), codec: Literal["json", "msgpack"] = "json", type: type[V]
+        self, *channels: str | bytes, patterns: Patterns = (), codec: TypedCodecName = "json", type: type[V]
     ) -> Subscription[V]: ...
 
     def subscribe(
@@ -610,7 +610,7 @@ class Node(AsyncClosable):
         self,
         name: str | bytes,
         *,
-        codec: Literal["json", "msgpack"] = "json",
+        codec: TypedCodecName = "json",
         type: type[V],
         lease: Seconds = 30.0,
         tries: int = 5,
@@ -1379,12 +1379,7 @@ class View:
 
     @overload
     def bucket(
-        self,
-        name: str | bytes,
-        *,
-        codec: Literal["json", "msgpack"] = "json",
-        type: type[V],
-        key_type: type[K] | None = None,
+        self, name: str | bytes, *, codec: TypedCodecName = "json", type: type[V], key_type: type[K] | None = None
     ) -> CodedBucketView[V, K]: ...
 
     def bucket(
@@ -1580,12 +1575,7 @@ class Transaction:
 
     @overload
     def bucket(
-        self,
-        name: str | bytes,
-        *,
-        codec: Literal["json", "msgpack"] = "json",
-        type: type[V],
-        key_type: type[K] | None = None,
+        self, name: str | bytes, *, codec: TypedCodecName = "json", type: type[V], key_type: type[K] | None = None
     ) -> CodedTransactionBucket[V, K]: ...
 
     def bucket(
@@ -1656,7 +1646,7 @@ class Transaction:
         self,
         name: str | bytes,
         *,
-        codec: Literal["json", "msgpack"] = "json",
+        codec: TypedCodecName = "json",
         type: type[V],
         lease: Seconds = 30.0,
         tries: int = 5,

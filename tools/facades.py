@@ -124,6 +124,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, TypeVarTuple, 
 }
 
 IMPORTS: Final = """
+from huton.api.codecs import TypedCodecName
 from huton.api.interrupt_cleanup import closes_on_interrupt, guard_exit
 from huton.errors import InvalidRequest
 from huton.bridge.forks import NodeLoop

@@ -8,7 +8,7 @@ import pickle  # noqa: TID251  # only for buckets that the application opens wit
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from math import inf
-from typing import Any, Final, Generic, Literal, TypeVar, cast
+from typing import Any, Final, Generic, Literal, TypeVar, cast, get_args
 
 import attrs
 import msgspec
@@ -21,14 +21,17 @@ from huton.errors import InvalidRequest
 from huton.kv.entry import CollectionEntry, KeyValue
 from huton.kv.limits import describe_value, to_builtin
 
-__all__ = ["Codec", "CodecName", "Coder", "Entry", "make_coder"]
+__all__ = ["Codec", "CodecName", "Coder", "Entry", "TypedCodecName", "make_coder"]
 
 V = TypeVar("V")
 
 Codec = tuple[Callable[[V], bytes], Callable[[bytes], V]]
 """A pair of functions ``(encode, decode)`` that convert a value to bytes and back."""
 
-CodecName = Literal["text", "json", "msgpack", "pickle"]
+TypedCodecName = Literal["json", "plain-json", "exact-json", "msgpack", "plain-msgpack", "exact-msgpack"]
+CodecName = Literal["text", TypedCodecName, "pickle"]
+
+_TYPED_CODECS: Final = get_args(TypedCodecName)
 
 
 @public("huton")
@@ -110,12 +113,13 @@ class Coder(Generic[V, K]):
         return self._variant("encode_comparable", self.codec[0]).encode(element)
 
     def element_encodings(self, element: V) -> list[bytes]:
-        """Return the bytes under which a deque may hold *element*: its own, then those that version 0.4 writes."""
+        """Return the bytes under which a deque may hold *element*: its own, then those of the other typed codecs."""
         if (plain := self._variant("encode_plain", self.codec[0])) is self:
             return [self.encode_element(element)]
         encodings = [plain.encode(element)]
         with suppress(InvalidRequest):  # Version 0.4 has stored elements that this one refuses.
             encodings.insert(0, self.encode_element(element))
+            encodings.append(self._variant("encode_patched", self.codec[0]).encode(element))
         return list(dict.fromkeys(encodings))
 
     def encode_member(self, member: V) -> bytes:
@@ -139,6 +143,11 @@ class Coder(Generic[V, K]):
         """Return a coder that encodes with that *method* of the ``TypedCodec``, or with *default* if there is none."""
         encode = getattr(getattr(self.codec[0], "__self__", None), method, default) if self.is_builtin else default
         return self if encode is self.codec[0] else Coder((encode, self.codec[1]), self.text_keys, self.is_builtin)
+
+    def for_cache(self) -> Coder[V, K]:
+        """Return a coder that refuses a value whose time has passed, so that a cache computes it again."""
+        decode = getattr(getattr(self.codec[1], "__self__", None), "decode_valid", None) if self.is_builtin else None
+        return self if decode is None else attrs.evolve(self, codec=(self.codec[0], decode))
 
     def encode_items(self, items: Items[V]) -> dict[bytes, bytes]:
         """Encode the keys and values of *items*; see ``item_bytes``."""
@@ -369,6 +378,8 @@ def _find_codec(codec: object) -> Codec[Any]:
         return _NAMED_CODECS[codec]
     if isinstance(codec, tuple) and len(codec) == 2 and all(map(callable, codec)):
         return codec
+    if type(codec) is str and codec in _TYPED_CODECS:
+        raise InvalidRequest(f"codec is {codec!r}: pass type= as well, or use {codec.partition('-')[2]!r}")
     if isinstance(codec, type):
         raise InvalidRequest(f"codec is the class {codec.__name__}: pass type={codec.__name__} instead")
     names = ", ".join(map(repr, _NAMED_CODECS))
@@ -378,8 +389,9 @@ def _find_codec(codec: object) -> Codec[Any]:
 def _typed_codec(name: object, value_type: Any) -> Codec[Any]:  # Any: a class or a type expression
     from huton.api.typed_codec import cached_typed_codec, is_checked_class  # Most programs need none of its imports.
 
-    if name is not None and (type(name) is not str or name not in ("json", "msgpack")):
-        raise InvalidRequest(f"codec is {describe_value(name)}: with type=, expected 'json' or 'msgpack'")
+    if name is not None and (type(name) is not str or name not in _TYPED_CODECS):
+        names = "'json' or 'msgpack', optionally with the prefix 'plain-' or 'exact-'"
+        raise InvalidRequest(f"codec is {describe_value(name)}: with type=, expected {names}")
     if not isinstance(value_type, type) and is_checked_class(type(value_type)):
         raise InvalidRequest(f"type is {describe_value(value_type)}: expected a class, not an instance")
     try:

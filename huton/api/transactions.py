@@ -7,7 +7,7 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 
 from huton.api.arguments import Seconds
-from huton.api.codecs import Codec, CodecName, make_coder
+from huton.api.codecs import Codec, CodecName, TypedCodecName, make_coder
 from huton.api.coded_bucket import CodedTransactionBucket
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.api.publishing import encode_message, publish_command
@@ -86,7 +86,7 @@ class Transaction:
         self,
         name: str | bytes,
         *,
-        codec: Literal["json", "msgpack"] = "json",
+        codec: TypedCodecName = "json",
         type: type[V],
         key_type: type[K] | None = None,
     ) -> CodedTransactionBucket[V, K]: ...
@@ -160,7 +160,7 @@ class Transaction:
         self,
         name: str | bytes,
         *,
-        codec: Literal["json", "msgpack"] = "json",
+        codec: TypedCodecName = "json",
         type: type[V],
         lease: Seconds = 30.0,
         tries: int = 5,

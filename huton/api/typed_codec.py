@@ -1,79 +1,84 @@
 """The codec of a bucket with ``type=``.
 
 It writes what msgspec writes. If that does not decode to the same value, it adds a patch (see ``values.patches``) where
-other readers ignore it. A program that rewrites the value without knowing about patches leaves no patch in effect.
-``docs/internals/formats.md`` describes the bytes.
+other readers ignore it. An edit of the value wins over its patch (see ``values.edits``). The plain codecs write no
+patch. ``docs/internals/formats.md`` describes the bytes.
 """
 
 from __future__ import annotations
 
 import json
-import operator
+import sys
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import is_dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import product
-from typing import Any, Final
+from typing import Any, Final, get_args, is_typeddict
 
 import attrs
 import msgspec
 
-from huton.api.values.exact import find_patch
-from huton.api.values.patches import Patcher, essential, is_same
-from huton.api.values.pydantic_models import dump_model, is_model, load_model
+from huton.api.values.classes import Classes, is_record
+from huton.api.values.edits import apply_to_text
+from huton.api.values.exact import find_patch, warn_of_hidden_fields
+from huton.api.values.patches import Patcher, essential, quick_diff, restore_given
+from huton.api.values.pydantic_models import SECRET_MASK, dump_model, is_model, load_model, parse_model
+from huton.api.values.waivers import waiving
+from huton.base.stored_patches import STAMP, append_patch, appended_patch, inserted_patch
 
 __all__ = ["cached_typed_codec", "is_checked_class"]
 
 TYPED_CODECS_MAX: Final = 256
 """How many codecs for the *type* argument of ``Node.bucket`` are cached. The least recently used one is dropped."""
 
-PLAIN_PATCH_BYTES_MAX: Final = 256
-"""After JSON, a longer patch is compressed."""
-
-EXPANSION_MAX: Final = 32
-"""A compressed patch holds at most this many bytes for each byte of the stored value. Readers refuse a larger one."""
-
-STAMP_OFFSET_MAX: Final = 1024
-"""Readers search only this many bytes of MessagePack for a patch."""
-
-_MARKER: Final = b"\t\r\r\t"
-_SPACES: Final = [bytes(each) for each in product(b" \t\n\r", repeat=4)]
-_DIGITS: Final = bytes.maketrans(b" \t\n\r", b"0123")
 _KEY: Final = "$huton"
-_STAMP: Final = b"$huton:"
-_to_text: Final = json.JSONEncoder(separators=(",", ":")).encode
+_MASK: Final = SECRET_MASK.encode()
+_to_text: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 
 # Any, throughout this module: the application's values, type expressions and patches.
 
 
 class TypedCodec:
-    """Converts values of *value_type* to and from the format *name*, which is "json" or "msgpack".
+    """Converts values of *value_type* with the codec *name*, which is a ``TypedCodecName``.
 
     Raises:
         TypeError: msgspec does not support *value_type*.
     """
 
     def __init__(self, name: str, value_type: Any) -> None:
+        with _unchanged_classes(value_type):
+            info = msgspec.inspect.type_info(value_type)
         # msgspec accepts any class here, and fails only when it decodes a value.
-        info = msgspec.inspect.type_info(value_type)
         if isinstance(info, msgspec.inspect.CustomType) and not is_model(info.cls):
             raise TypeError(
                 "expected a dataclass, an attrs class, a msgspec.Struct, a pydantic model or a type such as list[int]"
             )
         self._class = value_type if is_checked_class(value_type) else None
-        self._is_model = is_model(value_type)
-        if self._is_model:  # Page[int] is a subclass of Page, but must accept a Page.
+        if is_model(value_type):  # Page[int] is a subclass of Page, but must accept a Page.
             self._class = value_type.__pydantic_generic_metadata__["origin"] or value_type
-        module = msgspec.json if name == "json" else msgspec.msgpack
-        self._name, self._type, self._is_json = name, value_type, name == "json"
-        self._is_unchanged = _quick_check(info)
+        choice, _, self._format = name.rpartition("-")
+        self._name, self._type, self._is_json = name, value_type, self._format == "json"
+        self._is_plain, self._warns = choice == "plain", not choice
+        self._is_equality_exact = _is_equality_exact(info)
+        self._decodes_new_objects = _decodes_new_objects(value_type)
+        module = msgspec.json if self._is_json else msgspec.msgpack
         self._encode: Callable[[object], bytes] = module.Encoder(enc_hook=dump_model).encode
         self._encode_sorted: Callable[[object], bytes] = module.Encoder(
             enc_hook=dump_model, order="deterministic"
         ).encode
-        self._decode: Callable[[bytes], object] = module.Decoder(value_type, dec_hook=load_model).decode
+        is_native = self._is_plain and self._is_json  # pydantic writes aliases if a model is configured to.
+        hook = partial(load_model, by_alias=is_native)
+        with _unchanged_classes(value_type):
+            self._decode: Callable[[bytes], object] = module.Decoder(value_type, dec_hook=hook).decode
+        self._encode_native = msgspec.json.Encoder(enc_hook=_native_model).encode if is_native else self._encode
+        if self._is_json and is_model(value_type):
+            self._decode = partial(parse_model, value_type, value_type.model_validate_json, is_native)
+        elif is_native and _holds_only_models(value_type):
+            adapter = sys.modules["pydantic"].TypeAdapter(value_type)
+            self._encode_native = partial(adapter.dump_json, warnings=False)
+            self._decode = partial(parse_model, value_type, adapter.validate_json, True)
 
     def __reduce__(self) -> tuple[object, ...]:
         return TypedCodec, (self._name, self._type)
@@ -82,27 +87,38 @@ class TypedCodec:
         """Encode *value*. *select* can reduce its patch."""
         if type(value) is not self._class:
             self._check_class(value)
-        data = self._encode(value)
+        data = self._encode_native(value)
         base = self._decode(data)  # msgspec checks types only when it decodes.
+        if self._is_plain:
+            if _MASK in data:
+                self._encode(value)  # Refuses a secret that would be lost.
+            return data
         try:
-            if self._is_unchanged is not None and self._is_unchanged(value, base):
+            if self._is_equality_exact and value == base:
                 return data
-        except Exception:  # noqa: S110  # the slow comparison decides
-            pass
-        patch = find_patch(value, base, self._type)
+            patch = quick_diff(value, base)
+        except Exception:
+            patch = find_patch(value, base, patcher := Patcher(self._type))
+            if self._warns:
+                warn_of_hidden_fields(patcher, self._format)
         if (patch := patch if select is None else select(patch)) is None:
             return data
         text = _to_text(patch).encode()
         if self._is_json:
-            return _append_patch(data, text)
+            return append_patch(data, text)
         if (patched := self._insert_patch(data, text, base)) is None and not _is_plainly_equal(value, base):
-            problem = 'it would not be read back equal: declare its type, or use codec="json"'
+            problem = 'it would not be read back equal: declare its type, or use codec="json" or "plain-msgpack"'
             Patcher(self._type).refuse_loss(patch, base, problem)
         return patched or data
 
     def encode_comparable(self, value: object) -> bytes:
         """Like ``encode``, but omit what ``==`` overlooks, such as which fields of a model were set."""
         return self.encode(value, essential)
+
+    def encode_patched(self, value: object) -> bytes:
+        """For a plain codec, return the element that the bucket stored before it was switched to this codec."""
+        exact = cached_typed_codec(f"exact-{self._format}", self._type)
+        return exact.encode_comparable(value) if self._is_plain else self.encode_plain(value)
 
     def encode_plain(self, value: object) -> bytes:
         """Encode without a patch, as version 0.4 does."""
@@ -119,23 +135,36 @@ class TypedCodec:
         """Like ``encode_canonical``, but refuse a value that would not be read back equal."""
         self._check_class(value)
         base = self._decode(self._encode(value))
-        if not _is_plainly_equal(value, base):
+        if not self._is_plain and not _is_plainly_equal(value, base):
             problem = "as a member, it would not be read back equal: declare its exact type, or add its data instead"
-            Patcher(self._type).refuse_loss(find_patch(value, base, self._type), base, problem)
+            Patcher(self._type).refuse_loss(find_patch(value, base, Patcher(self._type)), base, problem)
         return self._encode_sorted(base)
 
     def decode(self, data: bytes) -> object:
+        """Decode *data*, even if a time that had to be in the future has passed since the write."""
+        try:
+            return self.decode_valid(data)
+        except (ValueError, msgspec.ValidationError):
+            with suppress(Exception), waiving():
+                return self.decode_valid(data)
+            raise
+
+    def decode_valid(self, data: bytes) -> object:
+        """Decode *data* if it passes all checks of its type now."""
         base = self._decode(data)
         if self._is_json:
-            if data[-1] > 32 or (text := _appended_patch(data)) is None:
+            if data[-1] > 32 or (text := appended_patch(data)) is None:
                 return base
-        elif data.find(_STAMP, 0, STAMP_OFFSET_MAX) < 0 or (text := self._inserted_patch(data, base)) is None:
+        elif (text := self._inserted_patch(data, base)) is None:
             return base
         patch = json.loads(text.decode())
-        if self._is_model and len(patch) == 3 and patch[:2] == ["fields", {}]:
-            object.__setattr__(base, "__pydantic_fields_set__", set(patch[2]))  # The usual patch needs no copy.
+        # The usual patch only lists set fields, so it needs no comparison with the text.
+        is_only_given = b'"replace"' not in text and b'"prefer"' not in text
+        if is_only_given and self._decodes_new_objects and restore_given(patch, base):
             return base
-        return Patcher(self._type).apply(patch, base)
+        if self._is_json and not is_only_given:
+            return apply_to_text(patch, base, data.rstrip(), self._type, self._decode)
+        return Patcher(self._type, unknown_class="base", is_editable=True).apply(patch, base)
 
     def _check_class(self, value: object) -> None:
         # Another class may have a compatible encoding, but readers would get a different value. A class with the same
@@ -146,7 +175,7 @@ class TypedCodec:
 
     def _insert_patch(self, data: bytes, text: bytes, base: object) -> bytes | None:
         """Return the MessagePack *data* with the patch *text*, or None if no map can hide the patch."""
-        head = b"%b%08x" % (_STAMP, len(text))
+        head = b"%b%08x" % (STAMP, len(text))
         blank = head + b"0" * 8
         with suppress(Exception):
             size = len(self._encode(base))
@@ -159,13 +188,10 @@ class TypedCodec:
         return None
 
     def _inserted_patch(self, data: bytes, base: object) -> bytes | None:
-        before, _, rest = data.partition(_STAMP)
-        if rest[8:16] != b"%08x" % zlib.crc32(before + rest[16:]):
+        if (text := inserted_patch(data)) is None:
             return None
         # The application's own data may look like a patch, for example if a user has supplied it.
-        if _STAMP + rest[:16] in self._encode(base):
-            return None
-        return rest[16 : 16 + int(rest[:8], 16)]
+        return None if STAMP + data.partition(STAMP)[2][:16] in self._encode(base) else text
 
 
 cached_typed_codec: Final = lru_cache(TYPED_CODECS_MAX)(TypedCodec)
@@ -191,14 +217,42 @@ def _is_plainly_equal(value: object, base: object) -> bool:
         return False
 
 
-def _quick_check(info: msgspec.inspect.Type) -> Callable[[Any, Any], bool] | None:
-    """Return a function that is true only if a value needs no patch, if there is one that beats ``is_same``."""
-    if _is_equality_exact(info):
-        return operator.eq
-    if not isinstance(info, msgspec.inspect.DataclassType | msgspec.inspect.StructType):
-        return None
-    others = operator.attrgetter(*[field.name for field in info.fields if not _is_equality_exact(field.type)])
-    return lambda value, base: value == base and is_same(others(value), others(base))
+@contextmanager
+def _unchanged_classes(kind: Any) -> Iterator[None]:
+    """Remove the attributes that the block adds to the classes in *kind*.
+
+    msgspec leaves a cache there, which would keep cloudpickle from copying a script's class.
+    """
+    mentioned = [] if is_model(kind) else Classes(kind).mentioned()
+    before = {each: set(vars(each)) for each in mentioned if is_record(each) or is_typeddict(each)}
+    yield
+    for each, names in before.items():
+        for name in set(vars(each)) - names:
+            with suppress(AttributeError):  # Another thread may have removed it.
+                delattr(each, name)
+
+
+def _native_model(value: Any) -> object:
+    return msgspec.Raw(value.model_dump_json()) if is_model(type(value)) else dump_model(value)
+
+
+def _holds_only_models(kind: Any) -> bool:
+    """Return whether *kind* is a type such as ``list[Model]``, in which msgspec would have nothing to convert."""
+    parts = [each for each in get_args(kind) if each not in (str, int, type(None), ...)]
+    return is_model(kind) or (bool(parts) and all(map(_holds_only_models, parts)))
+
+
+def _decodes_new_objects(kind: Any) -> bool:
+    """Return True only if *kind* consists of models without validators or hooks, which could supply a shared object."""
+    if not is_model(kind):
+        return _holds_only_models(kind) and all(map(_decodes_new_objects, filter(_holds_only_models, get_args(kind))))
+    parts = [kind.__pydantic_core_schema__]
+    for part in parts:
+        if isinstance(part, dict) and any(part.get(key) for key in ("function", "post_init", "custom_init")):
+            return False
+        if isinstance(part, dict | list | tuple):
+            parts += part.values() if isinstance(part, dict) else part
+    return isinstance(parts[0], dict)  # A model with an undefined annotation has no schema yet.
 
 
 def _is_equality_exact(info: msgspec.inspect.Type) -> bool:
@@ -215,28 +269,6 @@ def _is_equality_exact(info: msgspec.inspect.Type) -> bool:
             if isinstance(child, kinds.Type | kinds.Field | tuple) and not any(child is each for each in parts)
         ]
     return True
-
-
-def _append_patch(data: bytes, text: bytes) -> bytes:
-    if len(text) > PLAIN_PATCH_BYTES_MAX:
-        compressed = zlib.compress(text)
-        if len(text) <= EXPANSION_MAX * (len(data) + 4 * len(compressed)):
-            text = compressed
-    return b"".join([data, _MARKER, *operator.itemgetter(*text)(_SPACES)])
-
-
-def _appended_patch(data: bytes) -> bytes | None:
-    if not (spaces := data[len(data.rstrip()) :]).startswith(_MARKER):
-        return None
-    digits = spaces[4 : len(spaces) // 4 * 4].translate(_DIGITS)  # An editor may have added a line feed.
-    text = int(digits, 4).to_bytes(len(digits) // 4)
-    if text.startswith(b"["):
-        return text
-    inflater = zlib.decompressobj()
-    text = inflater.decompress(text, EXPANSION_MAX * len(data))
-    if not inflater.eof:
-        raise ValueError("its patch is incomplete or too large")
-    return text
 
 
 def _with_entry(plain: Any, value: str) -> Iterator[bytes]:

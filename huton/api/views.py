@@ -11,7 +11,7 @@ from weakref import finalize
 
 from huton.api.arguments import check_error
 from huton.api.bucket_view import BucketView
-from huton.api.codecs import Codec, CodecName, make_coder
+from huton.api.codecs import Codec, CodecName, TypedCodecName, make_coder
 from huton.api.coded_bucket import CodedBucketView
 from huton.api.interrupt_cleanup import closes_on_interrupt
 from huton.backend.changes import K
@@ -83,7 +83,7 @@ class View:
         self,
         name: str | bytes,
         *,
-        codec: Literal["json", "msgpack"] = "json",
+        codec: TypedCodecName = "json",
         type: type[V],
         key_type: type[K] | None = None,
     ) -> CodedBucketView[V, K]: ...

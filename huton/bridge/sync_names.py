@@ -15,7 +15,7 @@ from huton.api import transactions as inner_transactions
 from huton.api import views as inner_views
 from huton.api import watch as inner_watch
 from huton.api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, check_flag, item_bytes, keys_bytes
-from huton.api.codecs import Codec, CodecName, Coder, Entry, make_coder
+from huton.api.codecs import Codec, CodecName, Coder, Entry, TypedCodecName, make_coder
 from huton.api.collections.access import BlockingAccess
 from huton.api.collections.arguments import (
     ScoreCondition,
@@ -132,6 +132,7 @@ __all__ = [
     "TransactionRanking",
     "TransactionSet",
     "Ttl",
+    "TypedCodecName",
     "arguments",
     "as_leadership_term",
     "batch",

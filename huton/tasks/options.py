@@ -62,7 +62,8 @@ class TaskOptions(TypedDict, total=False):
 
     Attributes:
         name: identifies the task in stored runs. The default is the function's name, within its module. A worker
-            postpones the runs of a task that it does not know, for 1 to 60 seconds at a time.
+            postpones the runs of a task that it does not know, for 1 to 60 seconds at a time. If you move the function,
+            pass its name, unless workers import the old module and that still uses this ``Tasks`` object.
         queue: the queue of its runs; "default" by default.
         priority: from -1,000 to 1,000; 0 by default. Workers take the highest first.
         tries: after how many failed tries a run has failed; 3 by default. A workflow counts again after each wait and
@@ -75,8 +76,10 @@ class TaskOptions(TypedDict, total=False):
             does the time for which other tasks block the event loop.
         lease: how long a run stays with a worker that has died; 30 seconds by default.
         retention: how long a finished run is kept; 7 days by default, and None for no limit.
-        codec: "json" by default, which follows the annotations. "pickle" accepts any picklable value, but lets anyone
-            who can write to the bucket run code in its workers and callers.
+        codec: "json" by default, which follows the annotations. "plain-json" stores only the JSON of a value, without
+            excluded or private fields, so the value may not arrive equal. "exact-json" is like "json", but stores those
+            fields without a warning. You can switch between these three. "pickle" accepts any picklable value, but lets
+            anyone who can write to the bucket run code in its workers and callers.
         limit: how many runs may be under way at once, in all workers, up to 10,000. Any number can wait.
         rate: how many tries may start, in all workers, within which duration, such as (10, 1).
         limit_by: applies *limit* and *rate* to each key: the name of a parameter, or a function of the arguments. A key
@@ -99,7 +102,7 @@ class TaskOptions(TypedDict, total=False):
     timeout: Seconds | None
     lease: Seconds
     retention: Seconds | None
-    codec: Literal["json", "pickle"]
+    codec: Literal["json", "plain-json", "exact-json", "pickle"]
     limit: int | None
     rate: tuple[int, Seconds] | None
     limit_by: str | Callable[..., object] | None
@@ -139,8 +142,8 @@ class Options:
             if name not in TaskOptions.__optional_keys__:
                 known = ", ".join(sorted(TaskOptions.__optional_keys__))
                 raise huton.InvalidRequest(f"{name!r} is not an option of a task: expected {known}")
-        if (codec := given.get("codec", "json")) not in ("json", "pickle"):
-            raise huton.InvalidRequest(f"codec is {codec!r}: expected 'json' or 'pickle'")
+        if (codec := given.get("codec", "json")) not in ("json", "plain-json", "exact-json", "pickle"):
+            raise huton.InvalidRequest(f"codec is {codec!r}: expected 'json', 'plain-json', 'exact-json' or 'pickle'")
         schedule = {name: value for name, value in given.items() if name in ("every", "cron", "timezone")}
         if sorted(schedule) not in ([], ["every"], ["cron"], ["cron", "timezone"]):
             raise huton.InvalidRequest("expected either every, or cron with an optional timezone")

@@ -11,6 +11,7 @@ import pytest
 import redis
 from click.testing import CliRunner, Result
 
+from huton.api.codecs import make_coder
 from huton.cli import main
 from huton.cli.tables import duplicate_keys
 from huton.cli.tables.element_rows import read_element_rows
@@ -46,6 +47,22 @@ def import_text(agent: Agent, directory: Path, text: str, *options: str) -> Resu
     connect(agent, 9).flushdb()
     (directory / "table").write_text(text)
     return run(agent, "import", "--bucket", 9, directory / "table", *options)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_stat_shows_a_patch(agent: Agent, codec: str) -> None:
+    def stat(data: bytes, *options: str) -> str:
+        connect(agent, 9).set("typed", data)
+        return run(agent, "stat", "--bucket", 9, "typed", *options).output
+
+    plain, patched = (make_coder(name, dict[str, Any]).encode({"a": (1,)}) for name in (f"plain-{codec}", codec))
+
+    assert ("patch" in stat(plain), "patch     yes" in stat(patched)) == (False, True)
+    assert json.loads(stat(patched, "--json"))["has_patch"]
+    assert json.loads(stat(patched, "--patch")) == ["items", [["a", ["replace", ["tuple", [1]]]]]]
+    assert stat(plain, "--patch") == "null\n"
+    assert "damaged" in stat(b"1\t\r\r\t" + b" " * 16, "--patch")
 
 
 @pytest.mark.slow

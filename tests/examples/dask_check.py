@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import huton
+from tests.api.test_pickled_functions import run_in
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -62,3 +63,7 @@ def test_orders_count_once_while_a_worker_and_the_leader_are_killed(tmp_path: Pa
     match = re.fullmatch(r"120 orders, (\d+) runs, total 1200\n", output)
     assert match is not None
     assert int(match[1]) > 120
+
+
+def test_memoized_functions_and_tasks_work_in_a_worker(tmp_path):
+    run_in("dask", tmp_path)

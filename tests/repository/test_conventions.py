@@ -45,7 +45,7 @@ IO_MODULES: Final = (
     *("server/redis/client_io.py", "server/redis/server.py"),
     # ``Bucket`` imports these for ``watch`` and ``mirror``, which the simulator does not call.
     *("api/watch.py", "api/mirror.py", "api/codecs.py", "api/interrupt_cleanup.py", "backend/simulation_hook.py"),
-    *("api/values/pydantic_models.py", "base/fork_safety.py", "eventloop/thread_guard.py"),
+    *("api/values/pydantic_models.py", "api/values/waivers.py", "base/fork_safety.py", "eventloop/thread_guard.py"),
     # ``Queue`` and ``Transaction`` import these for their trio tasks and codecs, which the simulator does not run.
     *(
         "backend/blocking.py",

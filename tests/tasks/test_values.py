@@ -29,10 +29,11 @@ from hypothesis import strategies as st
 
 import huton
 from huton.api.codecs import make_coder
-from huton.api.typed_codec import _MARKER, _SPACES
+from huton.base.stored_patches import _MARKER, _SPACES
 from huton.runs.records import Exact, State
 from huton.tasks import Tasks
 from huton.tasks.values import dump, load
+from tests.support.agents import make_agents, stop_on_exit
 from tests.support.releases import released_python
 from tests.tasks.simulated import simulated, start_worker
 
@@ -260,13 +261,24 @@ def test_a_time_in_a_repeated_hour_needs_no_patch():
 
 
 @pytest.mark.parametrize("codec", ["json", "msgpack", "event"])
-def test_a_reader_that_lacks_a_class_gets_its_path_and_name(codec, monkeypatch):
+def test_a_reader_that_lacks_a_class_gets_the_plain_data(codec, monkeypatch):
     value, coder = Box({"a": (1, Tag(1))}), codec != "event" and make_coder(codec, Box)
     stored = coder.encode(value) if coder else dump("it", value, Box, mode="json")
     monkeypatch.delitem(globals(), "Tag")
 
-    with pytest.raises(huton.InvalidRequest, match=r"at \.content\['a'\]\[1\]: cannot find the class .*Tag.*imports"):
-        coder.decode(b"key", stored) if coder else load("it", stored, Any)
+    content = coder.decode(b"key", stored).content if coder else load("it", stored, Any)["content"]
+
+    assert content == {"a": [1, {"label": 1}]}
+
+
+def test_a_task_that_lacks_a_class_gets_its_data_only_if_no_field_is_lost(monkeypatch):
+    loose, derived = dump("it", Box(Tag(1)), Box), dump("it", [Crate(1, 2)], list[Box])
+    monkeypatch.delitem(globals(), "Tag")
+    monkeypatch.delitem(globals(), "Crate")
+
+    assert load("it", loose, Box) == Box({"label": 1})
+    with pytest.raises(huton.InvalidRequest, match=r"at \[0\]: cannot find the class .*Crate.*imports"):
+        load("it", derived, list[make_dataclass("Box", [("content", int)])])
 
 
 def test_the_reader_of_an_event_may_declare_its_own_class():
@@ -275,40 +287,42 @@ def test_the_reader_of_an_event_may_declare_its_own_class():
     assert through_json(sent, type(sent), Box, mode="json") == Box(1)
 
 
-def test_a_key_that_its_class_would_lose_is_refused():
+def test_a_key_or_field_that_the_declared_class_lacks_is_ignored():
     import pydantic
 
-    class Strict(pydantic.BaseModel):
-        box: Box | None = None
-        row: Annotated[dict, pydantic.AfterValidator(lambda _: {})] = {}
+    class Open(pydantic.BaseModel):
+        box: Box
 
-    class Tolerant(pydantic.BaseModel, extra="ignore"):
-        size: int = 0
+    class Closed(pydantic.BaseModel, extra="forbid"):
+        pass
 
-    class Renaming(pydantic.BaseModel):
-        size: int = 0
-
-        @pydantic.model_validator(mode="before")
-        @classmethod
-        def rename(cls, data):
-            return {"size": data.get("length", data.get("size"))}
-
-    tagged = msgspec.defstruct("Tagged", ["the_size"], tag=True, rename="camel")
-    holder = make_dataclass("Holder", [("row", Row)])
-    for kind, value, path in [
-        (Box, {"content": 1, "typo": 2}, "['typo']"),
-        (Strict, {"box": {"content": 1, "typo": 2}}, "['box']['typo']"),
-        (dict[str, Strict], {"a": {"typo": 2}}, "['a']['typo']"),
-        (holder, {"row": {"day": DAY, "note": 1, "typo": 2}}, "['row']['typo']"),
-        (tagged, {"theSize": 1, "typo": 2}, "['typo']"),
+    for kind, value, expected in [
+        (Box, {"content": 1, "more": 2}, Box(1)),
+        (Box, make_dataclass("Other", ["content", "more"])(1, 2), Box(1)),
+        (Cell, {"item": 1, "more": 2}, Cell(1)),
+        (Open, {"box": {"content": 1, "more": 2}, "more": 3}, Open(box=Box(1))),
     ]:
-        for store in (functools.partial(dump, "it", kind=list[kind]), make_coder(None, list[kind]).encode):
-            with pytest.raises(huton.InvalidRequest, match=re.escape(f"at [0]{path}: the declared type would lose")):
-                store([value])
-    assert through_json({"typo": 2}, Tolerant) == Tolerant()
-    assert through_json({"length": 2}, Renaming).size == 2
-    assert through_json({"row": {"a": 1}}, Strict).row == {}
-    assert through_json({"type": "Tagged", "theSize": 1}, tagged) == tagged(1)
+        assert through_json([value], list[kind]) == through_codec([value], list[kind], "json") == [expected]
+    with pytest.raises(huton.InvalidRequest, match="more"):
+        dump("it", {"more": 1}, Closed)
+
+
+def test_form_data_arrives_with_all_its_values_or_is_refused():
+    from http.cookies import SimpleCookie
+
+    from django.utils.datastructures import MultiValueDict
+
+    form = MultiValueDict({"guest": ["1", "2"]})
+    for kind, value in [(Any, form), (dict, form), (dict[str, str], form), (Box, Box([form])), (Any, (form,))]:
+        with pytest.raises(huton.InvalidRequest, match=re.escape("pass dict(value.lists())")):
+            dump("it", value, kind)
+    with pytest.raises(huton.InvalidRequest, match=r"at \.content: .*repeated key"):
+        through_codec(Box(form), Box, "json")
+    with pytest.raises(huton.InvalidRequest, match="the cookie's value"):
+        dump("it", SimpleCookie("a=1"), Any)
+    assert through_json(form, dict[str, list[str]]) == {"guest": ["1", "2"]}
+    assert through_json(MultiValueDict({"guest": ["1"]}), dict) == {"guest": "1"}
+    assert through_codec(MultiValueDict({"guest": ["1"]}), dict, "json") == {"guest": "1"}
 
 
 @pytest.mark.parametrize(
@@ -336,7 +350,6 @@ def test_a_value_that_stands_for_its_declared_type_becomes_that_type(kind, value
         (dict[str, bytes], {"a": "text"}, r"at \['a'\]: expected bytes, got str.*encode"),
         (Box, Box([object()]), r"at \.content\[0\]: an instance of object.*pickle"),
         (Row, {"note": 1}, "needs the key 'day'"),
-        (Box, make_dataclass("Other", ["content", "reason"])([], "a"), "would lose its field 'reason'"),
         (Annotated[int, msgspec.Meta(gt=0)], 0, ">= 1"),
         (Literal["a"], "b", "correct the value"),
         (Any, [make_dataclass("Local", ["a"])(1)], r"at \[0\]: cannot find the class.*top level"),
@@ -613,11 +626,21 @@ def test_an_async_task_sees_the_context_that_its_plain_decorator_sets(tmp_path):
         assert run.result() == "ada"
 
 
+@pytest.fixture(scope="module")
+def address(tmp_path_factory):
+    """The address of an agent. An earlier release can connect to it, but could not open its directory."""
+    (agent,) = make_agents(["solo"], tmp_path_factory.mktemp("solo"))
+    with stop_on_exit([agent]):
+        agent.start()
+        agent.wait_ready()
+        yield str(agent.peer)
+
+
 PROGRAM = """
 import dataclasses, datetime, sys, zoneinfo
 from huton.tasks import Tasks
 
-tasks = Tasks("data", shared=False)
+tasks = Tasks(sys.argv[2], request_timeout=120)
 
 @dataclasses.dataclass
 class Meeting:
@@ -641,12 +664,12 @@ else:
 
 @pytest.mark.slow
 @pytest.mark.real_time
-def test_the_previous_release_reads_patched_values_as_its_own(tmp_path):
+def test_the_previous_release_reads_patched_values_as_its_own(address, tmp_path):
     (tmp_path / "program.py").write_text(PROGRAM)
     old = released_python("6e0c706b", tmp_path / "release")
-    subprocess.run([sys.executable, "program.py", "new"], cwd=tmp_path, check=True)
+    subprocess.run([sys.executable, "program.py", "new", address], cwd=tmp_path, check=True)
     output = subprocess.run(
-        [*old, "program.py", "old"], cwd=tmp_path, check=True, capture_output=True, text=True
+        [*old, "program.py", "old", address], cwd=tmp_path, check=True, capture_output=True, text=True
     ).stdout
 
     assert output == "['2030-07-01T00:00:00+02:00', [1, 2], [3]] 2030-07-01 00:00:00+02:00\n"
@@ -676,7 +699,7 @@ CASES = [
     (dict[str, typing.Any], {"a": (1, 2)}), (list[typing.Any], [(1, 2)]), (datetime.datetime, moment),
 ]
 version, calls = sys.argv[1], []
-with huton.sync.open("data", shared=False) as node:
+with huton.sync.connect([sys.argv[2]], request_timeout=120) as node:
     for codec in ("json", "msgpack"):
         for number, (kind, value) in enumerate(CASES):
             name, options = f"{codec}{number}", {"type": kind, "codec": codec}
@@ -710,13 +733,13 @@ with huton.sync.open("data", shared=False) as node:
 
 @pytest.mark.slow
 @pytest.mark.real_time
-def test_typed_codecs_agree_with_the_previous_release(tmp_path):
+def test_typed_codecs_agree_with_the_previous_release(address, tmp_path):
     """Each release reads the values of the other. The new one finds members and results."""
     (tmp_path / "program.py").write_text(CODECS_PROGRAM)
     old = released_python("6e0c706b", tmp_path / "release")
 
     for python, version in ((old, "old"), ([sys.executable], "new"), (old, "old again")):
-        subprocess.run([*python, "program.py", version], cwd=tmp_path, check=True)
+        subprocess.run([*python, "program.py", version, address], cwd=tmp_path, check=True)
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ import sys
 import warnings
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
+from enum import Enum
 from functools import partial, update_wrapper
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
@@ -36,7 +37,14 @@ LOGGED_MAX: Final = 100
 LOG_INTERVAL: Final = 1000
 """A process logs a function's first ``LOGGED_MAX`` skipped writes, and then one in ``LOG_INTERVAL``."""
 
-_MISS: Final = object()
+
+class _Miss(Enum):
+    """cloudpickle copies the globals of a wrapper. Unlike an ``object()``, a member of an enum keeps its identity."""
+
+    MISS = "miss"
+
+
+_MISS: Final = _Miss.MISS
 
 
 @public("huton")
@@ -242,7 +250,7 @@ class Memoizer:
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise InvalidRequest("cannot memoize a generator function: return a list instead")
         keys = CallKeys(function, self._name, self._key)
-        results = _Results(self._store, keys, self._coder, self._write_behind)
+        results = _Results(self._store, keys, self._coder and self._coder.for_cache(), self._write_behind)
         if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
             wrapper = _wrap_async(function, results, self._runners[1] if self._runners else _TrioRunner(self._store))
         elif self._runners is not None:

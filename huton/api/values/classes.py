@@ -6,6 +6,7 @@ import copy
 import dataclasses
 import sys
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from enum import Enum
 from functools import cached_property, lru_cache
 from inspect import getattr_static
@@ -16,10 +17,12 @@ import attrs
 import msgspec
 
 from huton.api.values.pydantic_models import is_model
+from huton.api.values.waivers import REJECTIONS, waives_validators
 
 __all__ = [
     "Classes",
     "Layout",
+    "UnknownClass",
     "Unstorable",
     "class_name",
     "field_types",
@@ -35,7 +38,6 @@ CLASSES_MAX: Final = 1024
 """For how many classes the fields are cached. The least recently used one is dropped."""
 
 _EXTRA: Final = "__pydantic_extra__"
-_MISSING: Final = object()
 _HOOKS: Final = ("__post_init__", "__attrs_post_init__")
 
 # Any, throughout this module: the application's values and classes, and type expressions.
@@ -62,6 +64,10 @@ class Unstorable(TypeError):
 
     def __str__(self) -> str:
         return f"at {self.path}: {self.args[0]}" if self.path else str(self.args[0])
+
+
+class UnknownClass(Unstorable):
+    """This process lacks a class that a patch names."""
 
 
 def is_record(kind: object) -> bool:
@@ -101,9 +107,9 @@ class Layout:
         """Return the fields that have a value."""
         return {name: getattr(record, name) for name in self.names if hasattr(record, name)}
 
-    def values(self, record: Any) -> list[Any]:
-        """Return something to compare with that of another record. This is faster than ``fields``."""
-        return [getattr(record, name, _MISSING) for name in self.names]
+    def texts(self, text: Any) -> dict[str, Any]:
+        """Split the JSON types *text* of a record into those of its fields."""
+        return self._known(text) if isinstance(text, dict) else {}
 
     def derived(self, record: Any) -> dict[str, Any]:
         """Return the attributes that ``__post_init__`` may have added to the fields."""
@@ -117,6 +123,9 @@ class Layout:
     def given(self, record: Any) -> Any:
         """Return the names of the fields that were set explicitly, or None if the class does not keep track."""
         return None
+
+    def set_given(self, record: Any, given: Any, is_editable: bool) -> None:
+        """Reverse ``given``, in place. If the text *is_editable*, a field that has left its default counts as set."""
 
     def was_encoded(self, decoded: Any, name: str) -> bool:
         """Return whether the field *name* was in the plain encoding of the record *decoded*."""
@@ -137,7 +146,8 @@ class Layout:
         self._assign(record, dict(self._defaults(record, known)))
         if is_declared:
             for hook in _HOOKS:
-                getattr(record, hook, lambda: None)()
+                with suppress(*REJECTIONS if waives_validators() else ()):
+                    getattr(record, hook, lambda: None)()
         elif hasattr(record, "__dict__"):
             vars(record).update({name: value for name, value in fields.items() if self._is_derived(name)})
         self._require(self.fields(self._assign(record, known)))
@@ -169,6 +179,9 @@ class Layout:
 
 
 class _TupleLayout(Layout):
+    def texts(self, text: Any) -> dict[str, Any]:
+        return dict(zip(self.names, text, strict=False)) if isinstance(text, list) else {}
+
     def replace(self, record: Any, fields: Mapping[str, Any], given: Any = None) -> Any:
         return self.build(self.fields(record) | dict(fields), None, False)
 
@@ -178,6 +191,12 @@ class _TupleLayout(Layout):
 
 
 class _StructLayout(Layout):
+    def texts(self, text: Any) -> dict[str, Any]:
+        if isinstance(text, list):
+            return dict(zip(self.names, text if self.kind.__struct_config__.tag is None else text[1:], strict=False))
+        keys = zip(self.names, self.kind.__struct_encode_fields__, strict=True)
+        return {name: text[key] for name, key in keys if key in text} if isinstance(text, dict) else {}
+
     def build(self, fields: Mapping[str, Any], given: Any, is_declared: bool) -> Any:
         return self._assign(self.kind(**self._known(fields)), self._known(fields))
 
@@ -193,6 +212,34 @@ class _ModelLayout(Layout):
         self._private: Final[Mapping[str, Any]] = getattr(kind, "__private_attributes__", {})
         hidden = [*self._private, *(name for name, field in self._declared.items() if field.exclude)]
         super().__init__(kind, [*self._declared, *self._private, _EXTRA], hidden)
+        self._constants: Final = {
+            name: field.default
+            for name, field in self._declared.items()
+            if isinstance(field.default, str | int | float | Enum | None)
+            and not (field.validate_default or kind.model_config.get("validate_default"))
+        }
+
+    def texts(self, text: Any) -> dict[str, Any]:
+        if self.kind.__pydantic_root_model__:
+            return {"root": text}
+        if not isinstance(text, dict):
+            return {}
+        texts = {name: item for name, item in text.items() if name in self._declared}
+        if self.kind.model_config.get("extra") == "allow":
+            texts[_EXTRA] = {name: item for name, item in text.items() if name not in texts}
+        return texts
+
+    def set_given(self, record: Any, given: Any, is_editable: bool) -> None:
+        names = set(given)
+        if is_editable:
+            for name in record.__pydantic_fields_set__ - names:
+                if name not in self._declared:
+                    names.add(name)
+                elif name in self._constants:
+                    value, default = record.__dict__[name], self._constants[name]
+                    if value is not default and (default is None or value != default):
+                        names.add(name)
+        object.__setattr__(record, "__pydantic_fields_set__", names)
 
     def fields(self, record: Any) -> dict[str, Any]:
         state = record.__dict__
@@ -201,10 +248,6 @@ class _ModelLayout(Layout):
             fields.update(record.__pydantic_private__ or ())
         fields[_EXTRA] = record.__pydantic_extra__
         return fields
-
-    def values(self, record: Any) -> list[Any]:
-        state = record.__dict__
-        return [*state, *state.values(), record.__pydantic_private__, record.__pydantic_extra__]
 
     def given(self, record: Any) -> Any:
         return record.__pydantic_fields_set__
@@ -316,6 +359,10 @@ class Classes:
     def is_declared(self, kind: type) -> bool:
         return _origin(kind) in self._declared
 
+    @property
+    def has_records(self) -> bool:
+        return any(map(is_record, self._declared))
+
     def _search(self, name: str) -> Any:
         module, _, qualname = name.partition(":")
         namesakes = [kind for kind in self._declared if kind.__qualname__ == qualname]
@@ -325,13 +372,17 @@ class Classes:
         for kind in (*(kind for kind in namesakes if class_name(kind) == name), imported, *namesakes):
             if _is_named(kind) and (self.is_declared(kind) or _is_passive(kind)):
                 return kind
-        raise Unstorable(
+        raise UnknownClass(
             f"cannot find the class {module}.{qualname}: name it in the annotation"
             + ("" if _is_named(imported) else ", or define it at the top level of a module that the reader imports")
         )
 
     @cached_property
     def _declared(self) -> list[type]:
+        return list(filter(_is_named, self.mentioned()))
+
+    def mentioned(self) -> list[Any]:
+        """Return the types in the declaration, those of their fields, and their subclasses."""
         found = [self._kind]
         seen: dict[int, Any] = {}
         for kind in found:
@@ -343,7 +394,7 @@ class Classes:
                 found += [getattr(kind, name) for name in ("__value__", "__supertype__") if hasattr(kind, name)]
             elif (is_record(kind) or is_typeddict(kind)) and not _is_library_base(kind):
                 found += [_origin(kind), *field_types(kind).values(), *reversed(type.__subclasses__(kind))]
-        return list(filter(_is_named, seen.values()))
+        return list(seen.values())
 
 
 def _is_library_base(kind: type) -> bool:

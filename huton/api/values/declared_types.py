@@ -11,11 +11,12 @@ from typing import Annotated, Any, Final, Literal, NotRequired, Required, TypeVa
 
 import msgspec
 
-from huton.api.values.classes import Layout, Unstorable, field_types, is_record, is_same_class, layout_of
-from huton.api.values.patches import TEXT_TYPES, at, from_text, to_scalar
+from huton.api.values.classes import Unstorable, field_types, is_record, is_same_class, layout_of
+from huton.api.values.patches import TEXT_TYPES, at, check_container, from_text, to_scalar
 from huton.api.values.pydantic_models import dump_model, is_model, load_model
+from huton.api.values.waivers import current_waiver, lenient_validator, waives_validators
 
-__all__ = ["check_keys", "conform", "from_json", "to_json"]
+__all__ = ["conform", "from_json", "load_json", "to_json"]
 
 _BINARY: Final = (bytes, bytearray, memoryview)
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
@@ -31,6 +32,14 @@ def to_json(value: object, hook: abc.Callable[[Any], object] = dump_model) -> An
 def from_json(data: Any, kind: Any) -> Any:
     """Return the JSON types *data* as a *kind*."""
     return msgspec.convert(data, kind, str_keys=True, dec_hook=load_model)
+
+
+def load_json(data: Any, kind: Any) -> Any:
+    """Like ``from_json``, but accept the types that msgspec lacks, and raise an error with a path."""
+    try:
+        return data if kind is Any or kind is type(data) else from_json(data, kind)
+    except Exception:
+        return conform(data, kind)
 
 
 def conform(value: Any, kind: Any) -> Any:  # noqa: PLR0911  # one for each kind of annotation
@@ -70,62 +79,6 @@ def conform(value: Any, kind: Any) -> Any:  # noqa: PLR0911  # one for each kind
     return value if is_instance else _convert(value, kind)
 
 
-def check_keys(value: Any, conformed: Any) -> None:
-    """Raise ``Unstorable`` if ``conform`` has dropped a key of a dict in *value*.
-
-    Only writers check this, because a class may lose a field while its values are stored.
-    """
-    if value is conformed:
-        return
-    layout = layout_of(type(conformed))
-    if layout is not None and (given := layout_of(type(value))) is not None:
-        fields = layout.fields(conformed)
-        for name, each in given.fields(value).items():
-            at(".{}", name, check_keys, each, fields.get(name, each))
-    elif isinstance(value, _COLLECTIONS) and isinstance(conformed, list | tuple | deque):
-        for index, pair in enumerate(zip(value, conformed, strict=False)):
-            at("[{}]", index, check_keys, *pair)
-    elif isinstance(value, dict) and layout is not None:
-        _check_fields(value, conformed, layout)
-    elif isinstance(value, dict) and isinstance(conformed, dict):
-        if len(conformed) < len(value):  # A ``TypedDict`` within a converted class.
-            _check_fields(value, conformed, None)
-        for (key, each), other in zip(value.items(), conformed.values(), strict=False):
-            at("[{!r:.50}]", key, check_keys, each, conformed.get(key, other))
-
-
-def _check_fields(value: dict[Any, Any], conformed: Any, layout: Layout | None) -> None:
-    kind = type(conformed)
-    fields, ignored = conformed if layout is None else layout.fields(conformed), set[Any]()
-    if is_model(kind):
-        decorators = kind.__pydantic_decorators__
-        if kind.__pydantic_custom_init__ or any(it.info.mode != "after" for it in decorators.model_validators.values()):
-            return  # The model's own code reads the keys.
-        if kind.__pydantic_root_model__:
-            value = {"root": value}
-        # ``extra`` is set only if the application has chosen what happens to unknown keys.
-        ignored.update(value if kind.model_config.get("extra") else kind.model_computed_fields)
-        ignored.update(name for name in kind.model_fields if _is_validated(kind, name))
-        fields = {name: fields[name] for name in kind.model_fields if not _is_validated(kind, name)}
-    elif isinstance(conformed, msgspec.Struct):
-        fields = dict(zip(conformed.__struct_encode_fields__, msgspec.structs.astuple(conformed), strict=True))
-        ignored.add(conformed.__struct_config__.tag_field)
-    for key, each in value.items():
-        if key in fields:
-            at("[{!r:.50}]", key, check_keys, each, fields[key])
-        elif key not in ignored:
-            advice = "remove it, or add the field" + (', or set extra="ignore"' if is_model(kind) else "")
-            raise Unstorable(f"the declared type would lose this key: {advice}").within(f"[{key!r:.50}]")
-
-
-def _is_validated(model: Any, name: str) -> bool:
-    """Return whether the application's code converts the field *name* of a *model*."""
-    validators = model.__pydantic_decorators__.field_validators.values()
-    return any(name in each.info.fields or "*" in each.info.fields for each in validators) or any(
-        hasattr(each, "func") for each in model.model_fields[name].metadata
-    )
-
-
 def _is_abc(origin: type) -> bool:
     return origin in _COLLECTIONS or origin.__module__ == abc.__name__
 
@@ -153,13 +106,12 @@ def _conform_union(value: Any, kind: Any) -> Any:
 
 def _conform_record(value: Any, kind: Any, origin: type) -> Any:
     if not isinstance(value, origin) and not is_same_class(type(value), origin):
-        converted, given, declared = _convert(value, kind), layout_of(type(value)), layout_of(origin)
-        if given and declared and (lost := [name for name in given.visible if name not in declared.visible]):
-            raise Unstorable(
-                f"expected {origin.__name__}, got {type(value).__name__}, which would lose its field {min(lost)!r}: "
-                "correct the value or the annotation"
-            )
-        return converted
+        try:
+            return _convert(value, kind)
+        except Unstorable:
+            if not waives_validators() or is_model(origin) or not isinstance(value, dict):
+                raise
+            return _build_record(value, origin)
     if is_model(origin) or (layout := layout_of(type(value))) is None:  # pydantic has checked a model.
         return value
     fields = {name: each for name, each in layout.fields(value).items() if name in layout.visible}
@@ -171,8 +123,18 @@ def _conform_record(value: Any, kind: Any, origin: type) -> Any:
     return value if _are_same(new.values(), fields.values()) else layout.replace(value, new)
 
 
+def _build_record(data: dict[str, Any], kind: type) -> Any:
+    """Convert *data* field by field, because msgspec would stop at a validator or a hook of the class."""
+    layout, types = layout_of(kind), field_types(kind)
+    assert layout is not None
+    return layout.build({name: load_json(it, types[name]) for name, it in layout.texts(data).items()}, None, True)
+
+
 def _conform_dict(value: dict[Any, Any], kind: Any, origin: Any) -> Any:
     key_type, item_type, *_ = *get_args(kind), Any, Any
+    if type(value) is not dict and (get_origin(item_type) or item_type) in (*_COLLECTIONS, abc.Sequence):
+        value = dict(dict.items(value)) if hasattr(type(value), "getlist") else value  # Form data holds lists.
+    check_container(value)
     types: abc.Mapping[str, Any] = {}
     if is_typed := hasattr(origin, "__required_keys__"):
         key_type, item_type, types = Any, Any, field_types(origin)
@@ -223,9 +185,12 @@ def _convert(value: Any, kind: Any) -> Any:
             if isinstance(value, str) and kind in TEXT_TYPES.values():
                 return from_text(kind, value)
             if hasattr(kind, "__get_pydantic_core_schema__") and not is_model(kind):
+                if (waiver := current_waiver.get()) is not None:
+                    return lenient_validator(kind, waiver).validate_python(value)
                 return sys.modules["pydantic"].TypeAdapter(kind).validate_python(value)
         except Exception as other:
             raise _mismatch(value, kind, other) from None
+        check_container(value)
         raise _mismatch(value, kind, error) from None
     if isinstance(value, _BINARY) != isinstance(converted, _BINARY):  # One would be taken for Base64.
         raise Unstorable(f"expected {type(converted).__name__}, got {type(value).__name__}: use encode() or decode()")

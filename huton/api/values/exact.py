@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import json
+import logging
 import re
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, Final, Literal
 
-from huton.api.values.classes import Unstorable, layout_of
-from huton.api.values.declared_types import check_keys, conform, from_json, to_json
-from huton.api.values.patches import Patcher, is_same, to_scalar
+from huton.api.values.classes import CLASSES_MAX, Unstorable, class_name
+from huton.api.values.declared_types import conform, from_json, load_json, to_json
+from huton.api.values.patches import Patcher, quick_diff, to_scalar
 from huton.api.values.pydantic_models import dump_model, is_model
+from huton.api.values.waivers import waiving
 
-__all__ = ["Mode", "dump_exact", "find_patch", "load_exact"]
+__all__ = ["Mode", "dump_exact", "dump_plain", "find_patch", "load_accepted", "warn_of_hidden_fields"]
+
+log: Final = logging.getLogger("huton.values")
 
 Mode = Literal["typed", "json", "unchecked"]
 """The base of a patch: the JSON as the declared type, or the JSON itself. "unchecked" also ignores that type."""
@@ -27,66 +32,104 @@ _to_text: Final = json.JSONEncoder(ensure_ascii=False).encode
 # Any, throughout this module: the application's values, type expressions and patches.
 
 
-def dump_exact(value: object, kind: Any, mode: Mode = "typed") -> tuple[Any, list[Any] | None]:
+def dump_exact(value: object, kind: Any, mode: Mode = "typed", warns: bool = True) -> tuple[Any, list[Any] | None]:
     """Return *value* as JSON types, and the mode and patch that ``load_exact`` needs with them, if any.
 
-    With the *mode* "json", the reader chooses the type.
+    With the *mode* "json", the reader chooses the type. For *warns*, see ``warn_of_hidden_fields``.
 
     Raises:
         Unstorable: *value* is not a *kind*, or would not come back equal.
     """
     if mode == "typed" and (kind is Any or kind is type(value)) and _is_plain_scalar(value):
         return value, None
-    _check_json(dumped := _dump(value, kind, mode))
+    patcher = Patcher(kind, is_lenient=mode == "json")
+    _check_json(dumped := _dump(value, patcher, mode))
+    if warns:
+        warn_of_hidden_fields(patcher, None if mode == "json" else "json")
     return dumped
 
 
-def _dump(value: object, kind: Any, mode: Mode) -> tuple[Any, list[Any] | None]:
+def _dump(value: object, patcher: Patcher, mode: Mode) -> tuple[Any, list[Any] | None]:
+    kind = patcher.kind
     data = _plain(value, is_typed=mode == "json" or (kind is not Any and kind is not object))
     if mode != "typed":
-        return data, [mode, Patcher(kind, is_lenient=mode == "json").checked_diff(value, data)]
+        return data, [mode, patcher.checked_diff(value, data)]
     try:
         base = data if kind is Any else from_json(data, kind)
     except Exception:  # msgspec lacks the type, or the value does not match it.
-        check_keys(value, conformed := conform(value, kind))
-        return data, ["json", Patcher(kind).checked_diff(conformed, data)]
-    patch = find_patch(value, base, kind)
+        return data, ["json", patcher.checked_diff(conform(value, kind), data)]
+    try:
+        patch = quick_diff(value, base)
+    except Exception:
+        patch = find_patch(value, base, patcher)
     return data, None if patch is None else [mode, patch]
+
+
+def dump_plain(value: object, kind: Any, mode: Mode = "typed") -> tuple[Any, list[Any] | None]:
+    """Like ``dump_exact``, but make no patch. The value comes back as its JSON decodes."""
+    _check_json(dumped := (to_json(value), None if mode == "typed" else [mode, None]))
+    load_exact(*dumped, kind)
+    return dumped
+
+
+def load_accepted(data: Any, exact: list[Any] | None, kind: Any, sent_at: float | None = None) -> Any:
+    """Like ``load_exact``, but waive the checks of *kind* that the value has passed before; see ``waivers``.
+
+    The sender of an event does not know its *kind*. An event must pass all checks, as of the time *sent_at*.
+    """
+    try:
+        return load_exact(data, exact, kind)
+    except Exception:
+        with suppress(Exception), waiving(sent_at=sent_at):
+            return load_exact(data, exact, kind)
+        if sent_at is None:
+            with suppress(Exception), waiving(validators=True):
+                value = load_exact(data, exact, kind)
+                name = kind.__name__ if isinstance(kind, type) else kind
+                _warn_once(f"delivering a stored {name} that a validator now rejects")
+                return value
+        raise
 
 
 def load_exact(data: Any, exact: list[Any] | None, kind: Any) -> Any:
     """Reverse ``dump_exact``."""
     if exact is None:
-        try:
-            return data if kind is Any or kind is type(data) else from_json(data, kind)
-        except Exception:
-            return conform(data, kind)  # For a type that msgspec lacks, or else for an error with a path.
+        return load_json(data, kind)
     mode, patch = exact
-    # A reader that names a type accepts what stands for it. One that names none must get the writer's classes.
-    patcher = Patcher(kind, is_strict=mode == "json" and kind is Any)
-    value = patcher.apply(patch, from_json(data, kind) if mode == "typed" else data)
+    if mode == "typed":
+        patcher = Patcher(kind, unknown_class="prefer" if kind in (Any, object) or _is_placeholder(data) else "data")
+        return patcher.apply(patch, load_json(data, kind))
+    patcher = Patcher(kind, is_lenient=True, unknown_class="refuse" if _is_placeholder(data) else "prefer")
+    value = patcher.apply(patch, data)
     return conform(value, kind) if mode == "json" else value
 
 
-def find_patch(value: object, base: object, kind: Any) -> Any:
-    """Return the patch that turns *base*, which was decoded as a *kind*, into *value*. Return None if it needs none."""
+def find_patch(value: object, base: object, patcher: Patcher) -> Any:
+    """Return the patch that turns *base*, which was decoded as the declared type, into *value*, or None."""
     try:
-        if (layout := layout_of(type(value))) is None or type(base) is not type(value):
-            if is_same(value, base):
-                return None
-        elif is_same(layout.values(value), layout.values(base)):  # Most models differ at most in their unset fields.
-            return None if (given := layout.given(value)) == layout.given(base) else ["fields", {}, sorted(given)]
-    except (RecursionError, ArithmeticError):  # A cycle through private attributes, or a signaling NaN.
-        pass
-    try:
-        conformed = conform(value, kind)
+        conformed = conform(value, patcher.kind)
     except Unstorable:
         with suppress(Unstorable):  # The plain encoding is enough, even if the annotation is imprecise.
-            if Patcher(kind).diff(value, base) is None:
+            if patcher.diff(value, base) is None:
                 return None
         raise
-    check_keys(value, conformed)
-    return Patcher(kind).checked_diff(conformed, base)
+    return patcher.checked_diff(conformed, base)
+
+
+def warn_of_hidden_fields(patcher: Patcher, format_name: str | None) -> None:
+    """Log each excluded or private field that *patcher* stores, once. An event has no codec, and no *format_name*."""
+    for kind, name in patcher.hidden_fields:
+        field = f"{class_name(kind).replace(':', '.')}.{name}"
+        advice = f'pass codec="plain-{format_name}" to omit it, or codec="exact-{format_name}" to keep it'
+        _warn_once(
+            f"storing the excluded or private field {field}, which reaches the disk and the backups: "
+            + (advice if format_name else "send a dict to omit it")
+        )
+
+
+@lru_cache(CLASSES_MAX)
+def _warn_once(message: str) -> None:
+    log.warning("%s", message)
 
 
 def _check_json(parts: tuple[Any, Any]) -> None:
@@ -120,6 +163,11 @@ def _plain(value: object, is_typed: bool) -> Any:
         return to_json(value, _describe)
     except Exception:
         return f"<{type(value).__name__}>"
+
+
+def _is_placeholder(data: Any) -> bool:
+    """Return whether ``_plain`` may have returned *data* for a value that only its patch holds."""
+    return isinstance(data, str) and data.startswith("<")
 
 
 def _describe(value: Any) -> object:

@@ -18,6 +18,7 @@ import base64
 import copy
 import ipaddress
 import json
+import sys
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -27,7 +28,7 @@ from enum import Enum, Flag
 from fractions import Fraction
 from pathlib import Path, PurePosixPath, PureWindowsPath
 from types import NoneType
-from typing import Any, Final, cast
+from typing import Any, Final, Literal, cast
 from uuid import UUID  # noqa: TID251  # creates no random id
 from zoneinfo import ZoneInfo
 
@@ -36,6 +37,7 @@ import msgspec
 from huton.api.values.classes import (
     Classes,
     Layout,
+    UnknownClass,
     Unstorable,
     class_name,
     is_record,
@@ -45,7 +47,17 @@ from huton.api.values.classes import (
 )
 from huton.api.values.pydantic_models import dump_model, is_model, load_model
 
-__all__ = ["TEXT_TYPES", "Patcher", "at", "essential", "from_text", "is_same", "to_scalar"]
+__all__ = [
+    "TEXT_TYPES",
+    "Patcher",
+    "at",
+    "check_container",
+    "essential",
+    "from_text",
+    "quick_diff",
+    "restore_given",
+    "to_scalar",
+]
 
 TEXT_TYPES: Final[Mapping[str, Any]] = {
     kind.__name__: kind
@@ -70,29 +82,76 @@ _OMITTED: Final = object()
 # Any, throughout this module: the application's values, type expressions, patches and forms.
 
 
-def is_same(value: Any, base: Any) -> bool:  # noqa: PLR0911  # one for each kind of value
-    """Return True only if *base* needs no patch. This is several times faster than ``Patcher.diff``, and may raise."""
-    kind = type(value)
+def quick_diff(value: Any, base: Any) -> Any:
+    """Like ``Patcher.diff``, but many times faster. Raise an error unless only time zones and unset fields differ."""
+    kind, layout, given, was_given = type(value), None, (), ()
     if kind is not type(base):
+        raise ValueError("the types differ")
+    if kind is datetime and value == base:
+        if type(zone := value.tzinfo) is ZoneInfo and zone.key and zone is not base.tzinfo:
+            return ["prefer", ["datetime", value.isoformat(), zone.key, value.fold]]
+        if zone == base.tzinfo and value.fold == base.fold:
+            return None
+    pairs: Any
+    if (kind is list or kind is tuple) and len(value) == len(base):
+        pairs = enumerate(value)
+    elif kind is dict and quick_diff(list(value), list(base)) is None:
+        pairs = value.items()
+    elif (layout := layout_of(kind)) is not None:
+        given, was_given = layout.given(value), layout.given(base)
+        pairs, base = layout.fields(value).items(), layout.fields(base)
+    elif value is base or ((kind in _SIMPLE and value == base) or (kind is time and repr(value) == repr(base))):
+        return None
+    else:
+        raise ValueError("the values differ")
+    patches = {}
+    for label, one in pairs:
+        other = base[label]
+        if one is other or (type(one) is type(other) and type(one) in _SIMPLE and one == other):
+            continue
+        if (patch := quick_diff(one, other)) is not None:
+            if type(label) not in _SCALARS or (layout is not None and label not in layout.visible):
+                raise ValueError("the key needs a form, or the field is hidden")
+            patches[label] = patch
+    if layout is None:
+        return ["items", list(map(list, patches.items()))] if patches else None
+    if given != was_given:
+        return ["fields", patches, sorted(given)]
+    return ["fields", patches] if patches else None
+
+
+def restore_given(patch: Any, base: Any) -> bool:
+    """Apply *patch* in place if it only says which fields were set. Return False at the first part that does more."""
+    action, content = patch[0], patch[1]
+    if action == "items" and type(base) is list:
+        indexes = range(len(base))
+        return all(index in indexes and restore_given(each, base[index]) for index, each in content)
+    if action != "fields" or (layout := layout_of(type(base))) is None:
         return False
-    if kind in _SIMPLE:
-        return value == base  # type: ignore[no-any-return]  # calling ``bool`` takes as long as the comparison
-    if kind is datetime or kind is time:
-        return bool(value == base and value.tzinfo == base.tzinfo and value.fold == base.fold)
-    if kind is dict:
-        return is_same([*value, *value.values()], [*base, *base.values()])
-    if kind is list or kind is tuple:
-        if len(value) != len(base):
+    for name, each in content.items():
+        if not layout.was_encoded(base, name) or not restore_given(each, getattr(base, name)):
             return False
-        for one, other in zip(value, base):  # noqa: B905  # ``strict`` is slow, and the lengths are equal
-            if one is other or (type(one) is type(other) and type(one) in _SIMPLE and one == other):
-                continue
-            if not is_same(one, other):
-                return False
-        return True
-    if (layout := layout_of(kind)) is None:
-        return value is base
-    return layout.given(value) == layout.given(base) and is_same(layout.values(value), layout.values(base))
+    if len(patch) > 2:
+        layout.set_given(base, patch[2], True)
+    return True
+
+
+def check_container(value: Any) -> None:
+    """Raise ``Unstorable`` if *value* is a container that holds more than its items show, such as form data."""
+    if (kind := type(value)) in _SIMPLE or kind in (dict, list, tuple):
+        return
+    advice = None
+    method = next((name for name in ("getlist", "getall") if hasattr(kind, name)), None)
+    if method is not None and isinstance(value, Mapping):
+        if any(len(getattr(value, method)(key)) > 1 for key in value):
+            lists = "dict(value.lists())" if hasattr(kind, "lists") else f"{{k: value.{method}(k) for k in value}}"
+            advice = f"values of a repeated key: pass {lists}"
+    elif isinstance(value, getattr(sys.modules.get("http.cookies"), "Morsel", ())):
+        advice = "the cookie's value: pass its .value"
+    elif isinstance(value, dict) and not _is_equal(value, dict(value.items())):
+        advice = "what its items do not show: convert it to a dict"
+    if advice is not None:
+        raise Unstorable(f"a {kind.__name__} would lose {advice}")
 
 
 def essential(patch: Any) -> Any:
@@ -139,13 +198,29 @@ class Patcher:
 
     Args:
         is_lenient: whether the reader chooses the type, and so may keep the base if it lacks a class.
-        is_strict: whether a reader that lacks a class raises ``Unstorable``, even if the patch lets it keep the base.
+        unknown_class: what a reader does if it lacks a class. It keeps the "base", keeps only a base that is JSON
+            "data" and so has lost no field, keeps the base only where the patch says "prefer", or can "refuse".
+        is_editable: whether someone may have edited the text of the base; see ``Layout.set_given``.
+
+    Attributes:
+        hidden_fields: the classes and names of the excluded and private fields that ``diff`` has put into a patch.
+        has_missed_item: whether ``apply`` has skipped an item that the base lacks.
     """
 
-    def __init__(self, kind: Any, is_lenient: bool = False, is_strict: bool = False) -> None:
-        self._classes: Final = Classes(kind)
+    def __init__(
+        self,
+        kind: Any,
+        is_lenient: bool = False,
+        unknown_class: Literal["base", "data", "prefer", "refuse"] = "prefer",
+        is_editable: bool = False,
+    ) -> None:
+        self.kind: Final = kind
+        self.classes: Final = Classes(kind)
+        self.hidden_fields: Final[dict[tuple[type, str], None]] = {}
+        self.has_missed_item = False
+        self._is_editable: Final = is_editable
         self._is_lenient: Final = is_lenient
-        self._is_strict: Final = is_strict
+        self._unknown_class: Final = unknown_class
         self._enclosing: Final[set[int]] = set()  # The ids of the records around the current part.
         self._is_in_hidden_field = False
         self._names_a_class = False
@@ -227,6 +302,8 @@ class Patcher:
                 given = given and given - {name}
             elif patch is not None:
                 patches[name] = patch
+                if name not in layout.visible or (name in (given or ()) and not layout.was_encoded(base, name)):
+                    self.hidden_fields[layout.kind, name] = None
         if given != layout.given(base):
             return ["fields", patches, sorted(given)]
         return ["fields", patches] if patches else None
@@ -238,6 +315,7 @@ class Patcher:
             return None
         if not isinstance(value, kind) or len(value) != len(base):
             return None
+        check_container(value)
         keys: Any = range(len(base))
         if isinstance(base, dict):
             keys = list(value)
@@ -259,6 +337,7 @@ class Patcher:
             return self._within(value, self._record_form, layout)
         if is_url(kind):
             return ["url", self._name(kind), str(value)]
+        check_container(value)
         # An instance of a subclass becomes an equal one of its base class. A hidden field is omitted instead, so that a
         # default such as a ``defaultdict`` keeps its behavior.
         for each in (kind,) if self._is_in_hidden_field and not isinstance(value, Path) else kind.__mro__:
@@ -286,7 +365,7 @@ class Patcher:
         return [tag, sorted(items, key=json.dumps) if kind in (set, frozenset) else items]
 
     def _record_form(self, record: Any, layout: Layout) -> Any:
-        if not is_model(layout.kind) or not self._classes.is_declared(layout.kind):
+        if not is_model(layout.kind) or not self.classes.is_declared(layout.kind):
             return self._fields_form(record, layout)
         # Only pydantic can convert a field with its own serializer. But a lenient reader may not declare the model.
         if self._is_lenient:
@@ -294,7 +373,7 @@ class Patcher:
                 return self._fields_form(record, layout)
         name = self._name(layout.kind)
         try:
-            base = load_model(self._classes.find(name), data := dump_model(record))
+            base = load_model(self.classes.find(name), data := dump_model(record))
         except Exception:
             return self._fields_form(record, layout)
         return ["model", name, data, self._diff_fields(record, layout, base)]
@@ -305,12 +384,15 @@ class Patcher:
             tag, name = "record", self._name(layout.kind)
         fields, given = layout.fields(record) | layout.derived(record), layout.given(record)
         forms = {key: self._field(key, key in layout.visible, self._form, value) for key, value in fields.items()}
+        for key in layout.names:
+            if key not in layout.visible and forms.get(key, _OMITTED) is not _OMITTED:
+                self.hidden_fields[layout.kind, key] = None
         form = [tag, name, {key: each for key, each in forms.items() if each is not _OMITTED}]
         return form if given is None else [*form, sorted(key for key in given if forms.get(key) is not _OMITTED)]
 
     def _name(self, kind: type) -> str:
         name, self._names_a_class = class_name(kind), True
-        if not self._is_lenient and not is_same_class(kind, self._classes.find(name)):
+        if not self._is_lenient and not is_same_class(kind, self.classes.find(name)):
             raise Unstorable(f"two classes have the name {kind.__qualname__}: rename one")
         return name
 
@@ -331,11 +413,21 @@ class Patcher:
         if action not in ("prefer", "replace"):
             raise Unstorable(f"the stored action {action!r:.50} is unknown: upgrade huton")
         try:
-            return self._value(content)
-        except Unstorable:
-            if base is not _OMITTED and action == "prefer" and not self._is_strict:
+            value = self._value(content)
+        except Unstorable as error:
+            if base is not _OMITTED and self._may_keep(base, action, error):
                 return base
             raise
+        # Such a time was equal to its base, so the declaration has changed since.
+        is_redeclared = action == "prefer" and type(value) is datetime and type(base) is str and not self._is_lenient
+        return base if is_redeclared else value
+
+    def _may_keep(self, base: Any, action: str, error: Unstorable) -> bool:
+        if action == "prefer":
+            return self._unknown_class != "refuse"
+        return isinstance(error, UnknownClass) and (
+            self._unknown_class == "base" or (self._unknown_class == "data" and not is_record(type(base)))
+        )
 
     def _apply_fields(self, patches: Mapping[str, Any], base: Any, given: Any = None) -> Any:
         if (layout := layout_of(type(base))) is None:
@@ -346,7 +438,10 @@ class Patcher:
                 value = self._field(name, layout.was_encoded(base, name), self.apply, patch, old.get(name, _OMITTED))
                 if value is not _OMITTED:
                     new[name] = value
-        return layout.replace(base, new, given)
+        record = layout.replace(base, new)
+        if given is not None:
+            layout.set_given(record, given, self._is_editable)
+        return record
 
     def _apply_items(self, pairs: list[Any], base: Any) -> Any:
         if type(base) not in (list, tuple) and not isinstance(base, dict):
@@ -355,6 +450,8 @@ class Patcher:
         for key, patch in {self._value(form): patch for form, patch in pairs}.items():  # Each item is copied once.
             if key in items:
                 items[key] = at("[{!r:.50}]", key, self.apply, patch, items[key])
+            else:
+                self.has_missed_item = True
         return items if isinstance(base, dict) else type(base)(items.values())
 
     def _value(self, form: Any) -> Any:  # noqa: PLR0911  # one for each tag
@@ -371,7 +468,7 @@ class Patcher:
             case ["url", name, text]:
                 return self._find(name, is_url)(text)
             case ["model", name, data, patch]:
-                kind = self._find(name, lambda kind: is_model(kind) and self._classes.is_declared(kind))
+                kind = self._find(name, lambda kind: is_model(kind) and self.classes.is_declared(kind))
                 return self.apply(patch, load_model(kind, data))
             case ["record", name, fields, *given]:
                 return self._record(self._find(name, is_record), fields, *given)
@@ -392,7 +489,7 @@ class Patcher:
 
     def _member(self, name: str, value: Any) -> Any:
         kind = self._find(name, lambda kind: issubclass(kind, Enum))
-        if self._classes.is_declared(kind) or (issubclass(kind, Flag) and type(value) is int):
+        if self.classes.is_declared(kind) or (issubclass(kind, Flag) and type(value) is int):
             return kind(value)
         for member in kind:  # Calling the class would pass the value to its ``_missing_``.
             if member.value == value:
@@ -404,10 +501,10 @@ class Patcher:
         assert layout is not None
         values = {name: self._field(name, name in layout.visible, self._value, form) for name, form in forms.items()}
         fields = {name: value for name, value in values.items() if value is not _OMITTED}
-        return layout.build(fields, given, self._classes.is_declared(kind))
+        return layout.build(fields, given, self.classes.is_declared(kind))
 
     def _find(self, name: str, is_expected: Callable[[type], bool]) -> Any:
-        if not is_expected(kind := self._classes.find(name)):
+        if not is_expected(kind := self.classes.find(name)):
             raise Unstorable(f"cannot restore the class {name}: name it in the annotation")
         return kind
 

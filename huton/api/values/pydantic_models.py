@@ -5,12 +5,18 @@ from __future__ import annotations
 import json
 import sys
 from collections import deque
+from collections.abc import Callable
 from functools import cache
 from typing import Any, Final
 
-__all__ = ["dump_model", "is_model", "load_model"]
+import msgspec
+
+from huton.api.values.waivers import current_waiver, lenient_validator
+
+__all__ = ["SECRET_MASK", "dump_model", "embed_model", "is_model", "load_model", "parse_model"]
 
 SECRET_MASK: Final = "*" * 10
+_SCALARS: Final = frozenset([type(None), bool, int, float, str])
 
 # Any, throughout this module: models and their contents.
 
@@ -33,13 +39,28 @@ def dump_model(value: Any) -> object:
     return _normalize(value, value.model_dump(mode="json", by_alias=False, round_trip=True, warnings=False))
 
 
-def load_model(kind: Any, data: object) -> object:
+def embed_model(value: Any) -> object:
+    """A faster ``dump_model`` for JSON that is only compared. It neither sorts sets nor looks for secrets."""
+    return msgspec.Raw(value.model_dump_json(by_alias=False, round_trip=True, warnings=False))
+
+
+def load_model(kind: Any, data: object, by_alias: bool = False) -> object:
     """Reverse ``dump_model``. This is msgspec's ``dec_hook``, and msgspec rejects a result that is not a *kind*."""
     if not is_model(kind):
         return data
-    _check_version(sys.modules["pydantic"].VERSION)
     # A strict model accepts a date as a string, or a tuple as a list, only if the input is JSON text.
-    return kind.model_validate_json(json.dumps(data), by_alias=False, by_name=True)
+    return parse_model(kind, kind.model_validate_json, by_alias, json.dumps(data))
+
+
+def parse_model(kind: Any, validate: Callable[..., object], by_alias: bool, text: str | bytes) -> object:
+    """Return the JSON *text* as a *kind*, which is a model or a container of models that pydantic can *validate*."""
+    _check_version(sys.modules["pydantic"].VERSION)
+    try:
+        return validate(text, by_alias=by_alias, by_name=True)
+    except ValueError:
+        if (waiver := current_waiver.get()) is None:
+            raise
+        return lenient_validator(kind, waiver).validate_json(text, by_alias=by_alias, by_name=True)
 
 
 @cache
@@ -51,6 +72,8 @@ def _check_version(version: str) -> None:
 def _normalize(value: Any, dumped: Any) -> object:
     """Return *dumped*, the dump of *value*, with sets in a fixed order. Raise ``TypeError`` for a masked secret."""
     if not isinstance(dumped, (dict, list)) and dumped != SECRET_MASK:
+        return dumped
+    if type(dumped) is dict and _SCALARS.issuperset(map(type, dumped.values())) and SECRET_MASK not in dumped.values():
         return dumped
     if is_model(type(value)) and value.__pydantic_root_model__:
         return _normalize(value.root, dumped)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from typing import NoReturn
@@ -9,6 +10,7 @@ from typing import NoReturn
 import click
 
 from huton.base.cli_output import exit_with_error
+from huton.base.stored_patches import appended_patch, has_patch, inserted_patch
 from huton.base.text import bytes_to_json_field, escape_controls
 from huton.cli.client.http_client import CollectionPair, KeyValuePair, NodeClient
 from huton.cli.dash_arguments import TEXT_FLAG, DashArgumentsCommand
@@ -95,18 +97,29 @@ Examples:
 \b
 'created' and 'modified' are the revisions of the write that created the key and of
 the last write to it. 'version' counts the writes since the key was created.
+'patch' appears if a typed value holds more than its JSON or MessagePack shows, such
+as a time zone or an excluded field.
 If the key does not exist, the command prints an error and exits with code 1.""",
 )
 @click.argument("key")
+@click.option("--patch", "shows_patch", is_flag=True, help="Print only the value's patch as JSON, or null.")
 @bucket_option
 @json_option
 @client_options
-def stat(client: NodeClient, key: str, bucket: str, as_json: bool) -> None:
+def stat(client: NodeClient, key: str, shows_patch: bool, bucket: str, as_json: bool) -> None:
     """Show the size of the value of KEY, its revisions, and the time until it expires."""
     pair = _get_pair(client, bucket, key)
     size, revisions = pair.size if isinstance(pair, CollectionPair) else len(pair.value), pair.revisions
+    value = b"" if isinstance(pair, CollectionPair) else pair.value
+    if shows_patch:
+        try:
+            click.echo(json.dumps(json.loads(appended_patch(value) or inserted_patch(value) or "null")))
+        except (ValueError, RecursionError) as error:
+            exit_with_error(EXIT_FAILED, f"cannot read the patch of {key!r}: {error}")
+        return
     if as_json:
-        print_json({**bytes_to_json_field("key", pair.key), "size": size, **revisions, "ttl": pair.ttl})
+        patch = {"has_patch": True} if has_patch(value) else {}
+        print_json({**bytes_to_json_field("key", pair.key), "size": size, **revisions, "ttl": pair.ttl, **patch})
         return
     if isinstance(pair, CollectionPair):
         click.echo(f"type      {escape_controls(pair.type)}\nelements  {pair.length:,}")
@@ -114,6 +127,8 @@ def stat(client: NodeClient, key: str, bucket: str, as_json: bool) -> None:
     for label, field in (("created", "create_revision"), ("modified", "mod_revision"), ("version", "version")):
         click.echo(f"{label:<9} {revisions.get(field, '-')}")
     click.echo(f"ttl       {'none' if pair.ttl is None else f'{pair.ttl:,.1f} s'}")
+    if has_patch(value):
+        click.echo("patch     yes (show it with --patch)")
 
 
 def _get_pair(client: NodeClient, bucket: str, key: str) -> KeyValuePair:

@@ -17,6 +17,7 @@ import trio
 
 from huton.access.policy import READ_BUCKET, Role
 from huton.backend.server_context import ServerContext
+from huton.base.stored_patches import has_patch
 from huton.errors import RequestError
 from huton.kv.buckets import scan_bucket_counts
 from huton.kv.commands import check_bucket_name, check_key, check_range
@@ -137,6 +138,8 @@ def _read_page(state: StateReader, now: int, place: _Place) -> dict[str, object]
     page["keys"] = count_keys(state, place.bucket)
     if place.key is not None and (selected := get_record(state, place.bucket, place.key)) is not None:
         entry = page["selected"] = _entry_json(place.key, selected, now, SELECTED_BYTES)
+        if not record_kind(selected) and has_patch(record_value(selected)):
+            entry["has_patch"] = True
         if entry.get("type") in ADD_COMMANDS:
             elements, entry["cursor"] = read_elements(state, selected, place.cursor, PAGE_ELEMENTS)
             entry["elements"] = [_element_json(element) for element in elements]

@@ -49,6 +49,14 @@ def names(page: Any) -> list[bytes]:
     return [b64decode(entry["key"]) for entry in page["entries"]]
 
 
+async def test_the_selected_key_reports_a_patch_beyond_the_bytes_shown(tmp_path: Path) -> None:
+    async with open_servers(tmp_path) as servers:
+        await servers.node.bucket("b", type=list[Any]).set_many({"patched": [("x" * 70_000,)], "plain": []})
+        for key in ("patched", "plain"):
+            async with open_pages(servers, f"bucket=b&key={key}") as next_page:
+                assert (await next_page())["selected"].get("has_patch", False) == (key == "patched")
+
+
 async def test_a_page_is_bounded_and_follows_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the watch can cause the second page, because the periodic one is switched off."""
     monkeypatch.setattr("huton.server.http.browse.INTERVAL_S_MAX", 1000)

@@ -126,7 +126,9 @@ function drawEntry(key, entry) {
   const shown = format === "hex" ? hexDump(bytes) : (format === "json" ? indentJson(text) : text).replace(/[^\n\t]+/g, escapeControls);
   byId("entry-value").className = format;
   if (byId("entry-value").textContent !== shown) byId("entry-value").textContent = shown;
-  update("entry-note", truncated ? `Only the first ${formatBytes(bytes.length)} are shown.` : "");
+  const notes = truncated ? [`Only the first ${formatBytes(bytes.length)} are shown.`] : [];
+  if (entry.has_patch) notes.push("This value has a patch, which can hold a time zone or an excluded field. To see it, run huton stat --patch.");
+  update("entry-note", notes.join(" "));
 }
 
 function drawKeyRow(entry) {

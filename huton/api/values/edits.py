@@ -1,0 +1,292 @@
+"""Apply a patch to JSON that someone may have edited, so that the text wins wherever the two disagree.
+
+A patch does not record the text that it was made for. So the reader encodes the patched value again, and compares that
+*expected* text with the *stored* one. A part that differs is read as if it had no patch.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import count
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from huton.api.values.classes import Classes, Layout, Unstorable, field_types, layout_of
+from huton.api.values.declared_types import from_json
+from huton.api.values.patches import TEXT_TYPES, Patcher, from_text
+from huton.api.values.pydantic_models import embed_model
+
+__all__ = ["apply_to_text"]
+
+SEARCH_STEPS_MAX: Final = 2000
+"""How many wrong positions a read tries for the patches of moved list items. The remaining patches are not moved."""
+
+_ABSENT: Final[Any] = object()
+_encode: Final = msgspec.json.Encoder(enc_hook=embed_model).encode
+
+# Any, throughout this module: the application's values, their JSON, type expressions and patches.
+
+
+class _Part(NamedTuple):
+    """A part of a value as JSON types, and what that decodes to without a patch. Either can be ``_ABSENT``."""
+
+    text: Any
+    base: Any
+
+
+def apply_to_text(patch: Any, base: Any, data: bytes, kind: Any, decode: Callable[[bytes], Any]) -> Any:
+    """Apply the parts of *patch* that agree with the JSON *data*. *base* is ``decode(data)``, which is a *kind*."""
+    patcher = Patcher(kind, unknown_class="base", is_editable=True)
+    value = patcher.apply(patch, base)
+    if _attempt(_encode, value) == data and not patcher.has_missed_item:
+        return value
+    merger, stored = _Merger(patcher), _Part(json.loads(data), base)
+    value = patcher.apply(merger.realign(patch, stored), base)
+    if (encoded := _attempt(_encode, value)) is _ABSENT:  # The patch no longer suits the class.
+        return base
+    text = json.loads(encoded)
+    if (again := _encode(value)) != encoded:
+        text = _without_noise(text, json.loads(again), stored.text)
+    return merger.merge(value, _Part(text, _attempt(decode, encoded)), stored)
+
+
+class _Merger:
+    """Combines one patched value with the edits of its text."""
+
+    def __init__(self, patcher: Patcher) -> None:
+        self._patcher: Final = patcher
+        self._steps = 0
+
+    # ------------------------------------------------------------------ items that have moved
+
+    def realign(self, patch: Any, stored: _Part) -> Any:
+        """Return *patch* with the current indexes of list items, which change if someone adds or removes an item."""
+        action, content, *given = patch
+        if action == "fields" and (layout := layout_of(type(stored.base))) is not None:
+            parts = _fields(layout, stored)
+            return [
+                action,
+                {name: self.realign(content[name], parts[name]) for name in parts if name in content},
+                *given,
+            ]
+        if action == "items" and (items := _items(stored)) is not None:
+            return [action, [[index, self.realign(each, items[index])] for index, each in self._place(content, items)]]
+        if action == "items" and (entries := _entries(stored)) is not None:
+            by_key, pairs = dict(entries.values()), []
+            for form, each in content:
+                if (key := self._patcher.apply(["replace", form], None)) in by_key:
+                    pairs.append([form, self.realign(each, by_key[key])])
+            return [action, pairs]
+        return patch
+
+    def _place(self, pairs: list[Any], items: list[_Part]) -> list[tuple[int, Any]]:
+        """Give each patch to the item whose text it matches. If there is none, it follows the previous patch."""
+        pairs = [pair for pair in pairs if type(pair[0]) is int and items]
+        is_shortened = any(index >= len(items) for index, _ in pairs)
+        shown = {index for index, patch in pairs if _is_shown(patch, items[min(index, len(items) - 1)].base)}
+        unmoved = {at: it for at, it in pairs if at in shown and at < len(items) and self._matches(it, items[at])}
+        placed, unmatched, shift = dict(unmoved), {}, 0
+        for index, patch in pairs:
+            if index in unmoved:
+                shift = 0
+            elif index in shown and (found := self._search(patch, items, index + shift, placed)) is not None:
+                placed[found], shift = patch, found - index
+            elif not is_shortened:  # Otherwise, the hidden fields of a removed item could reach its neighbor.
+                unmatched[index + shift] = patch
+        return [pair for pair in (unmatched | placed).items() if 0 <= pair[0] < len(items)]
+
+    def _search(self, patch: Any, items: list[_Part], start: int, taken: dict[int, Any]) -> int | None:
+        start = min(start, len(items) - 1)
+        for distance in count():
+            for index in dict.fromkeys([start + distance, start - distance]):
+                if 0 <= index < len(items) and index not in taken and self._matches(patch, items[index]):
+                    return index
+                self._steps += 1
+            if distance >= len(items) or self._steps > SEARCH_STEPS_MAX:
+                break
+        return None
+
+    def _matches(self, patch: Any, item: _Part) -> bool:
+        """Return whether the parts that *patch* replaces have the text that it describes."""
+        if patch[0] == "fields":
+            if (layout := layout_of(type(item.base))) is None:
+                return False
+            parts = _fields(layout, item)
+            names = [name for name in patch[1] if name in layout.visible]
+            return all(self._matches(patch[1][name], parts[name]) for name in names)
+        value = _attempt(self._patcher.apply, patch, item.base)
+        return value is not item.base and _unordered(_attempt(_text_of, value)) == _unordered(item.text)
+
+    # ------------------------------------------------------------------ parts that have changed
+
+    def merge(self, value: Any, expected: _Part, stored: _Part) -> Any:
+        """Return *value*, with the stored version of each part whose text is not the expected one."""
+        if value is stored.base or _is_same_text(expected.text, stored.text):
+            return value
+        if expected.base is not _ABSENT and type(expected.base) is not type(stored.base):
+            return stored.base
+        if (layout := layout_of(type(value))) is not None:
+            return self._merge_record(value, layout, expected, stored)
+        if isinstance(value, dict):
+            merged = self._merge_dict(value, expected, stored)
+        elif type(value) in (list, tuple, deque, set, frozenset):
+            merged = self._merge_items(value, expected, stored)
+        else:
+            merged = _ABSENT
+        if merged is not _ABSENT:
+            return merged
+        return value if self._is_same(expected.base, stored.base) else stored.base  # Only the spelling may differ.
+
+    def _merge_record(self, value: Any, layout: Layout, expected: _Part, stored: _Part) -> Any:
+        if type(stored.base) is not layout.kind:  # Only the patch names this class.
+            if type(expected.text) is not type(stored.text):
+                return stored.base
+            if not self._patcher.classes.is_declared(layout.kind):
+                merged = _attempt(self._merge_undeclared, value, layout, expected.text, stored.text)
+                return stored.base if merged is _ABSENT else merged
+            # pydantic writes only the fields of the declared class, which may be too few for its subclass.
+            if (converted := _attempt(from_json, expected.text, layout.kind)) is not _ABSENT:
+                expected = _Part(expected.text, converted)
+                stored = _Part(stored.text, from_json(stored.text, layout.kind))
+        old, new, fields = _fields(layout, expected), _fields(layout, stored), layout.fields(value)
+        given = layout.given(value)
+        for name, each in fields.items():
+            if new[name].base is _ABSENT:
+                continue
+            if new[name].text is not _ABSENT:
+                fields[name] = (
+                    self.merge(each, old[name], new[name]) if old[name].text is not _ABSENT else new[name].base
+                )
+                if given is not None and old[name].text is _ABSENT:
+                    given = given | {name}
+            elif old[name].text is not _ABSENT:
+                # A field that would need no patch in the text was hidden when it was written. Any other was removed.
+                fields[name] = each if self._is_same(each, old[name].base) else new[name].base
+            elif name in (layout.given(stored.base) or ()) and not self._is_same(old[name].base, new[name].base):
+                fields[name] = new[name].base  # The model's serializer gives the text another shape.
+        return layout.replace(stored.base if type(stored.base) is layout.kind else value, fields, given)
+
+    def _merge_undeclared(self, value: Any, layout: Layout, expected: Any, stored: Any) -> Any:
+        """Raise an error if the edit does not fit the class. Stored data must not reach its validators."""
+        if isinstance(stored, list) and len(stored) > len(expected):
+            raise Unstorable("it has too many items")
+        old, new, fields = layout.texts(expected), layout.texts(stored), layout.fields(value)
+        if not new:
+            raise Unstorable("it has none of its fields")
+        for name, text in new.items():
+            if not _is_same_text(before := old.get(name, _ABSENT), text):
+                kind, base = field_types(layout.kind).get(name, Any), text
+                if kind in TEXT_TYPES.values() and isinstance(text, str):
+                    base = from_text(kind, text)
+                elif not Classes(kind).has_records:
+                    base = from_json(text, kind)
+                fields[name] = self.merge(fields.get(name), _Part(before, _ABSENT), _Part(text, base))
+        kept = {name: each for name, each in fields.items() if name in new or name not in old}
+        return layout.build(kept | layout.derived(value), layout.given(value), False)
+
+    def _merge_dict(self, value: Any, expected: _Part, stored: _Part) -> Any:
+        own, old, new = _entries(_Part(expected.text, value)), _entries(expected), _entries(stored)
+        if own is None or new is None:
+            return _ABSENT
+        if all(type(each) is str for each in value.values()) and stored.text == {k: [v] for k, v in value.items()}:
+            return value  # Form data shows one value for each key, but is encoded with lists.
+        merged = value.copy()
+        merged.clear()
+        for name, (key, part) in new.items():
+            if name in own:
+                own_key, (text, item) = own[name]
+                merged[own_key] = self.merge(item, old[name][1] if old else _Part(text, _ABSENT), part)
+            else:
+                merged[key] = part.base
+        return merged
+
+    def _merge_items(self, value: Any, expected: _Part, stored: _Part) -> Any:
+        is_set = isinstance(value, set | frozenset)
+        if is_set and _unordered(expected.text) == _unordered(stored.text):
+            return value
+        if isinstance(stored.base, set | frozenset):
+            stored = _Part(_attempt(_text_of, list(stored.base)), list(stored.base))
+        if (new := _items(stored)) is None or not isinstance(expected.text, list):
+            return _ABSENT
+        if not is_set and len(value) == len(new) == len(expected.text):
+            old = _items(expected) or [_Part(text, _ABSENT) for text in expected.text]
+            items = list(map(self.merge, value, old, new))
+        else:
+            by_text = {repr(_attempt(_text_of, item)): item for item in value}
+            items = [by_text.get(repr(part.text), part.base) for part in new]
+        if isinstance(value, deque):
+            return deque(items, None if value.maxlen is None else max(value.maxlen, len(items)))
+        return _attempt(type(value), items)
+
+    def _is_same(self, first: Any, second: Any) -> bool:
+        return first is not _ABSENT and _attempt(self._patcher.diff, first, second) is None
+
+
+def _fields(layout: Layout, part: _Part) -> dict[str, _Part]:
+    texts, own = layout.texts(part.text), layout_of(type(part.base))
+    bases = {} if own is None else own.fields(part.base)
+    return {name: _Part(texts.get(name, _ABSENT), bases.get(name, _ABSENT)) for name in layout.names}
+
+
+def _items(part: _Part) -> list[_Part] | None:
+    if isinstance(part.text, list) and isinstance(part.base, list | tuple | deque) and len(part.text) == len(part.base):
+        return list(map(_Part, part.text, part.base))
+    return None
+
+
+def _entries(part: _Part) -> dict[str, tuple[Any, _Part]] | None:
+    """Return the decoded key and the item for each key in the text of a dict."""
+    text, base = part
+    if not isinstance(text, dict) or not isinstance(base, dict):
+        return None
+    if base.keys() <= text.keys():  # A ``TypedDict`` ignores unknown keys.
+        return {key: (key, _Part(text[key], base[key])) for key in base}
+    if len(text) != len(base):
+        return None
+    return {name: (key, _Part(text[name], base[key])) for name, key in zip(text, base, strict=True)}
+
+
+def _is_shown(patch: Any, base: Any) -> bool:
+    """Return whether *patch* replaces a part that is in the text, by which its item can be recognized."""
+    if patch[0] == "fields" and (layout := layout_of(type(base))) is not None:
+        fields = layout.fields(base)
+        return any(name in layout.visible and _is_shown(each, fields.get(name)) for name, each in patch[1].items())
+    if patch[0] == "items" and isinstance(base, list | tuple | dict):
+        sample = next(iter(base.values() if isinstance(base, dict) else base), None)
+        return any(_is_shown(each, sample) for _, each in patch[1])
+    return True
+
+
+def _without_noise(first: Any, second: Any, stored: Any) -> Any:
+    """Return *first*, but take from *stored* what a serializer writes differently each time, such as a salted hash."""
+    if type(first) is type(second) is type(stored) is dict:
+        return {key: _without_noise(item, second.get(key), stored.get(key)) for key, item in first.items()}
+    if type(first) is type(second) is type(stored) is list and len(first) == len(second) == len(stored):
+        return list(map(_without_noise, first, second, stored))
+    return first if first == second else stored
+
+
+def _is_same_text(first: Any, second: Any) -> bool:
+    return bool(first == second) and repr(first) == repr(second)  # ``==`` takes true for 1.
+
+
+def _unordered(text: Any) -> str:
+    """Describe *text* without the order of its arrays and keys. Each process writes a set in another order."""
+    if isinstance(text, dict):
+        return "{" + ",".join(sorted(f"{key!r}:{_unordered(item)}" for key, item in text.items())) + "}"
+    return "[" + ",".join(sorted(map(_unordered, text))) + "]" if isinstance(text, list) else repr(text)
+
+
+def _text_of(value: Any) -> Any:
+    return json.loads(_encode(value))
+
+
+def _attempt(function: Callable[..., Any], *args: Any) -> Any:
+    """Return ``_ABSENT`` if the call fails. The application's serializers and validators can raise anything."""
+    with suppress(Exception):
+        return function(*args)
+    return _ABSENT

@@ -1,0 +1,383 @@
+"""A typed value is read as its text says, after edits and changes of its class, and from each release that wrote it."""
+
+import json
+import logging
+import os
+import pickle
+import subprocess
+from dataclasses import dataclass
+from datetime import date, datetime
+from functools import cache
+from typing import Annotated, Any, NamedTuple
+from zoneinfo import ZoneInfo
+
+import attrs
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import huton
+from huton.api.codecs import make_coder
+from huton.base.stored_patches import has_patch
+from huton.tasks.values import dump, load
+from tests.support.releases import released_python
+
+DAY = date(2031, 1, 15)
+PARIS = datetime(2031, 1, 15, tzinfo=ZoneInfo("Europe/Paris"))
+
+SOURCE = """
+import dataclasses, datetime, typing, zoneinfo
+import attrs, msgspec, pydantic
+
+def declare(style, fields):
+    body = {"__annotations__": fields} | ({"added": 7} if "added" in fields else {})
+    if style == "model":
+        return pydantic.create_model("Row", **{name: (kind, body.get(name, ...)) for name, kind in fields.items()})
+    if style == "struct":
+        return type(msgspec.Struct)("Row", (msgspec.Struct,), body)
+    return {"dataclass": dataclasses.dataclass, "attrs": attrs.define}[style](type("Row", (), body))
+
+STYLES = ["dataclass", "attrs", "struct", "model"]
+FIELDS = {"name": str, "at": datetime.datetime, "loose": typing.Any}
+ZONES = ["Europe/Paris", "Europe/Rome", "Asia/Tokyo", "America/Lima"]
+LOOSE = [(1, datetime.date(2030, 1, 2)), {1: "a"}, "text", frozenset("abcd")]
+ROWS = [
+    {"name": zone, "at": datetime.datetime(2031, 1, 1 + n, tzinfo=zoneinfo.ZoneInfo(zone)), "loose": LOOSE[n]}
+    for n, zone in enumerate(ZONES)
+]
+
+def write():
+    from huton.api.codecs import make_coder
+    kinds = {style: declare(style, FIELDS) for style in STYLES}
+    return {style: make_coder(None, list[it]).encode([it(**row) for row in ROWS]) for style, it in kinds.items()}
+"""
+
+
+@cache
+def writer():
+    exec(SOURCE, names := {"__name__": __name__})
+    return names
+
+
+@cache
+def reader(style, change):
+    fields = writer()["FIELDS"] | ({"added": int} if change == "added" else {})
+    if change in ("name", "loose"):
+        del fields[change]
+    kind = writer()["declare"](style, fields)
+    return make_coder(None, list[kind]), fields
+
+
+@pytest.fixture(scope="module", params=["6e0c706b", "7a52dae2", "this"])
+def written(request, tmp_path_factory):
+    if request.param == "this":
+        return writer()["write"]()
+    python = released_python(request.param, tmp_path_factory.mktemp("release"))
+    program = f"{SOURCE}\nimport pickle, sys; pickle.dump(write(), sys.stdout.buffer)"
+    return pickle.loads(subprocess.check_output([*python, "-c", program]))
+
+
+@pytest.mark.slow
+@settings(max_examples=150)
+@given(st.data())
+def test_edited_parts_follow_the_text_and_the_others_keep_their_patches(written, data):
+    def choose(choices):
+        return data.draw(st.sampled_from(choices))
+
+    stored = written[choose(writer()["STYLES"])]
+    is_patched, texts = has_patch(stored), json.loads(stored)
+    rows = [dict(row) for row in writer()["ROWS"]] if is_patched else [as_plain(text) for text in texts]
+    moves = choose([False, True])  # An item that is both moved and edited cannot be recognized.
+    for number in range(choose([1, 2, 3])):
+        index = choose(range(len(rows)))
+        new = {"name": "new", "at": f"204{number}-01-01T00:00:00+01:00", "loose": choose([None, True, "x", {"b": 2}])}
+        action = choose(["name", "insert", "remove", "reverse"] if moves else ["nothing", *new])
+        for items, item in ((texts, new), (rows, as_plain(new))):
+            if action in new:
+                items[index][action] = item[action]
+            elif action == "insert":
+                items.insert(index, item)
+            elif action == "remove":
+                del items[index]
+            elif action == "reverse":
+                items.reverse()
+        text = json.dumps(texts, **choose([{"separators": (",", ":")}, {"indent": 1, "sort_keys": True}]))
+        coder, fields = reader(choose(writer()["STYLES"]), choose([None, "added", "name", "loose"]))
+
+        read = coder.decode(b"key", text.encode() + stored[len(stored.rstrip()) :] + choose([b"", b"\n"]))
+
+        for record, row in zip(read, rows, strict=True):
+            assert {name: getattr(record, name) for name in fields} == {name: row.get(name, 7) for name in fields}
+            assert getattr(record.at.tzinfo, "key", None) == getattr(row["at"].tzinfo, "key", None)
+        assert coder.decode(b"key", coder.encode(read)) == read
+
+
+def as_plain(text):
+    return text | {"at": datetime.fromisoformat(text["at"])}
+
+
+@dataclass
+class Box:
+    """Declares nothing about its content."""
+
+    content: Any
+
+
+@dataclass
+class Crate(Box):
+    """Has a field that its base class lacks."""
+
+    due: date = DAY
+
+
+class Pair(NamedTuple):
+    """An array in JSON."""
+
+    day: date
+    count: int
+
+
+class Renamed(msgspec.Struct, rename="camel", tag=True):
+    """Has other names in JSON."""
+
+    starts_at: datetime
+    the_rest: Any = None
+
+
+def edited(value, kind, old, new, reader=None):
+    data = make_coder("exact-json", kind).encode(value)
+    assert has_patch(data)
+    assert old.encode() in data
+    return make_coder(None, reader or kind).decode(b"key", data.replace(old.encode(), new.encode(), 1))
+
+
+@pytest.mark.parametrize(
+    ("value", "old", "new", "expected"),
+    [
+        (Box((DAY, 7)), "7", "8", Box((DAY, 8))),
+        (Box((1, DAY)), "[1", "[true", Box((True, DAY))),
+        (Box((7, DAY)), "7,", "", Box((DAY,))),
+        (Box({7, DAY}), '"2031-01-15"', "7", Box({7})),
+        (Box({DAY: 7, 2: (3,)}), "7", "8", Box({DAY: 8, 2: (3,)})),
+        (Box({"a": DAY, "b": DAY}), '"a"', '"c"', Box({"c": "2031-01-15", "b": DAY})),
+        (Box(Pair(DAY, 7)), "2031", "2032", Box(Pair(DAY.replace(2032), 7))),
+        (Box(Pair(DAY, 7)), "7", '"x"', Box(["2031-01-15", "x"])),
+        (Crate((7,)), "2031", "2032", Crate((7,), DAY.replace(2032))),
+        (Crate((7,)), "7", "8", Crate((8,))),
+        (Renamed(PARIS, (7,)), "7", "8", Renamed(PARIS, (8,))),
+        (Renamed(PARIS, (7,)), ',"theRest":[7]', "", Renamed(PARIS)),
+    ],
+)
+def test_an_edit_within_a_patched_part_keeps_the_rest(value, old, new, expected):
+    assert repr(edited(value, Box if isinstance(value, Box) else Renamed, old, new)) == repr(expected)
+
+
+def test_an_edit_that_does_not_fit_a_subclass_is_refused():
+    with pytest.raises(huton.InvalidRequest, match="date"):
+        edited(Crate(1), Box, "2031-01-15", "soon")
+
+
+def test_a_time_that_is_now_declared_as_text_is_text():
+    assert edited([PARIS], list[datetime], "", "", list[str]) == [PARIS.isoformat()]
+
+
+def test_an_edit_reaches_the_hidden_unset_and_extra_fields_of_a_model():
+    import pydantic
+
+    class User(pydantic.BaseModel, extra="allow"):
+        name: str
+        note: str = "none"
+        password: str = pydantic.Field("", exclude=True)
+
+    class Revealed(User):
+        password: str = ""
+
+    user = User(name="ada", password="old", since=DAY, visits=7)
+
+    assert edited(user, User, "7", "8") == user.model_copy(update={"visits": 8})
+    assert edited(user, User, "2031", "2032").since == "2032-01-15"
+    assert edited(user, User, "{", '{"password":"new",').password == "new"
+    assert edited(user, User, "ada", "eve", Revealed).password == "old"
+    assert edited(User(name="ada"), User, "ada", "eve").model_fields_set == {"name"}
+    assert edited(User(name="ada"), User, "none", "some").model_fields_set == {"name", "note"}
+    users = [User(name=name, password=name) for name in "ab"]
+    assert edited(users, list[User], '{"name":"a","note":"none"},', "")[0].password != "a"
+
+
+def test_a_serializer_that_hides_or_varies_a_value_is_no_edit():
+    import pydantic
+
+    class Card(pydantic.BaseModel):
+        owner: str
+        number: Annotated[str, pydantic.PlainSerializer(lambda _: "hidden")]
+        pin: Annotated[str, pydantic.PlainSerializer(lambda _: os.urandom(8).hex())]
+
+    card = Card(owner="ada", number="1", pin="2")
+
+    assert edited(card, Card, "ada", "eve") == Card(owner="eve", number="1", pin="2")
+    assert edited(card, Card, "hidden", "3") == Card(owner="ada", number="3", pin="2")
+
+
+def test_a_read_does_not_change_an_instance_that_a_validator_shares():
+    import pydantic
+
+    class Unit(pydantic.BaseModel):
+        name: str = "m"
+
+    shared = Unit(name="m")
+
+    class Length(pydantic.BaseModel):
+        unit: Annotated[Unit, pydantic.AfterValidator(lambda _: shared)]
+
+    assert edited(Length.model_construct(unit=Unit()), Length, "", "").unit.model_fields_set == set()
+    assert shared.model_fields_set == {"name"}
+
+
+# ---------------------------------------------------------------------- the choice of a codec
+
+
+def test_a_plain_codec_writes_what_the_library_writes():
+    import pydantic
+
+    class Account(pydantic.BaseModel, serialize_by_alias=True):
+        since: datetime = pydantic.Field(alias="memberSince")
+        password: str = pydantic.Field("", exclude=True)
+        token: pydantic.SecretStr | None = None
+
+        @pydantic.computed_field
+        def year(self) -> int:
+            return self.since.year
+
+    account, coder = Account(memberSince=PARIS, password="secret"), make_coder("plain-json", Account)
+    text = account.model_dump_json().encode()
+
+    assert coder.encode(account) == text
+    assert make_coder("plain-json", list[Account]).encode([account]) == b"[%b]" % text
+    assert make_coder("plain-json", tuple[bytes, Account]).encode((b"a", account)) == b'["YQ==",%b]' % text
+    assert coder.decode(b"key", text) == Account(memberSince=PARIS)
+    assert coder.decode(b"key", make_coder("exact-json", Account).encode(account)) == account
+    for name in ("json", "msgpack"):
+        assert make_coder(f"plain-{name}", Box).encode(Crate(PARIS)) == getattr(msgspec, name).encode(Crate(PARIS))
+    assert make_coder("exact-json", Account).encode_element(account) in coder.element_encodings(account)
+    with pytest.raises(huton.InvalidRequest, match="masks"):
+        coder.encode(Account(memberSince=PARIS, token="secret"))
+    with pytest.raises(huton.InvalidRequest, match="Expected `int`"):
+        make_coder("plain-json", list[int]).encode(["a"])
+    with pytest.raises(huton.InvalidRequest, match="pass type="):
+        make_coder("plain-json")
+
+
+@pytest.mark.parametrize("place", ["bucket", "task"])
+def test_a_hidden_field_is_reported_once_unless_the_program_has_chosen(place, caplog):
+    import pydantic
+
+    class Login(pydantic.BaseModel):
+        password: str = pydantic.Field("", exclude=True)
+        _session: str = ""
+
+    def through(value, codec):
+        if place == "task":
+            return load("it", dump("it", value, Login, codec), Login, codec)
+        return make_coder(codec, Login).decode(b"key", make_coder(codec, Login).encode(value))
+
+    Login.__qualname__ += place
+    login = Login(password="secret")
+    login._session = "secret"
+    with caplog.at_level(logging.WARNING, "huton.values"):
+        assert through(login, "plain-json") == through(Login(), "json") == Login()
+        assert through(login, "exact-json") == login
+        assert caplog.messages == []
+        assert through(login, "json") == through(login, "json") == login
+
+    assert [each.partition(",")[0].rpartition(".")[2] for each in caplog.messages] == ["password", "_session"]
+    assert "secret" not in caplog.text
+
+
+# ---------------------------------------------------------------------- checks whose outcome changes
+
+
+def test_a_stored_time_may_pass():
+    """pydantic reads the real clock, so this test stores a past time through a class that accepts it."""
+    import pydantic
+
+    class Before(pydantic.BaseModel):
+        at: datetime
+        size: int = 1
+
+    class Reminder(pydantic.BaseModel):
+        at: pydantic.FutureDatetime
+        size: pydantic.PositiveInt = 1
+        later: list["Reminder"] = []
+        _owner: str = "nobody"
+
+    past = PARIS.replace(year=2001)
+    expected, coder = Reminder.model_construct(at=past), make_coder(None, Reminder)
+    stored, event = make_coder(None, Before).encode(Before(at=past)), dump("it", {"at": past}, dict, mode="json")
+
+    assert repr(coder.decode(b"key", stored)) == repr(expected)
+    assert load("it", dump("it", [Before(at=past)], list[Before]), list[Reminder]) == [expected]
+    assert load("it", dump("it", expected, Reminder), Reminder) == expected
+    assert load("it", dump("it", past, datetime), pydantic.FutureDatetime) == past
+    assert load("it", {"at": "2200-01-01T00:00Z", "later": [{"at": str(past)}]}, Reminder).later == [expected]
+    assert load("it", event, Reminder, sent_at=past.timestamp() - 1) == expected
+    for refused in (
+        lambda: load("it", event, Reminder, sent_at=past.timestamp() + 1),
+        lambda: load("it", dump("it", Before(at=past, size=0), Before), Reminder),
+        lambda: dump("it", {"at": past}, Reminder),
+        lambda: coder.for_cache().decode(b"key", stored),
+    ):
+        with pytest.raises(huton.InvalidRequest):
+            refused()
+
+
+def test_a_stored_argument_arrives_although_a_validator_now_rejects_it():
+    import pydantic
+
+    taken = set()
+
+    def check(name):
+        if name in taken:
+            raise ValueError("the name is taken")
+        return name
+
+    class Model(pydantic.BaseModel):
+        name: Annotated[
+            str, pydantic.BeforeValidator(check), pydantic.WrapValidator(lambda it, handler: check(handler(it)))
+        ]
+        at: Annotated[datetime, pydantic.PlainSerializer(lambda it: f"@{it}")]
+
+        @pydantic.field_validator("at", mode="before")
+        @classmethod
+        def parse(cls, at):
+            return at.removeprefix("@") if isinstance(at, str) else at
+
+        @pydantic.model_validator(mode="after")
+        def is_free(self):
+            return check(self.name) and self
+
+    class Names(pydantic.RootModel[list[Model]]):
+        pass
+
+    @dataclass
+    class Hooked:
+        name: str
+        data: bytes
+
+        def __post_init__(self):
+            check(self.name)
+
+    @attrs.frozen
+    class Validated:
+        name: str = attrs.field(validator=lambda _self, _field, name: check(name))
+
+    values = [model := Model(name="a", at=PARIS), Names([model]), Hooked("a", b"\xff"), Validated("a")]
+    stored = [dump("it", {"key": value}, dict[str, type(value) | None]) for value in values]
+    taken.add("a")
+
+    for value, data in zip(values, stored, strict=True):
+        assert repr(load("it", data, dict[str, type(value) | None])) == repr({"key": value})
+    with pytest.raises(huton.InvalidRequest, match="taken"):
+        dump("it", {"name": "a"}, Validated)
+    with pytest.raises(huton.InvalidRequest, match="taken"):
+        load("it", {"name": "a"}, Validated, sent_at=0)
