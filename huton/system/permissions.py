@@ -8,6 +8,7 @@ import sys
 import tempfile
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from huton.errors import StorageError
@@ -16,9 +17,9 @@ __all__ = ["inherit_from_parent", "is_write_protected", "other_readers", "privat
 
 
 def is_write_protected(path: Path) -> bool:
-    """Return whether the directory *path* exists, but its permissions or its mount keep this process from writing."""
-    is_effective = os.access in os.supports_effective_ids
-    return os.path.isdir(path) and not os.access(path, os.W_OK, effective_ids=is_effective)  # noqa: PTH112  # never raises
+    """Return whether this process can enter the directory *path*, but its permissions or its mount forbid writes."""
+    has_access = partial(os.access, path, effective_ids=os.access in os.supports_effective_ids)
+    return has_access(os.X_OK) and not has_access(os.W_OK)  # In this order, because it may be created meanwhile.
 
 
 def other_readers(path: Path) -> str | None:

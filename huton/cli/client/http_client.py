@@ -577,8 +577,6 @@ class NodeClient:
 
     def _request_json(self, method: str, target: str, *fields: str) -> dict[str, Any] | None:
         """Like ``_get_json`` for any *method*, but return None for a "not found" reply."""
-        if method != "GET" and not READING_TARGETS.fullmatch(target):
-            self.check_writable()
         response = self._request(method, target)
         return None if response.status == http.HTTPStatus.NOT_FOUND else self._parse_json(response, *fields)
 
@@ -610,6 +608,8 @@ class NodeClient:
 
     def _request(self, method: str, target: str, body: bytes | None = None) -> Response:
         """Send a request, with retries, and return the response, which is either a success or a "not found" reply."""
+        if method != "GET" and not READING_TARGETS.fullmatch(target):
+            self.check_writable()
         deadline = time.monotonic() + self.retry_timeout
         while True:
             try:
