@@ -106,6 +106,7 @@ class RollbackClients:
             await first.perform(["set"])
         for grant in old:
             await first.use(grant, is_valid=not rolls_back)
+        await trio.sleep(0.3)  # A worker repeats a failed acknowledgement in the background.
         for grant in new:
             await repeater.use(grant, is_valid=True)
         for client in clients:
