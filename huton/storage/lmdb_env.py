@@ -25,7 +25,7 @@ import lmdb
 
 from huton.base.fork_safety import check_fork, detect_fork, release_in_children
 from huton.errors import CorruptRecord, FormatTooNew, NoRoom, StorageError, WrongProcess
-from huton.storage.lmdb_map import GrowingMap, initial_map_bytes, trim_file
+from huton.storage.lmdb_map import GrowingMap, ReadOnlyMap, initial_map_bytes, trim_file
 from huton.storage.lmdb_pages import META_PAGES_BYTES_MAX, PageFile, has_all_pages, read_format_version
 from huton.storage.permissions import inherit_access, inherit_access_recursively
 from huton.system import files
@@ -100,7 +100,10 @@ class LmdbEnvironment:
             self.lmdb.close()
             raise
         self._growing: GrowingMap | None = None
-        if (map_bytes < self._map_bytes_max or MAP_EXTENDS_FILE) and not is_read_only:
+        if is_read_only:
+            self._growing = ReadOnlyMap(self.lmdb, file, self._map_bytes_max)
+            self.lmdb = cast("lmdb.Environment", self._growing)
+        elif map_bytes < self._map_bytes_max or MAP_EXTENDS_FILE:
             margin = STATE_MARGIN if headroom_bytes else LOG_MARGIN
             self._growing = GrowingMap(self.lmdb, file, self._map_bytes_max, margin)
             self.lmdb = cast("lmdb.Environment", self._growing)
@@ -118,8 +121,8 @@ class LmdbEnvironment:
 
         Those calls would otherwise use the parent process's slots in LMDB's table of readers.
         """
-        if self.is_read_only and not self._is_inherited:
-            self.lmdb.close()  # It has no such table, and the child could not open it a second time.
+        if isinstance(self._growing, ReadOnlyMap):
+            self._growing.close_in_child()
         self._is_inherited = True
         self._growing = None
         self._close_file()

@@ -24,9 +24,10 @@ from typing import Any, Final, Self
 import lmdb
 
 from huton.system.files import free_disk_bytes
+from huton.system.forks import register_at_fork
 from huton.system.mappings import MAP_EXTENDS_FILE, can_map, free_address_space
 
-__all__ = ["GrowingMap", "initial_map_bytes", "trim_file"]
+__all__ = ["GrowingMap", "ReadOnlyMap", "initial_map_bytes", "trim_file"]
 
 SPARE_BYTES: Final = 128 << 20
 """A map grows when its unused part is smaller than this, or than half of its used part."""
@@ -75,7 +76,7 @@ class GrowingMap:
         self._was_full = False
         self._write_lock = Lock()
         # Held while a reader accesses the map. Reentrant, because a finalizer can end a transaction at any time.
-        self.lock: Final = RLock()
+        self.lock = RLock()
         self._reader_ended = Condition(self.lock)
         self._reader_ids = count()
         # The transaction of each open reader, and whether it returns buffers.
@@ -180,6 +181,25 @@ class GrowingMap:
             renewed = self._begin_read(buffers), buffers
             if number in self._readers:
                 self._readers[number] = renewed
+
+
+class ReadOnlyMap(GrowingMap):
+    """Stands in for the read-only *environment*, which never grows, and makes a fork wait for its running calls.
+
+    A child must close the environment before it can open the file itself, and would wait for those calls forever.
+    """
+
+    _fork_lock: Final = RLock()
+    register_at_fork(before=_fork_lock.acquire, after_in_parent=_fork_lock.release, after_in_child=_fork_lock.release)
+
+    def __init__(self, environment: lmdb.Environment, file: Path, bytes_max: int) -> None:
+        super().__init__(environment, file, bytes_max, margin=0)
+        self.lock, self._reader_ended = self._fork_lock, Condition(self._fork_lock)
+
+    def close_in_child(self) -> None:
+        if self.lock.acquire(blocking=False):  # This can fail after a fork that bypassed Python's hooks.
+            self._environment.close()
+            self.lock.release()
 
 
 class _Reader:

@@ -9,6 +9,7 @@ import random
 import shutil
 import subprocess
 import sys
+import threading
 import time
 from contextlib import ExitStack
 
@@ -106,6 +107,24 @@ def test_all_runtimes_and_a_forked_child_read_at_once(data):
         assert trio.run(read, huton) == asyncio.run(read(huton.aio)) == (2, 2)
         with forked_child(read_in_child):
             assert bucket.count() == 2
+
+
+@pytest.mark.slow
+def test_a_fork_during_reads_gives_a_working_child(data):
+    def read():
+        while not done.is_set():
+            bucket.get("missing")
+
+    with reader(data) as node:
+        bucket, done = node.bucket("b"), threading.Event()
+        (thread := threading.Thread(target=read)).start()
+        try:
+            for _ in range(5):
+                with forked_child(bucket.count):
+                    assert bucket.get("tea") == b"5"
+        finally:
+            done.set()
+            thread.join()
 
 
 @pytest.mark.slow
