@@ -654,7 +654,7 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
     "pytest": Check(
         parallel_pytest,
         gate=Form(f"{QUICK} {VERSION_SENSITIVE}", 0.8),
-        release=Form(f"{QUICK} {VERSION_SENSITIVE}", 1.1, PYTHONS[1:-1]),
+        release=Form(f"{QUICK} {VERSION_SENSITIVE}", 1.1, PYTHONS[-3:-1]),
         nightly=Form("-m 'not long'", 30, PYTHONS),
         default="-m 'not long'",
     ),

@@ -31,7 +31,7 @@ BUDGETS = {
     },
     "shared": {"set": 5_900, "get": 266},
 }
-"""For Python 3.14: about 5 % above the counts. Raise a budget only for a gain that is worth the time of every user."""
+"""For Python 3.15: about 5 % above the counts. Raise a budget only for a gain that is worth the time of every user."""
 
 SAMPLES = 24
 

@@ -29,7 +29,7 @@ def test_a_release_tests_the_compiled_wheel_on_the_oldest_and_the_newest_python(
     names = {job.name for job in level_jobs("release")}
 
     assert {
-        f"release-compiled-{label}-{python}" for label in ("wheel", "pytest") for python in ("3.11", "3.14")
+        f"release-compiled-{label}-{python}" for label in ("wheel", "pytest") for python in ("3.11", "3.15")
     } <= names
 
 
