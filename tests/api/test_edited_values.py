@@ -182,6 +182,14 @@ def test_a_time_that_is_now_declared_as_text_is_text():
     assert edited([PARIS], list[datetime], "", "", list[str]) == [PARIS.isoformat()]
 
 
+def test_an_edited_time_wins_in_the_record_of_a_task():
+    stored = dump("it", [PARIS, PARIS], list[datetime])
+    stored.data[0] = stored.data[0].replace("2031", "2032")
+    first, second = load("it", stored, list[datetime])
+
+    assert (first.year, repr(second)) == (2032, repr(PARIS))
+
+
 def test_an_edit_reaches_the_hidden_unset_and_extra_fields_of_a_model():
     import pydantic
 

@@ -418,9 +418,11 @@ class Patcher:
             if base is not _OMITTED and self._may_keep(base, action, error):
                 return base
             raise
-        # Such a time was equal to its base, so the declaration has changed since.
-        is_redeclared = action == "prefer" and type(value) is datetime and type(base) is str and not self._is_lenient
-        return base if is_redeclared else value
+        if action == "prefer" and type(value) is datetime and not self._is_lenient:
+            # It was equal to its base, unless the declaration or the text has changed. ``edits`` handles editable text.
+            is_stale = type(base) is str if self._is_editable else base != datetime.fromisoformat(content[1])
+            return base if is_stale else value
+        return value
 
     def _may_keep(self, base: Any, action: str, error: Unstorable) -> bool:
         if action == "prefer":
