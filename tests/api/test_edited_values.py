@@ -6,7 +6,7 @@ import os
 import pickle
 import subprocess
 from dataclasses import dataclass
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from functools import cache
 from typing import Annotated, Any, NamedTuple
 from zoneinfo import ZoneInfo
@@ -180,6 +180,13 @@ def test_an_edit_that_does_not_fit_a_subclass_is_refused():
 
 def test_a_time_that_is_now_declared_as_text_is_text():
     assert edited([PARIS], list[datetime], "", "", list[str]) == [PARIS.isoformat()]
+
+
+def test_a_long_list_keeps_its_patches_when_its_first_items_are_removed():
+    times = [PARIS + timedelta(days) for days in range(1200)]
+    removed = "".join(f'"{each.isoformat()}",' for each in times[:10])
+
+    assert [repr(each) for each in edited(times, list[datetime], removed, "")] == [repr(each) for each in times[10:]]
 
 
 def test_an_edited_time_wins_in_the_record_of_a_task():

@@ -10,7 +10,6 @@ import json
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import count
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -23,7 +22,7 @@ from huton.api.values.pydantic_models import embed_model
 __all__ = ["apply_to_text"]
 
 SEARCH_STEPS_MAX: Final = 2000
-"""How many wrong positions a read tries for the patches of moved list items. The remaining patches are not moved."""
+"""How many wrong positions a read tries for the patches of moved list items. It then tries only the likeliest ones."""
 
 _ABSENT: Final[Any] = object()
 _encode: Final = msgspec.json.Encoder(enc_hook=embed_model).encode
@@ -90,25 +89,34 @@ class _Merger:
         shown = {index for index, patch in pairs if _is_shown(patch, items[min(index, len(items) - 1)].base)}
         unmoved = {at: it for at, it in pairs if at in shown and at < len(items) and self._matches(it, items[at])}
         placed, unmatched, shift = dict(unmoved), {}, 0
+        growth = len(items) - 1 - max((index for index, _ in pairs), default=0)  # If the last item has a patch.
         for index, patch in pairs:
             if index in unmoved:
                 shift = 0
-            elif index in shown and (found := self._search(patch, items, index + shift, placed)) is not None:
+            elif (
+                index in shown
+                and (found := self._search(patch, items, index + shift, index + growth, placed)) is not None
+            ):
                 placed[found], shift = patch, found - index
             elif not is_shortened:  # Otherwise, the hidden fields of a removed item could reach its neighbor.
                 unmatched[index + shift] = patch
         return [pair for pair in (unmatched | placed).items() if 0 <= pair[0] < len(items)]
 
-    def _search(self, patch: Any, items: list[_Part], start: int, taken: dict[int, Any]) -> int | None:
+    def _search(self, patch: Any, items: list[_Part], start: int, guess: int, taken: dict[int, Any]) -> int | None:
+        """Return the free position nearest to *start* that matches *patch*. After too many steps, try only a few."""
+
+        def fits(index: int) -> bool:
+            return 0 <= index < len(items) and index not in taken and self._matches(patch, items[index])
+
         start = min(start, len(items) - 1)
-        for distance in count():
+        for distance in range(len(items) + 1):
             for index in dict.fromkeys([start + distance, start - distance]):
-                if 0 <= index < len(items) and index not in taken and self._matches(patch, items[index]):
+                if fits(index):
                     return index
                 self._steps += 1
-            if distance >= len(items) or self._steps > SEARCH_STEPS_MAX:
+            if distance > 1 and self._steps > SEARCH_STEPS_MAX:
                 break
-        return None
+        return guess if fits(guess) else None
 
     def _matches(self, patch: Any, item: _Part) -> bool:
         """Return whether the parts that *patch* replaces have the text that it describes."""
