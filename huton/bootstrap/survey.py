@@ -30,6 +30,7 @@ from huton.bootstrap.force_new_cluster import has_replaced
 from huton.bootstrap.single_node import NO_PEERS_WAIT_NS
 from huton.raft.types import NodeId
 from huton.wire import BootstrapNotice, member_name
+from huton.wire.bootstrap import MEMBERS_MAX
 
 __all__ = ["CLUSTER_GONE", "PeerSurvey"]
 
@@ -66,7 +67,7 @@ class PeerSurvey:
         self._found_at: int | None = None
         # The last time that a member of a cluster expected another node at this node's address.
         self._dialed: tuple[int, DialedAs] | None = None
-        # The address of a member of this node's former cluster, if it is not among the peers.
+        # The addresses of the members of this node's former cluster that are not among the peers.
         self._unlisted: tuple[str, ...] = ()
 
     @property
@@ -99,17 +100,25 @@ class PeerSurvey:
             if notice.pledged is None and self._me in [member.id for member in notice.known]:
                 self._yielded_at[event.sender] = now
         elif isinstance(event, DialedAs):
-            self._dialed = now, event
+            # A cluster that expects another name must not hide the node's own cluster.
+            last = self._recent_dial(now)
+            if last is None or is_name_conflict(event.node, self._me) or not is_name_conflict(last.node, self._me):
+                self._dialed = now, event
         self._follow_former_cluster(now)
 
     def _follow_former_cluster(self, now: int) -> None:
         """Count a member that dials this node as one of the peers, if they have no cluster and it expects this name."""
         dialed = self._recent_dial(now)
-        if dialed is not None and is_name_conflict(dialed.node, self._me) and self.is_clear(now):
-            address = dialed.member.address
-            if address not in self._addresses:
-                self._unlisted = (address,)
-                self._addresses += self._unlisted
+        if dialed is None or not is_name_conflict(dialed.node, self._me):
+            return
+        address = dialed.member.address
+        is_new = address not in self._addresses
+        # The member that dialed first may stop before it has admitted this node.
+        is_followed = any(self._clusters.get(each) == dialed.cluster_id for each in self._unlisted)
+        if self.is_clear(now) or (is_new and is_followed and len(self._unlisted) < MEMBERS_MAX):
+            if is_new:
+                self._unlisted += (address,)
+                self._addresses += (address,)
             self.observe(now, AddressProbed(address, dialed.member, dialed.cluster_id))
 
     def _recent_dial(self, now: int) -> DialedAs | None:

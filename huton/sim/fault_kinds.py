@@ -51,7 +51,7 @@ FAULTS: Final = {
     "recover": "a separate cluster starts from the node's disk, as a crash would leave it; tier `core` only",
     "restore": "like `recover`, but from a backup that the running node writes over the duration `for`",
     "bootstrap": "empty nodes form a separate cluster, under faults of their own",
-    "discover": "like `bootstrap`, but the nodes have autopilot and find each other through one DNS name",
+    "discover": "like `bootstrap`, but nodes with autopilot share one DNS name, or rejoin after losing their disks",
     "hand_over": "the leader is asked to transfer leadership to the node",
     "reconfigure": (
         "the leader is asked to add, remove, promote or demote the node, and each other node with the "

@@ -56,7 +56,7 @@ class RunState:
         predictions: the cluster time, command and result of each renewal that a member could answer early.
         queue_commands: how often clients have submitted each command that involves a work queue.
         ended_session_used_at: when a command of an ended session was last applied, by the reference model.
-        started_faults: the kinds of fault that have been injected so far.
+        started_faults: the kinds of fault that have been injected so far, and when the last of each ends.
         exemptions: how often a check has used each exemption. docs/internals/simulator.md lists them.
         previous: the previously observed state of the member whose step is being checked.
         event, effects: the input and the output of that step.
@@ -79,7 +79,7 @@ class RunState:
     queue_commands: dict[bytes, int] = attrs.Factory(dict)
     predictions: dict[tuple[int, bytes, bytes], None] = attrs.Factory(dict)
     ended_session_used_at: int = -1
-    started_faults: dict[str, None] = attrs.Factory(dict)
+    started_faults: dict[str, int] = attrs.Factory(dict)
     exemptions: dict[str, int] = attrs.Factory(dict)
     previous: ObservedRaftState | None = None
     event: Event | None = None
@@ -93,6 +93,9 @@ class RunState:
             self._shared[kind] = kind()
         instance: T = self._shared[kind]
         return instance
+
+    def note_fault(self, kind: str, ends_at: int) -> None:
+        self.started_faults[kind] = max(ends_at, self.started_faults.get(kind, 0))
 
     def count_exemption(self, name: str, uses: int = 1) -> None:
         """Record that a check accepts what it would otherwise report, because it has observed the cause *name*."""

@@ -235,7 +235,7 @@ class World(BaseWorld):
             if error == "Overtaken" and called_at <= self.healed_at <= self.now:
                 check.run_state.count_exemption("write_lost_at_healing")
             else:
-                check.require_fault(f"{client} got {error}")
+                check.require_fault(f"{client} got {error}", since=called_at)
         if called_at < self.healed_at + self.options.grace_ns or self.quorum_lost:
             return
         causes = self.checks.find(FailureCauses)

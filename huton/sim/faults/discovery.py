@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 import attr
 
@@ -27,25 +27,12 @@ from huton.bootstrap import (
     SavePromise,
 )
 from huton.raft.types import MemberRole
-from huton.sim.fault_kinds import Fault
-from huton.sim.faults.bootstrap import BootstrapNode, BootstrapRun, run_bootstrap
+from huton.sim.faults.bootstrap import BootstrapNode, BootstrapRun
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
 from huton.storage.interface import ClusterInfo
 
-if TYPE_CHECKING:
-    from huton.sim.base_world import BaseWorld
-
-__all__ = ["DiscoveryRun", "run_discovery"]
-
-
-def run_discovery(world: BaseWorld, fault: Fault) -> bool:
-    """Simulate one bootstrap with autopilot to its end.
-
-    Raises:
-        Violation: a check failed.
-    """
-    return run_bootstrap(world, fault, DiscoveryRun)
+__all__ = ["DiscoveryRun"]
 
 
 class DiscoveryRun(BootstrapRun):
@@ -80,14 +67,17 @@ class DiscoveryRun(BootstrapRun):
     def _first_start_ns(self, node: BootstrapNode) -> int:
         return self._draw_ns(300 * MS) + (0 if node in self._first_group else self._second_start_ns)
 
-    def _start(self, node: BootstrapNode) -> None:
+    def _publish(self, node: BootstrapNode) -> None:
         if node not in self.replaced:
             self._listed[node.member.address] = node
+
+    def _start(self, node: BootstrapNode) -> None:
+        self._publish(node)
         super()._start(node)
         self._resolve(node)
 
     def _resolve(self, node: BootstrapNode) -> None:
-        if isinstance(node.process, BootstrapProtocol):
+        if isinstance(node.process, BootstrapProtocol | JoinProtocol):
             self._step(node, AddressesResolved(tuple(self._listed)))
             self._call_in_process(node, self._cache_ns, self._resolve)
 
@@ -101,20 +91,27 @@ class DiscoveryRun(BootstrapRun):
 
     def _execute(self, node: BootstrapNode, effect: Effect) -> None:
         if isinstance(effect, ProbeAddress):
-            other, result = self._listed.get(effect.address), AddressProbed(effect.address, None)
+            other = next((each for each in self.nodes.values() if each.member.address == effect.address), None)
+            result = AddressProbed(effect.address, None)
             if other is not None and self._is_connected(node, other) and not self._fails(self._loss / 4):
                 cluster_id = None if other.cluster_info is None else other.cluster_info.cluster_id
                 result = AddressProbed(effect.address, other.member, cluster_id)
+                self._on_probed(node, other, cluster_id)
             delay_ns = self._draw_ns(3 * SECOND if self._fails(self._straggle) else 20 * MS)
             self._call_in_process(node, delay_ns, partial(self._step, event=result))
         elif isinstance(effect, JoinCluster):
             if node.promise is not None or node.write is not None:
                 raise Violation("bootstrap-once", self._describe(node, "joins a cluster although it has promised"))
-            node.process = JoinProtocol(attr.evolve(node.member, part=MemberRole.LEARNER), effect.cluster_id)
+            assert isinstance(node.process, BootstrapProtocol)
+            learner = attr.evolve(node.member, part=MemberRole.LEARNER)
+            node.process = JoinProtocol(learner, effect.cluster_id, survey=node.process.survey)
         elif isinstance(effect, Excluded):
             raise Violation("bootstrap-ends", self._describe(node, "gives up instead of joining"))
         else:
             super()._execute(node, effect)
+
+    def _on_probed(self, node: BootstrapNode, other: BootstrapNode, cluster_id: bytes | None) -> None:
+        """Handle the handshake of a probe. Here, ``_dial`` already introduces all nodes to each other."""
 
     def _store(self, node: BootstrapNode, write: SavePromise | SaveClusterInfo) -> None:
         super()._store(node, write)

@@ -17,8 +17,8 @@ from huton.sim.fault_kinds import ALL_NODES, FOLLOWER, LEADER, NODE, OTHER, REST
 from huton.sim.faults.admin import hand_over, reconfigure
 from huton.sim.faults.bootstrap import run_bootstrap
 from huton.sim.faults.disaster_recovery import force_new_cluster, restore_from_backup
-from huton.sim.faults.discovery import run_discovery
 from huton.sim.faults.divergence import plant_difference, verify
+from huton.sim.faults.rejoin import run_discovery
 from huton.sim.model.network import links_between
 
 if TYPE_CHECKING:
@@ -67,7 +67,9 @@ def inject_fault(world: BaseWorld, fault: Fault) -> bool:
 
     Placeholders in *fault*, such as "$leader", must already be replaced by member names.
     """
-    world.checks.run_state.started_faults[fault.do] = None
+    is_open_ended = fault.until is not None and not fault.for_ns
+    ends_at = max(world.now, world.options.heal_at_ns) if is_open_ended else world.now + fault.for_ns
+    world.checks.run_state.note_fault(fault.do, ends_at)
     handler = NODE_FAULT_HANDLERS.get(fault.do)
     if handler is None:
         return CLUSTER_FAULT_HANDLERS[fault.do](world, fault)

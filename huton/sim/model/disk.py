@@ -104,7 +104,7 @@ class SimDisk(Generic[MemberT]):
         latency_ns = 50_000 + options.sync_ns * base // UINT32_RANGE
         if slow < options.slow * UINT32_RANGE and not world.healed:
             latency_ns *= 2 + slowdown * 49 // UINT32_RANGE
-            world.checks.run_state.started_faults["slow_write"] = None
+            world.checks.run_state.note_fault("slow_write", world.now + latency_ns)
         for factor in self.slowdowns.values():
             latency_ns = int(latency_ns * factor)
         return min(latency_ns, WRITE_LATENCY_MAX_NS)

@@ -11,6 +11,7 @@ import io
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, nullcontext
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from huton.archive.catalog import BASES, Archived, Catalog, parse_archived
@@ -74,7 +75,7 @@ class ArchiveWorkload:
         self._without_setting = names[self.draw(len(names))] if len(names) > 1 and self.draw(2) else ""
         self._processes: dict[str, _Process] = {}
         self._catalog = Catalog(())
-        self._checks = 0
+        self._checks = self._counted_until = 0
         world.call_later(0, self._check)
 
     def draw(self, bound: int) -> int:
@@ -100,8 +101,7 @@ class ArchiveWorkload:
             raise Violation("archive", f"{catalog.last.name} counts as shipped, but cannot be restored")
         if previous.last is not None and end < previous.last.last:
             raise Violation("archive", f"the archive ended at entry {previous.last.last}, and now ends at {end}")
-        if len(catalog.ranges) > 1 and not self._may_lack(catalog.ranges[-2][-1].last + 1):
-            raise Violation("archive", f"the entries before {catalog.ranges[-1][0].name} were never shipped")
+        self._check_gaps(catalog)
         self._check_retention(previous, catalog)
         for name, process in self._processes.items():
             error = process.shipper.error
@@ -116,11 +116,14 @@ class ArchiveWorkload:
             self._restore(catalog)
         world.call_later(CHECK_INTERVAL_NS, self._check)
 
-    def _may_lack(self, index: int) -> bool:
-        """Return whether a member began after the entry *index*, or its log has lost that entry."""
-        return index <= self.begun_at or any(
-            member.storage.base.index >= index for member in self._world.members.values()
-        )
+    def _check_gaps(self, catalog: Catalog) -> None:
+        """Entries may be missing only if the process that shipped the later ones could not continue the archive."""
+        for before, after in pairwise(catalog.ranges):
+            if before[-1].last >= self.begun_at:
+                raise Violation("archive", f"the entries before {after[0].name} were never shipped")
+            if after[0].last > self._counted_until:
+                self._counted_until = after[0].last
+                self._world.checks.run_state.count_exemption("archive_gap")
 
     def _check_retention(self, previous: Catalog, catalog: Catalog) -> None:
         """What could be restored stays restorable for the configured number of intervals."""

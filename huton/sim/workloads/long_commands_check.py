@@ -30,7 +30,8 @@ __all__ = ["LongCommandsCheck"]
 class LongCommandsCheck(Check):
     """A renewal that is answered before it is applied later has exactly that result.
 
-    Until the first fault, long commands also cause no election, fail no request, and cost no holder its lock.
+    Except during a fault and the recovery from it, long commands also cause no election, fail no request, and cost no
+    holder its lock.
     """
 
     name = "long-commands"
@@ -83,10 +84,13 @@ class LongCommandsCheck(Check):
         if self._applied:
             self.require_fault(f"{member.name} replaced the leader")
 
-    def require_fault(self, what: str) -> None:
-        """Fail the run unless a fault has started, which would explain *what* has happened."""
+    def require_fault(self, what: str, since: int | None = None) -> None:
+        """Fail the run unless a recent fault explains *what* has happened now, or to a request made at *since*."""
+        options = self.world.options
+        calm_since = (self.world.now if since is None else since) - options.grace_ns
+        is_recent = any(ends_at >= calm_since for ends_at in self.run_state.started_faults.values())
         # The shrinker drops messages by setting the loss to 1, without adding a fault.
-        if not self.run_state.started_faults and self.world.options.network.loss < 1:
+        if not is_recent and options.network.loss < 1:
             raise self.violation(f"{what}, although long commands were the only disturbance")
         self.run_state.count_exemption("long_command_after_fault")
 

@@ -89,7 +89,8 @@ class Inspector:
         keys = [*history.recent_keys, history.expiring_key, *self._scheduler.random.sample(KEYS, 3)]
         reads: list[_Read] = [process.core.direct_reads.try_get]
         if self._host.disk.has_failed_publication:
-            history.exemptions["publication_failed"] += 1
+            for key in keys:
+                self._check_unpublished(replica, key)
         elif replica.revision < self._seen_revision:
             self._expect_no_worker_reads("the reader has seen a later state")
         else:
@@ -99,6 +100,16 @@ class Inspector:
         for key in keys:
             for read in reads:
                 self._check_key(replica, key, read)
+
+    def _check_unpublished(self, replica: Replica, key: bytes) -> None:
+        """After a failed publication, a worker may decline a read, but must not return an old value."""
+        entry = get_entry(replica.state, BUCKET, key)
+        for found in (self.reader.try_get(BUCKET, key, 0), self._read_entry(replica, BUCKET, key, 0)):
+            if found is DECLINED:
+                self._history.exemptions["publication_failed"] += 1
+            else:
+                self._seen_revision = max(self._seen_revision, replica.revision)
+                self._expect(found, entry and entry.value, "a publication has failed")
 
     def _catch_up(self, replica: Replica, key: bytes) -> None:
         """Let one kind of call copy the node's changes. It may be declined until it has copied all of them."""

@@ -35,7 +35,7 @@ def test_tiny_limits_alone_excuse_no_failure(error, is_write):
         world.report_unserved("c1", world.options.duration_ns, error, is_write=is_write)
 
 
-def test_a_fault_excuses_nothing_before_it_has_started():
+def test_a_fault_excuses_nothing_before_it_has_started_or_long_after_it():
     faults = (Fault(id="late", do="clock_jump", at=SECOND, for_ns=SECOND, node="n1"),)
     world = World(attrs.evolve(load("0-sweeps-among-writes", "long_commands=0.1", "clocks.drift=0"), faults=faults))
     check = world.checks.find(LongCommandsCheck)
@@ -48,6 +48,11 @@ def test_a_fault_excuses_nothing_before_it_has_started():
     check.require_fault("an election")
     assert blames_clocks(world)
     assert world.checks.run_state.exemptions == {"long_command_after_fault": 1, "lease_after_clock_fault": 1}
+
+    world.now = SECOND + world.options.grace_ns + 1
+    check.require_fault("a failed request", since=SECOND)
+    with pytest.raises(Violation, match="only disturbance"):
+        check.require_fault("an election")
 
 
 @pytest.mark.slow

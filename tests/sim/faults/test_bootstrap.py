@@ -6,6 +6,7 @@ import pytest
 
 from huton.sim.faults.bootstrap import BootstrapRun
 from huton.sim.faults.discovery import DiscoveryRun
+from huton.sim.faults.rejoin import RejoinRun
 
 
 @pytest.mark.slow
@@ -32,6 +33,17 @@ def test_all_nodes_with_autopilot_end_up_in_one_cluster() -> None:
         assert {node.cluster_info for node in run.nodes.values()} == {run.cluster}
     assert any(len(run.nodes) >= 2 * run.expect > 2 for run in runs)
     assert any(0 < len(run.replaced) < run.expect for run in runs)
+
+
+@pytest.mark.slow
+def test_empty_nodes_rejoin_their_cluster() -> None:
+    runs = [RejoinRun(seed) for seed in range(100)]
+    for run in runs:
+        run.run()
+
+        assert {node.cluster_info for node in run.nodes.values()} == {run.cluster}
+    assert any(run.is_hidden and len(run.nodes) - len(run.survivors) >= run.expect > 1 for run in runs)
+    assert any(run.is_hidden and run.replaced for run in runs)
 
 
 def test_a_bootstrap_depends_only_on_its_seed() -> None:

@@ -91,7 +91,7 @@ class JobProcess(ProcessBackend):
         if self.has_long_commands and not world.schedule.faults:
             luck = 100  # ``LongCommandsCheck`` requires every request of such a run to succeed.
         if luck < LOST_REQUESTS_PERCENT + REFUSED_WRITES_PERCENT:
-            world.checks.run_state.started_faults["failed_job_request"] = None
+            world.checks.run_state.note_fault("failed_job_request", world.now)
         if luck < LOST_REQUESTS_PERCENT:
             if luck % 2:
                 await self._send(data)
