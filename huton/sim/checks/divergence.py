@@ -50,7 +50,7 @@ class DivergenceCheck(Check):
         self._holders: dict[bytes, list[str]] = {}
         # Whether snapshots have given one planted value to all members, so that no correct state was left.
         self._has_spread = False
-        # For each wrong member that has reported a difference: its planted value, and the members that differed.
+        # For each wrong member that has reported a difference: its planted value, and the correct members involved.
         self._warned: dict[str, tuple[bytes, list[str]]] = {}
 
     def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
@@ -136,7 +136,10 @@ class DivergenceCheck(Check):
             if planted_value(member) is None and effect.is_outvoted and not self._has_spread:
                 raise self.violation(f"{member.name} quarantines a correct state, in favor of copies of a wrong one")
             if (value := planted_value(member)) is not None:
-                self._warned[member.name] = value, [self.world.names[each] for each in effect.members]
+                # A difference from another wrong member may be that member's fault alone.
+                wrong = [name for holders in self._holders.values() for name in holders]
+                names = [self.world.names[each] for each in effect.members]
+                self._warned[member.name] = value, [name for name in names if name not in wrong]
         self._check_withheld(member)
 
     def pending_work(self) -> str:

@@ -48,9 +48,24 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
             for other in world.members.values():
                 if other.replica is not None and planted_value(other) != kept:
                     other.quarantine()
+            _clear_dispute(world)
 
     operate()
     return True
+
+
+def _clear_dispute(world: BaseWorld) -> None:
+    """Delete the leader's marker if no wrong state is left, but a rival needs a snapshot before it can show that."""
+    leader = world.leader()
+    if not world.healed or leader is None or leader.replica is None:
+        return
+    raft, members = leader.replica.raft, [each for each in world.members.values() if not each.lost_reason]
+    behind = [peer for peer, progress in raft.progress.items() if progress.match_index < raft.log.base_index]
+    if any(peer in behind for peer in leader.replica.comparison.rivals) and all(map(_is_correct, members)):
+        world.checks.run_state.count_exemption("rival_needs_snapshot")
+        leader.crash(surviving_fraction=1.0)
+        leader.storage.save_dispute(())
+        world.restart(leader)
 
 
 def _is_correct(member: SimMember) -> bool:
