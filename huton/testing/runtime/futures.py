@@ -1,0 +1,127 @@
+"""Futures and asyncio tasks that tell their simulated process whether any code has received their error.
+
+asyncio reports such an error only when the garbage collector finds the task, and a thread pool never does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+from collections.abc import Generator
+from typing import Any, Protocol
+
+from huton.backend.simulation_hook import simulated_process
+
+__all__ = ["ErrorWatcher", "WatchedFuture", "WatchedLoop", "error_watchers"]
+
+
+class ErrorWatcher(Protocol):
+    """Follows the errors that pass through the futures of one process."""
+
+    def on_stored(self, error: BaseException) -> None:
+        """A future holds *error* for whoever asks for its result."""
+
+    def on_received(self, error: BaseException, *, is_raised: bool) -> None:
+        """A future has raised *error* in its caller, or else returned it as a value."""
+
+    def on_dropped(self, error: BaseException) -> None:
+        """No code can receive *error* any more."""
+
+
+def error_watchers() -> list[ErrorWatcher]:
+    """Return a new list. Each simulated process keeps its watchers in ``process.local(error_watchers)``."""
+    return []
+
+
+def _own_watchers() -> list[ErrorWatcher]:
+    process = simulated_process.get()
+    return [] if process is None else process.local(error_watchers)
+
+
+class _Watched:
+    """A mixin for the futures of both ``asyncio`` and ``concurrent.futures``."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        self._watchers = _own_watchers()
+        self._is_reported = False
+        super().__init__(*args, **kwargs)
+
+    @property
+    def _base(self) -> Any:
+        return super()
+
+    def _report(self) -> BaseException | None:
+        """Return the future's error, if it has one. Report it the first time."""
+        error: BaseException | None = None
+        if self._base.done() and not self._base.cancelled():
+            error = self._base.exception()
+        if error is not None and not self._is_reported:
+            self._is_reported = True
+            for watcher in self._watchers:
+                watcher.on_stored(error)
+        return error
+
+    def _receive(self, *, is_raised: bool) -> None:
+        if (error := self._report()) is not None:
+            for watcher in self._watchers:
+                watcher.on_received(error, is_raised=is_raised)
+
+    def set_exception(self, exception: Any) -> None:
+        self._base.set_exception(exception)
+        self._report()
+
+    def result(self, *args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        try:
+            return self._base.result(*args, **kwargs)
+        finally:
+            self._receive(is_raised=True)
+
+    def exception(self, *args: Any, **kwargs: Any) -> Any:
+        error = self._base.exception(*args, **kwargs)
+        self._receive(is_raised=False)
+        return error
+
+
+class WatchedFuture(_Watched, concurrent.futures.Future[Any]):
+    """The future of a job in a simulated thread pool."""
+
+    def cancel(self) -> bool:
+        self._receive(is_raised=False)  # ``Executor.map`` raises the first error, and cancels the other jobs.
+        return super().cancel()
+
+
+class _AsyncioFuture(_Watched, asyncio.Future[Any]):
+    def __await__(self) -> Generator[Any, None, Any]:
+        self._receive(is_raised=True)  # asyncio calls ``result`` only if it has to wait.
+        return super().__await__()
+
+
+class _AsyncioTask(_Watched, asyncio.Task[Any]):
+    def __await__(self) -> Generator[Any, None, Any]:
+        self._receive(is_raised=True)
+        return super().__await__()
+
+
+def _create_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+    task = _AsyncioTask(coroutine, loop=loop, **options)
+    task.add_done_callback(_AsyncioTask._report)
+    return task
+
+
+class WatchedLoop(asyncio.SelectorEventLoop):
+    """An event loop that reports the errors of its tasks, futures and callbacks."""
+
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        self._watchers = _own_watchers()
+        self.set_task_factory(_create_task)
+
+    def create_future(self) -> asyncio.Future[Any]:
+        return _AsyncioFuture(loop=self)
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        if (error := context.get("exception")) is not None:
+            for watcher in self._watchers:
+                watcher.on_dropped(error)
+        super().default_exception_handler(context)
