@@ -23,6 +23,7 @@ import trio
 import trio.testing
 
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, unsimulated
+from huton.testing.runtime.futures import WatchedLoop
 
 __all__ = ["LOOP_ADAPTERS", "LoopAdapter", "LoopKind", "VirtualTimeLoop", "trio_scheduler_rng", "user_stack"]
 
@@ -141,7 +142,7 @@ class _Selector(selectors.SelectSelector):
         return []
 
 
-class VirtualTimeLoop(asyncio.SelectorEventLoop):
+class VirtualTimeLoop(WatchedLoop):
     """The standard asyncio event loop, on virtual time."""
 
     def __init__(self, thread: CooperativeThread) -> None:

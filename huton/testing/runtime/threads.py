@@ -20,6 +20,7 @@ import trio
 
 from huton.backend.simulation_hook import SimulationHook, simulated_process
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current, unsimulated
+from huton.testing.runtime.futures import WatchedFuture
 
 __all__ = ["THREAD_FUNCTIONS", "THREAD_METHODS", "SimulatedLock"]
 
@@ -182,7 +183,7 @@ def _submit(
     if executor._shutdown:
         return real(executor, function)  # Raises the usual error.
     pool = _calling_process().local(_new_pools).setdefault(executor, _Pool())
-    future: Future[Any] = Future()
+    future: Future[Any] = WatchedFuture()
     pool.jobs.append((future, partial(function, *args, **kwargs)))
     if len(pool.workers) < executor._max_workers:
         pool.workers.append(threading.Thread(target=pool.work, args=(executor,)))
