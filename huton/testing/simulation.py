@@ -121,6 +121,7 @@ class UserProcess:
         main: the thread that runs the program.
         member: the member it runs on, or None for the test itself.
         on_exit: functions to call when the process ends or crashes.
+        resources: releases what the operating system would release when the process ends, such as file locks.
     """
 
     def __init__(
@@ -136,6 +137,7 @@ class UserProcess:
         self._loop: SimulatedLoop | None = None
         self._modules: PrivateModules | None = None
         self.on_exit: Final[list[Callable[[], object]]] = []
+        self.resources: Final = simulation.cleanup.enter_context(ExitStack())
         self._data_dir: Path | None = None
         self._thread_count = 0
         self._locals: dict[object, Any] = {}
@@ -334,6 +336,7 @@ class Simulation:
         self._processes.remove(process)
         self._dead.append(process)
         process.program.process = None
+        process.resources.close()
         for callback in process.on_exit:
             callback()
 
