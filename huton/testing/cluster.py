@@ -9,11 +9,12 @@ from functools import partial
 from inspect import iscoroutine, iscoroutinefunction, signature
 from itertools import count
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, TypeVar, TypeVarTuple, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, TypeVar, TypeVarTuple, cast, overload
 
 from huton import aio, sync
 from huton.api.bucket import Bucket
-from huton.api.codecs import Codec, CodecName
+from huton.api.codecs import Codec, CodecName, make_coder
+from huton.api.coded_bucket import CodedBucket
 from huton.api.open import open_node
 from huton.api.queues.arguments import Backoff, QueueOptions
 from huton.api.queues.queue import Queue
@@ -244,17 +245,41 @@ class BaseCluster(ABC, Generic[H]):
 class Cluster(BaseCluster[Programs]):
     """A simulated cluster for async tests, provided by ``simulate``."""
 
-    def bucket(self, name: str | bytes) -> Bucket | aio.Bucket:
+    @overload
+    def bucket(self, name: str | bytes) -> Bucket | aio.Bucket: ...  # type: ignore[overload-overlap]  # no codec
+
+    @overload
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        key_type: type[Any] | None = None,
+    ) -> CodedBucket[Any, Any] | aio.CodedBucket[Any, Any]: ...
+
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        key_type: type[Any] | None = None,
+    ) -> Bucket | aio.Bucket | CodedBucket[Any, Any] | aio.CodedBucket[Any, Any]:
         """Return a bucket for the test's own use, for example to set up data or to check the results.
 
         The bucket sends its requests to the current leader, and retries them until it gets a reply. In an asyncio test,
-        the result is a ``huton.aio.Bucket``, which has the same methods as ``huton.Bucket``.
+        the result is a ``huton.aio.Bucket``, which has the same methods as ``huton.Bucket``. The arguments are those of
+        ``Node.bucket``.
         """
         process, checked = self._process, check_bucket_name(name)
+        coder = None if codec is type is key_type is None else make_coder(codec, type, key_type)
         if self._loop_kind == "trio":
-            return _make_test_bucket(process, process.main, checked)
+            bucket = _make_test_bucket(process, process.main, checked)
+            return bucket if coder is None else CodedBucket(bucket, coder)
         loop = process.loop()
-        return aio.Bucket(_make_test_bucket(process, loop.thread, checked), loop)
+        aio_bucket = aio.Bucket(_make_test_bucket(process, loop.thread, checked), loop)
+        return aio_bucket if coder is None else aio.CodedBucket(aio_bucket, coder)
 
     def queue(
         self,
@@ -338,10 +363,32 @@ class Cluster(BaseCluster[Programs]):
 class SyncCluster(BaseCluster[SyncPrograms]):
     """A simulated cluster for synchronous tests, provided by ``simulate``, ``open_cluster`` and ``huton_cluster``."""
 
-    def bucket(self, name: str | bytes) -> sync.Bucket:
-        """Return a bucket for the test's own use. Requests go to the leader and are retried until they get a reply."""
+    @overload
+    def bucket(self, name: str | bytes) -> sync.Bucket: ...  # type: ignore[overload-overlap]  # no codec
+
+    @overload
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        key_type: type[Any] | None = None,
+    ) -> sync.CodedBucket[Any, Any]: ...
+
+    def bucket(
+        self,
+        name: str | bytes,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        type: type[Any] | None = None,
+        key_type: type[Any] | None = None,
+    ) -> sync.Bucket | sync.CodedBucket[Any, Any]:
+        """Like ``Cluster.bucket``, but return a bucket of ``huton.sync``."""
         loop = self._process.loop()
-        return sync.Bucket(_make_test_bucket(self._process, loop.thread, check_bucket_name(name)), loop)
+        bucket = sync.Bucket(_make_test_bucket(self._process, loop.thread, check_bucket_name(name)), loop)
+        coder = None if codec is type is key_type is None else make_coder(codec, type, key_type)
+        return bucket if coder is None else sync.CodedBucket(bucket, coder)
 
     def queue(
         self,
