@@ -29,8 +29,9 @@ class Clock:
     utc = now
 
     async def sleep_until(self, deadline_ns):
+        late_ns = 1_000 + deadline_ns // 10**9 % 2 * 3_000_000  # A late wakeup must not count as a pause.
         try:
-            await trio.sleep(max(0, deadline_ns - self.now() + 1_000) / 1e9)
+            await trio.sleep(max(0, deadline_ns - self.now() + late_ns) / 1e9)
         finally:
             self.wakeups.add(self.now() // 10**6)
 
@@ -97,16 +98,17 @@ def test_keys_expire_on_time_after_any_sleep(tmp_path, settings):
     run(main)
 
 
-def test_a_suspend_during_a_sleep_counts_at_once(tmp_path):
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_a_suspend_during_a_sleep_counts_as_downtime(tmp_path, is_paused):
     async def main(clock):
-        async with open_node(tmp_path, clock) as node:
+        async with open_node(tmp_path, clock, pause_time_while_down=is_paused) as node:
             bucket = node.bucket("b")
             await bucket.set("k", b"v", ttl=30)
             await trio.sleep(3.3)
 
             clock.suspended_ns += 40 * 10**9
 
-            assert await bucket.get_entry("k") is None
+            assert (await bucket.get_entry("k") is not None) == is_paused
 
     run(main)
 
