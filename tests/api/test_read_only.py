@@ -17,6 +17,7 @@ import pytest
 import trio
 
 import huton
+from tests.node.cluster import local_cluster
 from tests.support.closed_directories import write_and_close
 from tests.support.command import huton as run_huton
 from tests.support.forking import forked_child
@@ -167,6 +168,17 @@ def test_an_unusable_directory_or_setting_is_refused(data):
 def test_a_node_that_is_not_shared_keeps_readers_out(data):
     with writer(data, shared=False), pytest.raises(huton.DirectoryLocked, match="shared=True"):
         huton.sync.open(data, read_only=True, request_timeout=0.1)
+
+
+@pytest.mark.slow
+def test_a_stopped_member_of_a_larger_cluster_is_refused(tmp_path):
+    async def form_cluster():
+        async with local_cluster(tmp_path, 2) as cluster:
+            await cluster.node("n1").wait_ready()
+
+    trio.run(form_cluster)
+    with pytest.raises(huton.StorageError, match="may be stale"):
+        reader(tmp_path / "n1")
 
 
 @pytest.mark.slow

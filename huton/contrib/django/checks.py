@@ -35,7 +35,8 @@ def check_caches(**_: object) -> list[checks.CheckMessage]:
             messages.append(checks.Error(str(error), obj=name, id="huton.E001"))
             continue
         if (directory := options.nodes.location.directory) is not None:
-            messages.extend(check_directory(name, directory))
+            is_read_only = options.nodes.location.settings.get("read_only", False)
+            messages.extend(check_directory(name, directory, is_read_only=is_read_only))
         messages.extend(_check_against_others(name, options, valid))
         if ignored := [option for option in IGNORED_OPTIONS if option in params.get("OPTIONS", {})]:
             hint = "Set 'size_limit' to a number of bytes instead."
@@ -69,7 +70,7 @@ def _uses_huton(params: Mapping[str, Any]) -> bool:  # Any: the site's settings
     return isinstance(backend, type) and issubclass(backend, HutonCache)
 
 
-def check_directory(name: str, directory: Path) -> Iterator[checks.CheckMessage]:
+def check_directory(name: str, directory: Path, *, is_read_only: bool = False) -> Iterator[checks.CheckMessage]:
     """Yield the problems with *directory*, the ``LOCATION`` of the backend *name*."""
     if not directory.is_absolute():
         problem = "LOCATION is a relative path, so processes with different working directories use different data."
@@ -77,7 +78,7 @@ def check_directory(name: str, directory: Path) -> Iterator[checks.CheckMessage]
     resolved = Path(os.path.realpath(directory))
     existing = next(path for path in (resolved, *resolved.parents) if os.path.exists(path))  # noqa: PTH110  # no errors
     # A warning, because an image may be built by another user, or before its volume is mounted.
-    if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):
+    if not is_read_only and not (existing.is_dir() and os.access(existing, os.W_OK | os.X_OK)):
         problem = f"huton cannot use LOCATION, because {existing} is not a directory that this user can write to."
         yield checks.Warning(problem, "Choose another directory, or change its permissions.", name, "huton.W003")
     for setting, public in _public_directories():

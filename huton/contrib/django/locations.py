@@ -82,7 +82,7 @@ class Location:
             ConfigError: a setting is invalid.
         """
         assert self.directory is not None
-        if self.settings.get("autopilot"):
+        if self.settings.get("autopilot") or "read_only" in self.settings:
             return make_directory_config(self.directory, self.settings)
         settings: dict[str, Any] = {"name": "main", "shared": True, **self.settings}
         return huton.Config(data_dir=self.directory.absolute(), **settings)

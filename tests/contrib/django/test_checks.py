@@ -76,6 +76,10 @@ def test_a_wrong_configuration_is_explained(entry: dict[str, Any], expected: str
     assert "password" not in problem
 
 
+def test_a_read_only_cache_needs_no_writable_directory() -> None:
+    assert not problems({"LOCATION": f"{__file__}/huton", "OPTIONS": {"read_only": True}})
+
+
 def test_a_directory_must_not_be_served(tmp_path: Path) -> None:
     [problem] = problems({"LOCATION": tmp_path / "huton"}, MEDIA_ROOT=tmp_path)
 
