@@ -21,7 +21,7 @@ import attrs
 import msgspec
 
 from huton.api.values.classes import Classes, is_record
-from huton.api.values.edits import apply_to_text
+from huton.api.values.edits import add_checksums, apply_to_text
 from huton.api.values.exact import find_patch, warn_of_hidden_fields
 from huton.api.values.patches import Patcher, essential, quick_diff, restore_given
 from huton.api.values.pydantic_models import SECRET_MASK, dump_model, is_model, load_model, parse_model
@@ -35,7 +35,7 @@ TYPED_CODECS_MAX: Final = 256
 
 _KEY: Final = "$huton"
 _MASK: Final = SECRET_MASK.encode()
-_to_text: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
+_quick_text: Final[Callable[[Any], bytes]] = msgspec.json.encode
 
 # Any, throughout this module: the application's values, type expressions and patches.
 
@@ -69,16 +69,21 @@ class TypedCodec:
             enc_hook=dump_model, order="deterministic"
         ).encode
         is_native = self._is_plain and self._is_json  # pydantic writes aliases if a model is configured to.
-        hook = partial(load_model, by_alias=is_native)
+        models = list(filter(is_model, Classes(value_type).mentioned())) if is_native else []
+        by_alias = is_native and not any(map(_has_alias_of_other_field, models))
+        self._may_lose_aliases = any(_writes_unread_alias(each, by_alias) for each in models)
+        hook = partial(load_model, by_alias=by_alias)
         with _unchanged_classes(value_type):
             self._decode: Callable[[bytes], object] = module.Decoder(value_type, dec_hook=hook).decode
         self._encode_native = msgspec.json.Encoder(enc_hook=_native_model).encode if is_native else self._encode
         if self._is_json and is_model(value_type):
-            self._decode = partial(parse_model, value_type, value_type.model_validate_json, is_native)
+            self._decode = partial(parse_model, value_type, value_type.model_validate_json, by_alias)
+            if is_native:
+                self._encode_native = _model_json
         elif is_native and _holds_only_models(value_type):
             adapter = sys.modules["pydantic"].TypeAdapter(value_type)
             self._encode_native = partial(adapter.dump_json, warnings=False)
-            self._decode = partial(parse_model, value_type, adapter.validate_json, True)
+            self._decode = partial(parse_model, value_type, adapter.validate_json, by_alias)
 
     def __reduce__(self) -> tuple[object, ...]:
         return TypedCodec, (self._name, self._type)
@@ -92,18 +97,22 @@ class TypedCodec:
         if self._is_plain:
             if _MASK in data:
                 self._encode(value)  # Refuses a secret that would be lost.
+            if self._may_lose_aliases and not _is_plainly_equal(value, base) and self._encode_native(base) != data:
+                raise TypeError('pydantic writes an alias that it does not read: use alias=, or codec="json"')
             return data
         try:
             if self._is_equality_exact and value == base:
                 return data
-            patch = quick_diff(value, base)
+            patch, to_text = quick_diff(value, base), _quick_text
         except Exception:
-            patch = find_patch(value, base, patcher := Patcher(self._type))
+            patch, to_text = find_patch(value, base, patcher := Patcher(self._type)), _exact_text
             if self._warns:
                 warn_of_hidden_fields(patcher, self._format)
+            if self._is_json and select is None:
+                patch = add_checksums(patch, base, json.loads(data), patcher)
         if (patch := patch if select is None else select(patch)) is None:
             return data
-        text = _to_text(patch).encode()
+        text = to_text(patch)
         if self._is_json:
             return append_patch(data, text)
         if (patched := self._insert_patch(data, text, base)) is None and not _is_plainly_equal(value, base):
@@ -210,6 +219,11 @@ def is_checked_class(value_type: object) -> bool:
     )
 
 
+def _exact_text(patch: Any) -> bytes:
+    """Encode a patch that may hold NaN or a lone surrogate, which msgspec would lose or refuse."""
+    return json.dumps(patch, separators=(",", ":"), check_circular=False).encode()
+
+
 def _is_plainly_equal(value: object, base: object) -> bool:
     try:
         return bool(value == base)
@@ -232,8 +246,32 @@ def _unchanged_classes(kind: Any) -> Iterator[None]:
                 delattr(each, name)
 
 
+def _model_json(model: Any) -> bytes:
+    return str.encode(model.model_dump_json())
+
+
 def _native_model(value: Any) -> object:
     return msgspec.Raw(value.model_dump_json()) if is_model(type(value)) else dump_model(value)
+
+
+def _has_alias_of_other_field(model: Any) -> bool:
+    """Return whether *model* writes a field under a name that is the alias of another field."""
+    return not model.model_config.get("serialize_by_alias") and any(
+        alias != name and isinstance(alias, str) and alias in model.model_fields
+        for name, field in model.model_fields.items()
+        for alias in _read_aliases(field)
+    )
+
+
+def _writes_unread_alias(model: Any, by_alias: bool) -> bool:
+    return bool(model.model_config.get("serialize_by_alias")) and any(
+        field.serialization_alias not in (None, name, *(_read_aliases(field) if by_alias else ()))
+        for name, field in model.model_fields.items()
+    )
+
+
+def _read_aliases(field: Any) -> list[Any]:
+    return getattr(field.validation_alias, "choices", [field.validation_alias])
 
 
 def _holds_only_models(kind: Any) -> bool:

@@ -50,7 +50,7 @@ def appended_patch(data: bytes) -> bytes | None:
     try:
         text = inflater.decompress(text, EXPANSION_MAX * len(data))
     except zlib.error:
-        raise ValueError("its patch is damaged") from None
+        raise ValueError("its patch is damaged: restore the whitespace after the JSON, or remove all of it") from None
     if not inflater.eof:
         raise ValueError("its patch is incomplete or too large")
     return text

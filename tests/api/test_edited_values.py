@@ -2,12 +2,14 @@
 
 import json
 import logging
+import operator
 import os
 import pickle
 import subprocess
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from functools import cache
+from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -220,6 +222,99 @@ def test_an_edit_reaches_the_hidden_unset_and_extra_fields_of_a_model():
     assert edited(users, list[User], '{"name":"a","note":"none"},', "")[0].password != "a"
 
 
+@cache
+def accounts():
+    import pydantic
+
+    class Excluded(pydantic.BaseModel):
+        name: str
+        role: str = "user"
+        password: str = pydantic.Field("", exclude=True)
+
+    class Redacted(Excluded):
+        password: Annotated[str, pydantic.PlainSerializer(lambda _: "")] = ""
+
+    return Excluded, Redacted
+
+
+def after_edit(place, value, kind, edit):
+    """Store *value* in a bucket or a task, let *edit* change its JSON in place, and read it."""
+    if place == "task":
+        edit((stored := dump("it", value, kind, "exact-json")).data)
+        return load("it", stored, kind)
+    data = (coder := make_coder("exact-json", kind)).encode(value)
+    edit(text := json.loads(data))
+    return coder.decode(b"key", msgspec.json.encode(text) + data[len(data.rstrip()) :])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("place", ["bucket", "task"])
+@settings(max_examples=100)
+@given(st.integers(0, 1), st.lists(st.sampled_from("abcdxy"), unique=True), st.sets(st.sampled_from("abcd")))
+def test_a_hidden_field_stays_with_its_item(place, style, names, promoted):
+    kind = accounts()[style]
+    passwords = {"a": "1", "b": "2", "d": "4"}
+
+    def edit(text):
+        old = {item["name"]: item for item in text["team"]}
+        text["team"] = [old.get(it, {"name": it}) | ({"role": "admin"} if it in promoted else {}) for it in names]
+
+    team = [kind(name=name, password=passwords.get(name, "")) for name in "abcd"]
+    try:
+        read = after_edit(place, {"team": team}, dict[str, list[kind]], edit)["team"]
+    except huton.InvalidRequest:
+        assert any(name in promoted and "abcd".index(name) != at for at, name in enumerate(names))
+    else:
+        expected = [(name, name in promoted, passwords.get(name, "")) for name in names]
+        assert [(it.name, it.role == "admin", it.password) for it in read] == expected
+
+
+def test_a_doubtful_item_gets_no_hidden_field(caplog):
+    kind = accounts()[0]
+
+    def read(names, edit):
+        team = [kind(name=name, password=str(at)) for at, name in enumerate(names)]
+        return [it.password for it in after_edit("bucket", team, list[kind], edit)]
+
+    assert read("ab", lambda text: text[1].update(name="eve")) == ["0", ""]
+    assert "replaced item 1" in caplog.text
+    with pytest.raises(huton.InvalidRequest, match="unclear which item"):
+        read("aa", list.pop)
+
+
+@pytest.mark.parametrize("place", ["bucket", "task"])
+def test_a_hidden_field_stays_with_its_item_in_a_replaced_tuple(place):
+    kind = accounts()[0]
+    team = tuple(kind(name=name, password=name) for name in "ab")
+
+    read = after_edit(place, (team, None), tuple[Any, kind | None], lambda text: text[0].reverse())
+
+    assert read[0] == team[::-1]
+
+
+@pytest.mark.parametrize(
+    ("value", "kind", "key", "text", "expected"),
+    [
+        ((DAY, 7), Any, 1, 8, (DAY, 8)),
+        ({"a": DAY, "b": DAY}, Any, "a", None, {"a": None, "b": DAY}),
+        (Crate((7,)), Box, "due", "2032-01-15", Crate((7,), DAY.replace(2032))),
+        (Crate((7,)), Any, "content", [8], Crate((8,))),
+        ([Path("a"), Path("b")], list[Path], 0, "c", [Path("c"), Path("b")]),
+        ([Path("a"), Path("b")], Any, 0, "c", ["c", Path("b")]),
+    ],
+)
+def test_an_edit_wins_in_the_record_of_a_task(value, kind, key, text, expected):
+    assert after_edit("task", value, kind, lambda stored: operator.setitem(stored, key, text)) == expected
+
+
+@pytest.mark.parametrize("last", [PARIS, PARIS.replace(1900), PARIS.replace(2031, 10, 26, 2, fold=1), None])
+def test_a_list_of_times_keeps_its_zones(last):
+    times = [PARIS.replace(tzinfo=ZoneInfo("Europe/London"), microsecond=5), last]
+    coder = make_coder(None, list[datetime | None])
+
+    assert repr(coder.decode(b"key", coder.encode(times))) == repr(times)
+
+
 def test_a_serializer_that_hides_or_varies_a_value_is_no_edit():
     import pydantic
 
@@ -281,6 +376,23 @@ def test_a_plain_codec_writes_what_the_library_writes():
         make_coder("plain-json", list[int]).encode(["a"])
     with pytest.raises(huton.InvalidRequest, match="pass type="):
         make_coder("plain-json")
+
+
+def test_a_plain_codec_loses_no_field_to_an_alias():
+    import pydantic
+
+    class Row(pydantic.BaseModel):
+        remote_id: int = pydantic.Field(alias="id")
+        id: int = pydantic.Field(alias="pk")
+
+    class Output(pydantic.BaseModel, serialize_by_alias=True):
+        unit_price: int = pydantic.Field(0, serialization_alias="unitPrice")
+
+    for kind, value in (Row, row := Row(id=1, pk=2)), (list[Row], [row]), (tuple[Row, bytes], (row, b"")):
+        coder = make_coder("plain-json", kind)
+        assert coder.decode(b"key", coder.encode(value)) == value
+    with pytest.raises(huton.InvalidRequest, match="alias"):
+        make_coder("plain-json", list[Output]).encode([Output(unit_price=3)])
 
 
 @pytest.mark.parametrize("place", ["bucket", "task"])

@@ -2,6 +2,9 @@
 
 A patch does not record the text that it was made for. So the reader encodes the patched value again, and compares that
 *expected* text with the *stored* one. A part that differs is read as if it had no patch.
+
+The writer adds checksums where that comparison cannot notice an edit: to a list whose items have hidden fields, and to
+the replaced parts of a task's value, whose text may only describe them.
 """
 
 from __future__ import annotations
@@ -14,12 +17,13 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from huton.api.values.checksums import checksum, find_items, item_checksums
 from huton.api.values.classes import Classes, Layout, Unstorable, field_types, layout_of
 from huton.api.values.declared_types import from_json
 from huton.api.values.patches import TEXT_TYPES, Patcher, from_text
 from huton.api.values.pydantic_models import embed_model
 
-__all__ = ["apply_to_text"]
+__all__ = ["add_checksums", "apply_to_task_value", "apply_to_text"]
 
 SEARCH_STEPS_MAX: Final = 2000
 """How many wrong positions a read tries for the patches of moved list items. It then tries only the likeliest ones."""
@@ -37,14 +41,49 @@ class _Part(NamedTuple):
     base: Any
 
 
+def add_checksums(patch: Any, base: Any, text: Any, patcher: Patcher, is_for_task: bool = False) -> Any:
+    """Return *patch* with checksums of the JSON types *text*, for ``apply_to_text`` or ``apply_to_task_value``."""
+
+    def add(patch: Any, part: _Part) -> Any:
+        if patch[0] == "items" and _items(part) is not None and _hides_data(patch, part, patcher):
+            return [*patch, checksum(part.text), [item_checksums(item) for item in part.text]]
+        if is_for_task and patch[0] in ("prefer", "replace"):
+            return [*patch, None if part.text is _ABSENT else checksum(part.text)]
+        return patch
+
+    return None if patch is None else _rewrite(patch, _Part(text, base), patcher, add)
+
+
+def apply_to_task_value(patch: Any, base: Any, text: Any, patcher: Patcher, convert: Callable[[Any], Any]) -> Any:
+    """Like ``apply_to_text``, for the JSON types *text*. Only a wrong checksum counts as an edit."""
+    if patch is None or not _has_checksums(patch):
+        return patcher.apply(patch, base)
+    edited = []
+
+    def drop_edited(patch: Any, part: _Part) -> Any:
+        match patch:
+            case ["prefer" | "replace", _, expected] if part.text is not _ABSENT and expected != checksum(part.text):
+                edited.append(patch)
+                return None
+        return _follow_items(patch, part)
+
+    value = patcher.apply(_rewrite(patch, _Part(text, base), patcher, drop_edited), base)
+    if not edited:
+        return value
+    merged = apply_to_text(patch, base, json.dumps(text).encode(), patcher.kind, lambda it: convert(json.loads(it)))
+    return value if merged is base else merged  # A merge needs a value that msgspec can encode.
+
+
 def apply_to_text(patch: Any, base: Any, data: bytes, kind: Any, decode: Callable[[bytes], Any]) -> Any:
     """Apply the parts of *patch* that agree with the JSON *data*. *base* is ``decode(data)``, which is a *kind*."""
     patcher = Patcher(kind, unknown_class="base", is_editable=True)
+    if _has_checksums(patch):
+        patch = _rewrite(patch, _Part(json.loads(data), base), patcher, _follow_items)
     value = patcher.apply(patch, base)
     if _attempt(_encode, value) == data and not patcher.has_missed_item:
         return value
     merger, stored = _Merger(patcher), _Part(json.loads(data), base)
-    value = patcher.apply(merger.realign(patch, stored), base)
+    value = patcher.apply(_rewrite(patch, stored, patcher, merger.realign), base)
     if (encoded := _attempt(_encode, value)) is _ABSENT:  # The patch no longer suits the class.
         return base
     text = json.loads(encoded)
@@ -64,22 +103,8 @@ class _Merger:
 
     def realign(self, patch: Any, stored: _Part) -> Any:
         """Return *patch* with the current indexes of list items, which change if someone adds or removes an item."""
-        action, content, *given = patch
-        if action == "fields" and (layout := layout_of(type(stored.base))) is not None:
-            parts = _fields(layout, stored)
-            return [
-                action,
-                {name: self.realign(content[name], parts[name]) for name in parts if name in content},
-                *given,
-            ]
-        if action == "items" and (items := _items(stored)) is not None:
-            return [action, [[index, self.realign(each, items[index])] for index, each in self._place(content, items)]]
-        if action == "items" and (entries := _entries(stored)) is not None:
-            by_key, pairs = dict(entries.values()), []
-            for form, each in content:
-                if (key := self._patcher.apply(["replace", form], None)) in by_key:
-                    pairs.append([form, self.realign(each, by_key[key])])
-            return [action, pairs]
+        if patch[0] == "items" and len(patch) == 2 and (items := _items(stored)) is not None:
+            return ["items", self._place(patch[1], items)]
         return patch
 
     def _place(self, pairs: list[Any], items: list[_Part]) -> list[tuple[int, Any]]:
@@ -220,7 +245,7 @@ class _Merger:
             stored = _Part(_attempt(_text_of, list(stored.base)), list(stored.base))
         if (new := _items(stored)) is None or not isinstance(expected.text, list):
             return _ABSENT
-        if not is_set and len(value) == len(new) == len(expected.text):
+        if not is_set and len(value) == len(new) == len(expected.text) and not _has_moved(expected.text, stored.text):
             old = _items(expected) or [_Part(text, _ABSENT) for text in expected.text]
             items = list(map(self.merge, value, old, new))
         else:
@@ -232,6 +257,63 @@ class _Merger:
 
     def _is_same(self, first: Any, second: Any) -> bool:
         return first is not _ABSENT and _attempt(self._patcher.diff, first, second) is None
+
+
+def _rewrite(patch: Any, part: _Part, patcher: Patcher, change: Callable[[Any, _Part], Any]) -> Any:
+    """Return *patch* after a *change* of itself and then of each patch in it. *change* also gets the patched part."""
+    if (patch := change(patch, part)) is None:
+        return None
+    action, content, *rest = patch
+
+    def inner(each: Any, part: _Part | None) -> Any:
+        return each if part is None else _rewrite(each, part, patcher, change)
+
+    if action == "fields" and content and (layout := layout_of(type(part.base))) is not None:
+        fields = _fields(layout, part)
+        content = {name: inner(each, fields.get(name)) for name, each in content.items()}
+    elif action == "items" and (items := _items(part)) is not None:
+        content = [[at, inner(each, items[at] if at in range(len(items)) else None)] for at, each in content]
+    elif action == "items" and (entries := _entries(part)) is not None:
+        by_key = dict(entries.values())
+        content = [[key, inner(it, by_key.get(_attempt(patcher.apply, ["replace", key], None)))] for key, it in content]
+    return [action, content, *rest]
+
+
+def _hides_data(patch: Any, part: _Part, patcher: Patcher) -> bool:
+    """Return whether *patch* holds a hidden field, a redacted one, or a whole model, which may have either."""
+    hidden = []
+
+    def note(patch: Any, part: _Part) -> Any:
+        match patch:
+            case [_, ["model", *_] | ["record", _, _, _]]:
+                hidden.append(patch)
+            case [_, form, *_] if part.text is _ABSENT or (isinstance(form, str | int) and form != part.text):
+                hidden.append(patch)
+        return None if hidden else patch
+
+    _rewrite(patch, part, patcher, note)
+    return bool(hidden)
+
+
+def _has_checksums(patch: Any) -> bool:
+    if patch[0] == "fields":
+        return any(map(_has_checksums, patch[1].values()))
+    return len(patch) > 2 or (patch[0] == "items" and any(_has_checksums(each) for _, each in patch[1]))
+
+
+def _follow_items(patch: Any, part: _Part) -> Any:
+    """Return *patch* with the current indexes of its items, if it has their checksums."""
+    match patch:
+        case ["items", pairs, expected, old] if isinstance(part.text, list) and expected != checksum(part.text):
+            places = find_items(dict(pairs), old, new := [item_checksums(item) for item in part.text])
+            return ["items", list(places.items()), checksum(part.text), new]
+    return patch
+
+
+def _has_moved(old: list[Any], new: list[Any]) -> bool:
+    """Return whether an item has left its position for another one."""
+    changes = [pair for pair in zip(map(repr, old), map(repr, new), strict=True) if pair[0] != pair[1]]
+    return not {before for before, _ in changes}.isdisjoint(after for _, after in changes)
 
 
 def _fields(layout: Layout, part: _Part) -> dict[str, _Part]:

@@ -6,11 +6,12 @@ import json
 import logging
 import re
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final, Literal
 
 from huton.api.values.classes import CLASSES_MAX, Unstorable, class_name
 from huton.api.values.declared_types import conform, from_json, load_json, to_json
+from huton.api.values.edits import add_checksums, apply_to_task_value
 from huton.api.values.patches import Patcher, quick_diff, to_scalar
 from huton.api.values.pydantic_models import dump_model, is_model
 from huton.api.values.waivers import waiving
@@ -52,16 +53,17 @@ def dump_exact(value: object, kind: Any, mode: Mode = "typed", warns: bool = Tru
 def _dump(value: object, patcher: Patcher, mode: Mode) -> tuple[Any, list[Any] | None]:
     kind = patcher.kind
     data = _plain(value, is_typed=mode == "json" or (kind is not Any and kind is not object))
+    with_checksums = partial(add_checksums, text=data, patcher=patcher, is_for_task=True)
     if mode != "typed":
-        return data, [mode, patcher.checked_diff(value, data)]
+        return data, [mode, with_checksums(patcher.checked_diff(value, data), data)]
     try:
         base = data if kind is Any else from_json(data, kind)
     except Exception:  # msgspec lacks the type, or the value does not match it.
-        return data, ["json", patcher.checked_diff(conform(value, kind), data)]
+        return data, ["json", with_checksums(patcher.checked_diff(conform(value, kind), data), data)]
     try:
         patch = quick_diff(value, base)
     except Exception:
-        patch = find_patch(value, base, patcher)
+        patch = with_checksums(find_patch(value, base, patcher), base)
     return data, None if patch is None else [mode, patch]
 
 
@@ -98,9 +100,9 @@ def load_exact(data: Any, exact: list[Any] | None, kind: Any) -> Any:
     mode, patch = exact
     if mode == "typed":
         patcher = Patcher(kind, unknown_class="prefer" if kind in (Any, object) or _is_placeholder(data) else "data")
-        return patcher.apply(patch, load_json(data, kind))
+        return apply_to_task_value(patch, load_json(data, kind), data, patcher, partial(load_json, kind=kind))
     patcher = Patcher(kind, is_lenient=True, unknown_class="refuse" if _is_placeholder(data) else "prefer")
-    value = patcher.apply(patch, data)
+    value = apply_to_task_value(patch, data, data, patcher, lambda text: text)
     return conform(value, kind) if mode == "json" else value
 
 

@@ -9,7 +9,8 @@ encoding decodes to, the *base*, into the original. Patches are JSON:
     ["replace", FORM]                           replaces the base
 
 GIVEN is optional, and lists the fields of a model that were set. A *form* describes a value without the help of an
-annotation. It is a JSON scalar, or a list that begins with a tag; see ``Patcher._value``.
+annotation. It is a JSON scalar, or a list that begins with a tag; see ``Patcher._value``. ``edits`` appends
+checksums to some patches, which this module ignores.
 """
 
 from __future__ import annotations
@@ -92,6 +93,8 @@ def quick_diff(value: Any, base: Any) -> Any:
             return ["prefer", ["datetime", value.isoformat(), zone.key, value.fold]]
         if zone == base.tzinfo and value.fold == base.fold:
             return None
+    if kind is list and value and type(value[0]) is datetime and (times := _diff_times(value, base)):
+        return ["items", times]
     pairs: Any
     if (kind is list or kind is tuple) and len(value) == len(base):
         pairs = enumerate(value)
@@ -110,14 +113,22 @@ def quick_diff(value: Any, base: Any) -> Any:
         if one is other or (type(one) is type(other) and type(one) in _SIMPLE and one == other):
             continue
         if (patch := quick_diff(one, other)) is not None:
-            if type(label) not in _SCALARS or (layout is not None and label not in layout.visible):
+            if type(label) not in (str, int) or (layout is not None and label not in layout.visible):
                 raise ValueError("the key needs a form, or the field is hidden")
             patches[label] = patch
     if layout is None:
         return ["items", list(map(list, patches.items()))] if patches else None
-    if given != was_given:
-        return ["fields", patches, sorted(given)]
-    return ["fields", patches] if patches else None
+    rest: list[Any] = [] if given == was_given else [sorted(given)]
+    return ["fields", patches, *rest] if patches or rest else None
+
+
+def _diff_times(times: list[Any], base: list[Any]) -> list[Any] | None:
+    """Return the patches of the items if each is a time that loses only its ``ZoneInfo``. This halves their cost."""
+    zones = [it.tzinfo.key if type(it) is datetime and type(it.tzinfo) is ZoneInfo else None for it in times]
+    if not all(zones) or times != base or times[0].tzinfo is base[0].tzinfo:
+        return None
+    texts = msgspec.to_builtins(times)
+    return [[at, ["prefer", ["datetime", texts[at], zones[at], it.fold]]] for at, it in enumerate(times)]
 
 
 def restore_given(patch: Any, base: Any) -> bool:
