@@ -39,7 +39,7 @@ class Trial:
 
     has_drills: ClassVar[bool] = True
     steps: ClassVar[int] = 100
-    versions: ClassVar[Sequence[int]] = (DATA_VERSION, DATA_VERSION, DATA_VERSION, 9)
+    versions: ClassVar[Sequence[int]] = (DATA_VERSION, DATA_VERSION, DATA_VERSION, 10, 9)
     limit_choices: ClassVar[Mapping[str, Sequence[int]]] = {}
 
     def __init__(self, below: Callable[[int], int], limits: LimitOptions) -> None:
