@@ -107,7 +107,7 @@ For a guide, see [Django](../../guide/django.md).
 
 ::: huton.contrib.django
 
-::: huton.contrib.django HutonCache HutonTaskBackend get_node aget_node
+::: huton.contrib.django HutonCache HutonTaskBackend get_node aget_node start_nodes
 """,
     "errors": """
 # Errors

@@ -12,6 +12,8 @@ With Django 6.0 or later, configure the task backend, and run ``manage.py huton_
 A web server opens the backends' data directories when it loads the site. It waits for up to 5 seconds, logs any error,
 and keeps trying at intervals of up to 30 seconds. Under uWSGI or gunicorn's ``--preload``, each worker does so after
 the fork, and the master does not. With ``"shared": False``, only a member of a cluster starts with the server.
+For this, huton wraps Django's request handlers and gunicorn's worker. The setting ``HUTON_AUTOSTART = False`` disables
+that; a node then opens on first use, or when you call ``start_nodes``.
 
 Any test runner that calls Django's ``setup_test_environment`` gets temporary directories in place of the locations.
 
@@ -42,17 +44,20 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from huton.contrib.django.cache import HutonCache, aget_node, get_node
+    from huton.contrib.django.startup import start_nodes
 
     # Not in ``__all__``, because it cannot be imported with Django 5.2.
     from huton.contrib.django.task_backend.backend import HutonTaskBackend as HutonTaskBackend
 
-__all__ = ["HutonCache", "aget_node", "get_node"]
+__all__ = ["HutonCache", "aget_node", "get_node", "start_nodes"]
 
 if not TYPE_CHECKING:  # Hidden from type checkers, so that they reject names that are not imported above.
 
     def __getattr__(name: str) -> object:
         if name == "HutonTaskBackend":
             return import_module(f"{__name__}.task_backend.backend").HutonTaskBackend
+        if name == "start_nodes":
+            return import_module(f"{__name__}.startup").start_nodes
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(import_module(f"{__name__}.cache"), name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from django.apps import AppConfig
+from django.conf import settings
 from django.core import checks
 
 from huton.contrib.django.checks import check_caches
@@ -22,4 +23,5 @@ class HutonConfig(AppConfig):
     def ready(self) -> None:
         checks.register(check_caches, checks.Tags.caches)
         checks.register(check_task_backends)
-        start_nodes_with_server()
+        if getattr(settings, "HUTON_AUTOSTART", True):
+            start_nodes_with_server()

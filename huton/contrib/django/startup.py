@@ -1,7 +1,8 @@
 """Open this machine's nodes when a web server loads the site, so that an idle machine is still a running member.
 
 Django sends no signal at that moment, and ``AppConfig.ready`` also runs for management commands. This module therefore
-wraps the constructors of Django's WSGI and ASGI handlers.
+wraps the constructors of Django's WSGI and ASGI handlers. Do not extend this to other servers: they can call
+``start_nodes``.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from huton.contrib.django.checks import valid_caches
 from huton.contrib.django.nodes import NodeSource
 from huton.contrib.django.task_backend.checks import valid_task_backends
 
-__all__ = ["start_nodes_with_server"]
+__all__ = ["start_nodes", "start_nodes_with_server"]
 
 log = logging.getLogger("huton.contrib.django")
 
@@ -47,13 +48,13 @@ def _on_site_loaded() -> None:
     # inherited node under uWSGI or with ``shared=False``.
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is not None and hasattr(uwsgi, "worker_id") and uwsgi.worker_id() == 0:
-        _call_after(uwsgi, "post_fork_hook", _start_nodes)
+        _call_after(uwsgi, "post_fork_hook", start_nodes)
     elif "gunicorn.arbiter.setup" in callers and "gunicorn.workers.base" in sys.modules:
         # The setting ``post_worker_init`` would be lost when SIGHUP reloads the configuration.
-        _call_after(sys.modules["gunicorn.workers.base"].Worker, "load_wsgi", _start_nodes)
+        _call_after(sys.modules["gunicorn.workers.base"].Worker, "load_wsgi", start_nodes)
     elif not any(caller.startswith("_pytest.") for caller in callers):
         # pytest imports test modules, and with them the application, before it sets up Django's test environment.
-        _start_nodes()
+        start_nodes()
 
 
 def _call_after(owner: object, name: str, action: Callable[[], None]) -> None:
@@ -68,7 +69,12 @@ def _call_after(owner: object, name: str, action: Callable[[], None]) -> None:
     setattr(owner, name, wrapper)
 
 
-def _start_nodes() -> None:
+def start_nodes() -> None:
+    """Open the data directories of the cache and task backends, as a web server does when it loads the site.
+
+    Call this in each worker, after any fork, if the setting ``HUTON_AUTOSTART`` is False. It waits for up to 5 seconds,
+    logs any error, and keeps trying in the background.
+    """
     sources = [options.nodes for options in valid_caches(_log_invalid).values()]
     sources += [options.nodes for options in valid_task_backends(_log_invalid)]
     deadline = time.monotonic() + START_WAIT_S

@@ -13,7 +13,7 @@ from django.test import override_settings
 
 import huton
 from huton.config import Address
-from huton.contrib.django import nodes, startup
+from huton.contrib.django import apps, nodes, startup
 from huton.contrib.django.task_backend import checks as task_checks
 from tests.contrib.django.servers import User, running, start
 from tests.contrib.django.test_servers import GUNICORN, LONG, RUNSERVER, UVICORN
@@ -102,7 +102,7 @@ def caches(*entries: tuple[str, dict[str, Any]]) -> override_settings:
 
 def test_each_shared_directory_starts_once(opened: list[str]) -> None:
     with caches(("/a", {}), ("/a", {"bucket": "b"}), ("/own", {"shared": False}), ("h1:7420", {}), ("/b", {"x": 1})):
-        startup._start_nodes()
+        startup.start_nodes()
 
     assert opened == ["/a"]
 
@@ -114,7 +114,7 @@ def test_invalid_settings_are_logged(
     tasks = {"jobs": {"BACKEND": task_checks.BACKEND, "LOCATION": "/c", "OPTIONS": {"colour": 1}}}
 
     with caches(("/a", {"bind": "127.0.0.1:7420", "expect": 2}), ("/b", {})), override_settings(TASKS=tasks):
-        startup._start_nodes()
+        startup.start_nodes()
 
     [cache, backend] = caplog.messages
     assert "CACHES['0']" in cache and "name" in cache
@@ -139,3 +139,14 @@ def test_uwsgi_starts_the_node_after_the_fork(opened: list[str], monkeypatch: py
         uwsgi.post_fork_hook()
 
     assert opened == ["the site's own hook", "/a"]
+
+
+@pytest.mark.parametrize("autostart", [True, False])
+def test_a_setting_leaves_the_start_to_the_site(autostart: bool, opened: list[str], monkeypatch) -> None:
+    monkeypatch.setattr(apps, "start_nodes_with_server", lambda: opened.append("wrapped"))
+
+    with caches(("/a", {})), override_settings(HUTON_AUTOSTART=autostart):
+        apps.HutonConfig.create("huton.contrib.django").ready()
+        huton.contrib.django.start_nodes()
+
+    assert opened == ["wrapped"] * autostart + ["/a"]
