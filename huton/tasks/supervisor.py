@@ -26,6 +26,7 @@ from huton.tasks.attempt import Attempt, current_attempt, leaves
 from huton.tasks.errors import TaskTimeout
 from huton.tasks.loops import Loop, Running, shared_loop, start_alone
 from huton.tasks.runtimes import BLOCKING, WAIT_MIN_S, AsyncRuntime, Runtime, start_thread
+from huton.tasks.unwinding import restore_trace
 
 __all__ = ["POLL_S", "STRAYS_MIN", "Function", "Supervisor", "has_lost_lease"]
 
@@ -187,7 +188,10 @@ class Supervisor:
 
         async def call() -> Any:
             with attempt.activity:
-                return await (function.call() if function.is_async else library.offload(plain))
+                try:
+                    return await (function.call() if function.is_async else library.offload(plain))
+                finally:
+                    restore_trace()
 
         if function.is_async and function.own_loop:
             watched.loop = None
@@ -230,7 +234,10 @@ class Supervisor:
 
 def _call_plain(attempt: Attempt, function: Callable[[], Any]) -> Any:
     with attempt.activity:
-        return function()
+        try:
+            return function()
+        finally:
+            restore_trace()
 
 
 def _clear_busy(attempt: Attempt, transaction: huton.sync.Transaction) -> None:

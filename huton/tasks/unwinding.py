@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import sys
+import threading
 from contextvars import ContextVar
 from types import FrameType
 from typing import Any, Final, NoReturn
 
-__all__ = ["Suspended", "unwind"]
+__all__ = ["Suspended", "restore_trace", "unwind"]
 
 SWALLOWED_MAX: Final = 3
 """Code that has caught ``Suspended`` this often, and still calls huton, is in a loop."""
 
 _swallowed: Final = ContextVar("swallowed", default=0)
+_displaced: Final = threading.local()
 
 
 class Suspended(BaseException):
@@ -45,4 +47,11 @@ def _raise_in_next_handler() -> None:
         frame = frame.f_back
     while frame is not None and frame.f_globals.get("__package__") != __package__:
         frame.f_trace, frame = trace, frame.f_back
+    vars(_displaced).setdefault("trace", sys.gettrace())
     sys.settrace(lambda *_: None)
+
+
+def restore_trace() -> None:
+    """Give a debugger or a coverage tool its trace function back. Call this after a task's function has ended."""
+    if vars(_displaced):
+        sys.settrace(vars(_displaced).pop("trace"))

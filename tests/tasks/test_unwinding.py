@@ -1,0 +1,30 @@
+"""Leaving a loop with a bare ``except`` does not end a debugger's session."""
+
+import sys
+from contextlib import nullcontext, suppress
+from contextvars import Context
+from types import SimpleNamespace
+
+import pytest
+
+from huton.tasks.supervisor import _call_plain
+from huton.tasks.unwinding import Suspended, unwind
+
+
+def test_the_trace_function_is_restored():
+    def debugger(*_):
+        return None
+
+    def swallow():
+        while True:
+            with suppress(BaseException):
+                unwind()
+
+    previous = sys.gettrace()
+    sys.settrace(debugger)
+    try:
+        with pytest.raises(Suspended):
+            Context().run(_call_plain, SimpleNamespace(activity=nullcontext()), swallow)
+        assert sys.gettrace() is debugger
+    finally:
+        sys.settrace(previous)
