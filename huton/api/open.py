@@ -41,6 +41,7 @@ from huton.kv.limits import describe_value, to_builtin
 from huton.node.directory_check import check_directory
 from huton.rpc.client_config import ClientConfig, load_key_tls
 from huton.rpc.shared_config import describe_settings
+from huton.system.signals import without_sigpipe
 
 if TYPE_CHECKING:
     from huton.backend.remote.backend import RpcBackend
@@ -176,7 +177,7 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
             yield Node(simulated)
         return
     if config.shared:
-        async with open_shared_backend(config) as shared:
+        async with _without_sigpipe(), open_shared_backend(config) as shared:
             if shared.name != config.name and not (isinstance(config, DirectoryConfig) and config.adopts_name):
                 raise ConfigError(
                     f"name: {config.data_dir} belongs to the node {shared.name!r}, not to {config.name!r}"
@@ -188,8 +189,14 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
         return
     from huton.api.embedded import open_embedded
 
-    async with open_embedded(config, env) as node:
+    async with _without_sigpipe(), open_embedded(config, env) as node:
         yield node
+
+
+@asynccontextmanager
+async def _without_sigpipe() -> AsyncIterator[None]:
+    with without_sigpipe():
+        yield
 
 
 def open_shared_backend(config: Config) -> AbstractAsyncContextManager[RpcBackend]:
@@ -286,7 +293,7 @@ async def _connect(config: ClientConfig) -> AsyncIterator[Node]:
         return
     from huton.backend.remote.open import open_cluster
 
-    async with open_cluster(config) as backend:
+    async with _without_sigpipe(), open_cluster(config) as backend:
         allow_pickling(backend, config)
         yield Node(backend)
 

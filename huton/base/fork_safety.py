@@ -116,7 +116,7 @@ def check_fork() -> None:
     if detect_fork():
         raise WrongProcess(
             "this process was forked after a huton node was opened, and the fork bypassed Python's fork "
-            "hooks: open nodes only after forking, or enable uWSGI's py-call-osafterfork option. "
+            "hooks: open nodes only after forking, or enable uWSGI's lazy-apps or py-call-uwsgi-fork-hooks option. "
             f"{MULTIPROCESS_HINT}"
         )
 

@@ -15,12 +15,13 @@ from huton.api.open import open_or_connect
 from huton.bridge import asyncio as from_asyncio
 from huton.bridge.closable import Closable, find_closed_state
 from huton.bridge.forks import NodeLoop
-from huton.bridge.lifecycle import NodeRunner
+from huton.bridge.late_modules import CLIENT_MODULES
+from huton.bridge.lifecycle import NodeRunner, enter_loop
 from huton.bridge.lifetime import BaseContext, release_runner
-from huton.bridge.trio_thread import TrioLoop
 from huton.config import DirectoryConfig
 from huton.errors import ConfigError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
+from huton.system.imports import import_late
 
 __all__ = ["AsyncClosable", "AsyncNodeContext"]
 
@@ -54,12 +55,13 @@ class AsyncNodeContext(BaseContext[N]):
         # The loop holds this callback, which therefore must not keep the node referenced.
         on_failure = partial(_call_soon_if_alive, asyncio.get_running_loop(), weakref.WeakMethod(self._cancel_block))
         if isinstance(config, DirectoryConfig) and (state := find_closed_state(config.data_dir, config.given)):
+            import_late(*CLIENT_MODULES)
             from huton.bridge.deferred_start import DeferredAttachment
 
             await from_asyncio.checkpoint()
             attachment = DeferredAttachment(state, on_failure)
             return self._adopt(attachment.node, attachment)
-        runner = NodeRunner(open_or_connect, config, TrioLoop.enter(), on_failure)
+        runner = NodeRunner(open_or_connect, config, enter_loop(config), on_failure)
         try:
             node = await from_asyncio.call(runner.loop, runner.open)
             return self._attach(node, config, runner)

@@ -108,7 +108,6 @@ class ClosedNode:
         """Call this before a method that needs the node's process."""
         if not (self._attached or self.is_released or self.state.is_lost()):
             launch_early(self.state.directory, {})
-            self.attach()[1].attachment.loop()
 
     def close(self) -> None:
         self.is_released = True
@@ -195,6 +194,7 @@ class Closable:
     _closed: ClosedNode | None = None
     _connect: Callable[[], Closable] | None = None
     _is_closed = False
+    _is_finalizing = staticmethod(sys.is_finalizing)  # By then, this module's globals may be gone.
 
     def close(self) -> None:
         """Close the node and release its locks. Later calls raise ``Closed``. Closing again does nothing.
@@ -202,7 +202,7 @@ class Closable:
         If the node has failed, this method raises its error.
         """
         self._is_closed = True
-        if sys.is_finalizing():  # A destructor is calling. The exit handler has closed all nodes.
+        if self._is_finalizing():  # A destructor is calling. The exit handler has closed all nodes.
             return
         if (closed := self._closed) is not None:
             closed.close()

@@ -86,7 +86,7 @@ class DeferredAttachment:
         allow_pickling(self._backend, self._config)
 
     def __reduce__(self) -> tuple[object, ...]:
-        return self._attachment().__reduce__()
+        return self.start().__reduce__()
 
     @property
     def held_leases(self) -> HeldLeases:
@@ -99,7 +99,7 @@ class DeferredAttachment:
         Raises:
             HutonError: the node did not open; the next call tries again.
         """
-        return (self._started or self._attachment()).loop()
+        return (self._started or self.start()).loop()
 
     def last_loop(self) -> TrioLoop | None:
         """See ``NodeAttachment.last_loop``. Return None if the node has not started."""
@@ -112,25 +112,26 @@ class DeferredAttachment:
         return None if self._started is None else self._started.detach()
 
     def _connection(self) -> RpcConnection:
-        self._attachment()
+        self.start()
         return self._backend.connection
 
-    def _attachment(self) -> NodeAttachment:
+    def start(self, timeout: float | None = None) -> NodeAttachment:
+        """Start the node unless it has started. See ``open_runner`` for *timeout*."""
         with self._lock:
             if self._started is None:
-                self._started = self._start()
+                self._started = self._open(timeout)
                 self.is_deferred = False
                 if self._is_detached and (runner := self._started.detach()) is not None:
                     runner.release()
                     raise Closed("this node is closed")
             return self._started
 
-    def _start(self) -> NodeAttachment:
+    def _open(self, timeout: float | None) -> NodeAttachment:
         if self._is_detached:
             raise Closed("this node is closed")
         if self._state.is_lost():  # Opening would create a new database, or silently switch to another one.
             raise DirectoryGone(describe_lost_directory(Path(self._state.directory)))
-        runner, backend = open_runner(open_or_connect, self._config, self._on_failure)
+        runner, backend = open_runner(open_or_connect, self._config, self._on_failure, timeout)
         self._backend.connection, self._backend.state = backend.connection, None
         self._state.close()
         return NodeAttachment(self.node, self._config, runner)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Final, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, ParamSpec, Protocol, TypeVar, cast
 
 from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
@@ -27,6 +27,9 @@ from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.rpc.client_config import ClientConfig
 from huton.system.forks import register_at_fork
+
+if TYPE_CHECKING:
+    from huton.backend.remote.backend import RpcBackend
 
 __all__ = ["Attachment", "NodeAttachment", "NodeLoop", "pin_to_process"]
 
@@ -97,11 +100,11 @@ class NodeAttachment:
         Raises:
             HutonError: connecting failed; the next call tries again.
         """
-        if self.is_shared and self.runner.loop.guard.is_forked:
+        if self.is_shared and not self.runner.loop.guard.is_open and self._must_connect():
             with self._lock:
                 if self._detached:
                     raise Closed("this node is closed")
-                if self.runner.loop.guard.is_forked:
+                if self._must_connect():
                     self._connect()
         return self.runner.loop
 
@@ -117,14 +120,19 @@ class NodeAttachment:
         detached, self._detached = self._detached, True
         return None if detached or self.runner.loop.guard.is_forked else self.runner
 
-    def _connect(self) -> None:
-        """Connect to the node from this forked child, and make existing buckets use the new connection."""
-        from huton.backend.remote.backend import RpcBackend
+    def _must_connect(self) -> bool:
+        """Return whether the caller is a forked child, or an exit handler that runs after huton's own."""
+        loop = self.runner.loop
+        if loop.guard.is_forked:
+            return True
+        return loop is TrioLoop.stopped_by_exit and threading.current_thread() is threading.main_thread()
 
-        assert isinstance(self._backend, RpcBackend), "a shared node runs in another process"
-        self._backend.connection.client.check_directory()
-        runner, child_backend = open_runner(open_or_connect, self._config)
-        self._backend.connection = child_backend.connection
+    def _connect(self) -> None:
+        """Connect to the node again, and make existing buckets use the new connection."""
+        backend = cast("RpcBackend", self._backend)
+        backend.connection.client.check_directory()
+        runner, new_backend = open_runner(open_or_connect, self._config)
+        backend.connection = new_backend.connection
         self.runner = runner
 
     @classmethod

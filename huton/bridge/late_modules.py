@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["CLIENT_MODULES", "EMBEDDED_MODULES", "SYNC_MODULES"]
+__all__ = ["CLIENT_MODULES", "EMBEDDED_MODULES", "READ_ONLY_MODULES", "SYNC_MODULES"]
 
 CLIENT_MODULES: Final = (
     "huton.api.memoize.decorator",
@@ -20,5 +20,7 @@ CLIENT_MODULES: Final = (
 )
 
 EMBEDDED_MODULES: Final = (*CLIENT_MODULES, "huton.api.embedded", "huton.kv.scripts.redis_api", "huton.storage.lmdb")
+
+READ_ONLY_MODULES: Final = (*EMBEDDED_MODULES, "huton.backend.remote.read_only")
 
 SYNC_MODULES: Final = ("huton.bridge.sync_names", *CLIENT_MODULES)

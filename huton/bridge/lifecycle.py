@@ -11,17 +11,21 @@ import attrs
 import trio
 
 from huton.api.node import Node
-from huton.bridge.trio_thread import LoopCall, TrioLoop
-from huton.config import Config
+from huton.backend.simulation_hook import simulated_process
+from huton.bridge.late_modules import CLIENT_MODULES, EMBEDDED_MODULES, READ_ONLY_MODULES
+from huton.bridge.trio_thread import START_TIMEOUT_S, LoopCall, TrioLoop
+from huton.config import Config, DirectoryConfig
+from huton.errors import NoLeader
 from huton.eventloop.env import Env, Offload
 from huton.eventloop.thread_guard import Closed
 from huton.node.system import system_env
 from huton.rpc.client_config import ClientConfig
+from huton.system.imports import import_late
 
 if TYPE_CHECKING:
     from huton.backend.remote.backend import RpcBackend
 
-__all__ = ["NodeRunner", "open_runner"]
+__all__ = ["NodeRunner", "enter_loop", "open_runner"]
 
 T = TypeVar("T")
 
@@ -37,7 +41,7 @@ class NodeRunner:
     Args:
         opener: opens the node for the duration of a block.
         config: the node's or remote client's settings.
-        loop: the trio thread. The caller has already called ``TrioLoop.enter`` for this node.
+        loop: the trio thread. The caller has already called ``enter_loop`` for this node.
         on_failure: called in the trio thread if the node fails.
 
     Attributes:
@@ -104,16 +108,38 @@ class NodeRunner:
             self._closed.set()
 
 
+def enter_loop(config: Config | ClientConfig) -> TrioLoop:
+    """Import what the trio thread needs to open *config*, and call ``TrioLoop.enter``."""
+    if simulated_process.get() is None:
+        import_late(*(CLIENT_MODULES if config.shared else EMBEDDED_MODULES))
+        if isinstance(config, DirectoryConfig) and config.read_only:
+            import_late(*READ_ONLY_MODULES)
+    return TrioLoop.enter()
+
+
 def open_runner(
-    opener: Opener, config: Config | ClientConfig, on_failure: Callable[[], None] = lambda: None
+    opener: Opener,
+    config: Config | ClientConfig,
+    on_failure: Callable[[], None] = lambda: None,
+    timeout: float | None = None,
 ) -> tuple[NodeRunner, RpcBackend]:
-    """Connect to the node in another process that *config* describes, and block until the connection is open."""
-    runner = NodeRunner(opener, config, TrioLoop.enter(), on_failure)
+    """Connect to the node in another process that *config* describes, and block until the connection is open.
+
+    Raises:
+        TimeoutError: the node was not ready within *timeout*, or within its ``request_timeout`` if that is longer.
+        NoLeader: there is no *timeout*, and the node was not ready within ``START_TIMEOUT_S``.
+    """
+    seconds = min(max(START_TIMEOUT_S if timeout is None else timeout, config.request_timeout), threading.TIMEOUT_MAX)
+    runner = NodeRunner(opener, config, enter_loop(config), on_failure)
     opened = threading.Event()
     pending = LoopCall(runner.open, opened.set)
     try:
         runner.loop.submit(pending)
-        opened.wait()
+        if not opened.wait(seconds):
+            kind = NoLeader if timeout is None else TimeoutError
+            raise kind(
+                f"the node was not ready within {seconds:g} s, so this call had no effect"
+            )  # needs the same cleanup
         backend = pending.result()._backend
     except BaseException:
         runner.loop.cancel(pending)

@@ -10,6 +10,7 @@ loop ends.
 
 from __future__ import annotations
 
+import logging
 import sys
 import threading
 import weakref
@@ -25,10 +26,10 @@ from huton.api.unopened import Unopened
 from huton.backend.simulation_hook import simulated_process
 from huton.bridge import threads as from_threads
 from huton.bridge.forks import Attachment, NodeAttachment, NodeLoop
-from huton.bridge.lifecycle import NodeRunner
-from huton.bridge.trio_thread import TrioLoop
+from huton.bridge.lifecycle import NodeRunner, enter_loop
+from huton.bridge.trio_thread import run_in_task
 from huton.config import Config
-from huton.errors import ConfigError, InvalidRequest, WrongProcess
+from huton.errors import ConfigError, HutonError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.rpc.client_config import ClientConfig
 from huton.storage.mapped.closed import ClosedState
@@ -39,6 +40,9 @@ N = TypeVar("N")
 
 COLLECT_TIMEOUT_S: Final = 1.0
 """How long garbage collection waits for an unreferenced node to close. Closing then continues in the background."""
+
+LOGGING_CHECKS_MAX: Final = 15
+"""``open`` gives up if other threads cannot log for this many checks, which are a second apart."""
 
 
 class BaseContext(Unopened, Generic[N]):
@@ -90,10 +94,10 @@ class NodeContext(BaseContext[N]):
     def __enter__(self) -> N:
         self._check_unused()
         config, timeout = self._config(), check_timeout(self._timeout)
-        runner = NodeRunner(open_or_connect, config, TrioLoop.enter())
+        runner = NodeRunner(open_or_connect, config, enter_loop(config))
         try:
             try:
-                node = from_threads.call(runner.loop, timeout, runner.open)
+                node = run_in_task(runner.loop, runner.open, timeout, timeout, _LoggingProbe().check)
             except TimeoutError:
                 raise TimeoutError(f"the node did not open within {timeout:g} s; opening was cancelled") from None
             return self._attach(node, config, runner)
@@ -108,6 +112,25 @@ class NodeContext(BaseContext[N]):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         close_and_release(self._detach())
+
+
+class _LoggingProbe:
+    """Ends the deadlock of a node that logs while its caller holds the lock of ``logging``."""
+
+    def __init__(self) -> None:
+        self._thread: threading.Thread | None = None
+        self._checks = 0
+
+    def check(self) -> None:
+        if simulated_process.get() is not None:
+            return
+        if self._thread is None:
+            self._thread = threading.Thread(target=logging.getLogger, args=("huton",), daemon=False)
+            with suppress(RuntimeError):  # The interpreter cannot start more threads.
+                self._thread.start()
+        self._checks += 1
+        if self._checks > LOGGING_CHECKS_MAX and self._thread.is_alive():
+            raise HutonError("the node cannot log while logging is being configured: open it before or after that")
 
 
 def attach_closed(state: ClosedState, keep: Callable[[tuple[Node, NodeLoop]], bool]) -> None:
@@ -148,14 +171,14 @@ def _close_when_unreferenced(loop: NodeLoop) -> None:
         weakref.finalize(loop, _close_unreferenced, loop.attachment).atexit = False
 
 
-def _close_unreferenced(attachment: Attachment) -> None:
+def _close_unreferenced(attachment: Attachment, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
     """Close a node that is no longer referenced.
 
     The garbage collector may call this function in any thread, even in one that must keep running for the node to
     close. Waiting there would deadlock, so this function starts a new thread that closes the node.
     """
-    runner = attachment.detach()
-    if runner is None or sys.is_finalizing():  # A thread that started now would never run.
+    # During finalization, a new thread would never run, and this module's globals may be gone.
+    if is_finalizing() or (runner := attachment.detach()) is None:
         return
 
     def close() -> None:

@@ -6,14 +6,18 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import suppress
 from functools import partial
 from threading import current_thread
-from typing import ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, ParamSpec, Protocol, TypeVar, cast
 
 from huton.api.arguments import Seconds, check_timeout
 from huton.api.locks import Lock, LockBlock
+from huton.bridge.forks import NodeLoop
 from huton.bridge.single_command import SINGLE_COMMAND_METHODS, run_in_caller
 from huton.bridge.trio_thread import GeneratorProxy, Loop, run_in_task
 from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed
+
+if TYPE_CHECKING:
+    from huton.bridge.deferred_start import DeferredAttachment
 
 __all__ = ["ThreadBlock", "call", "current_thread", "exit_lock_block", "iterate", "leadership_terms"]
 
@@ -33,6 +37,8 @@ def call(
         InvalidRequest: *timeout* is invalid.
     """
     timeout = check_timeout(timeout)
+    if timeout is not None and isinstance(loop, NodeLoop) and loop.attachment.is_deferred:
+        cast("DeferredAttachment", loop.attachment).start(timeout)
     if getattr(function, "__func__", None) in SINGLE_COMMAND_METHODS:
         result: T = run_in_caller(loop, timeout, function, args, kwargs)
         return result

@@ -9,6 +9,7 @@ The thread starts with the first node, and stops after the last one or when the 
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from concurrent.futures import Future
@@ -26,12 +27,14 @@ from huton.base.fork_safety import check_fork
 from huton.bridge.call_queue import CallQueue
 from huton.errors import HutonError, WrongProcess
 from huton.eventloop.thread_guard import Closed, ThreadGuard
-from huton.system.exit_handlers import exit_handlers
+from huton.system.exit_handlers import FINALIZING_MESSAGE, exit_handlers
 from huton.system.forks import register_at_fork
-from huton.system.polling import can_run_trio
+from huton.system.hosted_trio import run_trio
+from huton.system.polling import MONKEY_PATCHED_MESSAGE, can_run_trio
 
 __all__ = [
     "SIGNAL_POLL_S",
+    "START_TIMEOUT_S",
     "GeneratorProxy",
     "Loop",
     "LoopCall",
@@ -49,6 +52,9 @@ T = TypeVar("T")
 EXIT_GRACE_S: Final = 5.0
 """How long an exiting interpreter waits for open nodes to close."""
 
+START_TIMEOUT_S: Final = 90.0
+"""How long a call waits for the thread or a node to start. The limits of single steps end earlier, and name a cause."""
+
 SIGNAL_POLL_S: Final = 1.0
 """How often a blocked call wakes up to check for signals.
 
@@ -60,12 +66,6 @@ signal_poll_interval: Final = ContextVar("signal_poll_interval", default=SIGNAL_
 
 CANCEL_NOTES_TIMEOUT_S: Final = 0.1
 """After cancelling a call that timed out, the caller waits this long for the call to report what it was blocked on."""
-
-MONKEY_PATCHED_MESSAGE: Final = (
-    "gevent or eventlet has monkey-patched threading or select. Leave both unpatched "
-    "(monkey.patch_all(thread=False, select=False)), or run `huton agent` and use it through a "
-    "Redis client or HTTP"
-)
 
 
 class ThreadWaiter(Protocol):
@@ -181,8 +181,10 @@ class TrioLoop:
     Attributes:
         guard: checks whether the loop is still usable from the calling process.
         node_nursery: the nursery in which the nodes run.
+        stopped_by_exit: the loop that huton's exit handler has stopped, if any.
     """
 
+    stopped_by_exit: TrioLoop | None = None
     _lock = threading.Lock()
     _current: TrioLoop | None = None
 
@@ -208,6 +210,7 @@ class TrioLoop:
             WrongProcess: nodes cannot be opened in this forked process.
         """
         check_fork()
+        _check_not_finalizing()
         process = simulated_process.get()
         if process is not None:
             simulated_loop: TrioLoop = process.loop()
@@ -230,9 +233,12 @@ class TrioLoop:
             if TrioLoop._current is self:
                 TrioLoop._current = None
         self._shut_down(self._stop.set)
+        if self._thread.is_alive():  # An exit would stop it anywhere, even while it holds the lock of ``logging``.
+            exit_handlers.append(lambda: self._thread.join(EXIT_GRACE_S))
 
     def new_waiter(self) -> ThreadWaiter:
         """Return a lock on which a thread can wait until its call into the trio thread has finished."""
+        _check_not_finalizing()
         return threading.Lock()
 
     def submit(self, call: LoopCall[T]) -> LoopCall[T]:
@@ -283,15 +289,16 @@ class TrioLoop:
     def _start(self) -> None:
         try:
             self._thread.start()
-            self._started.result()
+            self._started.result(START_TIMEOUT_S)
         except Exception as error:
-            raise HutonError(f"the event loop of huton.aio and huton.sync can't start: {error}") from error
+            reason = str(error) or type(error).__name__
+            raise HutonError(f"the event loop of huton.aio and huton.sync can't start: {reason}") from error
 
     def _main(self) -> None:
         try:
             if threading.get_native_id() == self._starter_thread_id or not can_run_trio():
                 raise RuntimeError(MONKEY_PATCHED_MESSAGE)
-            trio.run(self._run)
+            run_trio(self._run)
         except BaseException as error:
             if self._started.done():
                 raise
@@ -323,6 +330,7 @@ class TrioLoop:
 
     def _schedule(self, function: Callable[[], None]) -> None:
         self.guard.check_usable()
+        _check_not_finalizing()
         try:
             self._calls.put(function)
         except trio.RunFinishedError:
@@ -342,6 +350,7 @@ class TrioLoop:
         loop, cls._current = cls._current, None
         if loop is not None:
             loop._shut_down(loop.node_nursery.cancel_scope.cancel)
+            cls.stopped_by_exit = loop
 
     @classmethod
     def _after_fork(cls) -> None:
@@ -357,10 +366,22 @@ exit_handlers.append(TrioLoop._at_exit)
 register_at_fork(after_in_child=TrioLoop._after_fork)
 
 
+def _check_not_finalizing() -> None:
+    if sys.is_finalizing():
+        raise Closed(FINALIZING_MESSAGE)
+
+
 def run_in_task(
-    loop: Loop, function: Callable[[], Awaitable[T]], timeout: float | None, remaining_s: float | None
+    loop: Loop,
+    function: Callable[[], Awaitable[T]],
+    timeout: float | None,
+    remaining_s: float | None,
+    check: Callable[[], None] = lambda: None,
 ) -> T:
-    """Run *function* in *loop*, and block for at most *remaining_s*, the rest of the caller's *timeout*."""
+    """Run *function* in *loop*, and block for at most *remaining_s*, the rest of the caller's *timeout*.
+
+    *check* is called whenever the caller wakes up for signals, and may end the wait with an error.
+    """
     remaining_s = inf if remaining_s is None else remaining_s
     waiter = loop.new_waiter()
     waiter.acquire()
@@ -370,6 +391,7 @@ def run_in_task(
         poll_s = signal_poll_interval.get()
         while not waiter.acquire(timeout=min(remaining_s, poll_s)) and remaining_s > poll_s:
             remaining_s -= poll_s
+            check()
         # Read ``done`` only once, because cancelling the call also sets it.
         timed_out = not pending.done
         if timed_out:

@@ -16,7 +16,9 @@ from huton.errors import FrameError, HutonError, NoLeader, NotUpgraded, ViewExpi
 from huton.rpc.client_protocol import NOT_UPGRADED_MESSAGE
 from huton.rpc.errors import decode_error
 from huton.rpc.handshake import ClientHandshake
+from huton.system.boot_clock import steady_clock_s
 from huton.system.forks import process_local_int
+from huton.system.signals import without_sigpipe
 from huton.wire import FRAME_BYTES_MAX, FrameReader
 from huton.wire.rpc import (
     ClientKeepAlive,
@@ -131,7 +133,7 @@ class BlockingClient:
     def open_link(self) -> Connection | None:
         """Try once to open a separate connection to the current node; see ``huton.rpc.thread_writes``. Thread-safe."""
         sock = self._connect()
-        return None if sock is None else self._shake_hands(sock, time.monotonic() + LINK_TIMEOUT_S)
+        return None if sock is None else self._shake_hands(sock, steady_clock_s() + LINK_TIMEOUT_S)
 
     def close(self) -> None:
         """Close the connection. The next request reconnects."""
@@ -162,8 +164,8 @@ class BlockingClient:
     ) -> bytes:
         if not self._fork_marker[0]:
             self._reset()
-        with self._lock:
-            deadline = time.monotonic() + self._timeout_s
+        with self._lock, without_sigpipe():
+            deadline = steady_clock_s() + self._timeout_s
             self._before_request(pinned=pinned)
             reply = None
             while reply is None:
@@ -175,7 +177,7 @@ class BlockingClient:
                     # Disconnect, so that a late reply is not mistaken for the reply to a later request.
                     self._disconnect()
                     self._on_failure(failure)
-                    if time.monotonic() >= deadline:
+                    if steady_clock_s() >= deadline:
                         raise NoLeader(f"no reply from {self._describe_target()}") from None
                     time.sleep(CONNECT_RETRY_S)
                 except NotUpgraded:
@@ -203,7 +205,7 @@ class BlockingClient:
         try:
             close_in_children(sock)
             reader = FrameReader(FRAME_BYTES_MAX)
-            sock.settimeout(max(deadline - time.monotonic(), CONNECT_RETRY_S))
+            sock.settimeout(max(deadline - steady_clock_s(), CONNECT_RETRY_S))
             handshake = ClientHandshake(self._token, os.getpid(), updates=updates, identify=self._identify)
             sock.sendall(handshake.hello)
             while handshake.welcome is None:
@@ -229,15 +231,15 @@ class BlockingClient:
     ) -> ClientReply:
         connection = self._connection = self._connection or self._open(deadline)
         if not pinned:
-            deadline = min(deadline, time.monotonic() + self._attempt_timeout_s(connecting=False))
+            deadline = min(deadline, steady_clock_s() + self._attempt_timeout_s(connecting=False))
         if connection.welcome.version < min_version:
             raise NotUpgraded(NOT_UPGRADED_MESSAGE)
         self._last_id += 1
-        connection.socket.settimeout(max(deadline - time.monotonic(), CONNECT_RETRY_S))
+        connection.socket.settimeout(max(deadline - steady_clock_s(), CONNECT_RETRY_S))
         connection.socket.sendall(encode_client_frame(make_request(self._last_id)))
         reply = _receive_message(connection.socket, connection.reader, deadline)
         while isinstance(reply, ClientKeepAlive):  # The node is working on a long command.
-            reply = _receive_message(connection.socket, connection.reader, time.monotonic() + self._timeout_s)
+            reply = _receive_message(connection.socket, connection.reader, steady_clock_s() + self._timeout_s)
         if not isinstance(reply, ClientReply) or reply.id != self._last_id:
             raise FrameError("received a reply to a different request")
         return reply
@@ -258,6 +260,6 @@ def _receive_message(sock: socket.socket, reader: FrameReader, deadline: float) 
         if not data:
             raise ConnectionResetError
         reader.feed(data)
-        if time.monotonic() >= deadline:
+        if steady_clock_s() >= deadline:
             raise TimeoutError
     return decode_client_frame(frame.kind, frame.payload)

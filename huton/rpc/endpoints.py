@@ -24,6 +24,7 @@ from huton.rpc.dial_race import DialRace
 from huton.rpc.failover import STAGGER_NS, TICK_NS, Failover, MemberLink
 from huton.rpc.known_members import KnownMembers
 from huton.rpc.send_buffer import SendBuffer
+from huton.system.boot_clock import steady_clock_s
 
 __all__ = ["ClientConfig", "make_clients"]
 
@@ -198,7 +199,7 @@ class BlockingClusterClient(BlockingClient):
 
     def open_link(self) -> Connection | None:
         # A member without a quorum disconnects the clients that take no updates, which leaves their writes in doubt.
-        connection = self._dial(self._members.current, time.monotonic() + LINK_TIMEOUT_S, [], updates=True)
+        connection = self._dial(self._members.current, steady_clock_s() + LINK_TIMEOUT_S, [], updates=True)
         if connection is not None:
             connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return connection
@@ -249,10 +250,10 @@ class BlockingClusterClient(BlockingClient):
 
         Each new socket is added to *opened* at once, so that the caller can close it after an interrupt.
         """
-        timeout_s = min(self._attempt_timeout_s(connecting=True), deadline - time.monotonic())
+        timeout_s = min(self._attempt_timeout_s(connecting=True), deadline - steady_clock_s())
         if timeout_s <= 0:
             return None
-        deadline, sock = time.monotonic() + timeout_s, None
+        deadline, sock = steady_clock_s() + timeout_s, None
         try:
             parsed = parse_address(address)
             opened.append(sock := socket.create_connection((parsed.host, parsed.port), timeout_s))

@@ -42,7 +42,9 @@ from huton.system.child_reaper import reap_launched, reap_peer
 from huton.system.files import open_file, pwrite
 from huton.system.lock_files import open_locked
 from huton.system.permissions import is_write_protected, private_runtime_directory, set_mode
-from huton.system.processes import DAEMONIZE_CODE, Process, find_python, handle_of, open_log
+from huton.system.polling import MONKEY_PATCHED_MESSAGE
+from huton.system.processes import DAEMONIZE_CODE, Process, find_python, handle_of, open_log, without_debugger
+from huton.system.signals import without_sigpipe
 
 __all__ = [
     "AGENT_FILE",
@@ -194,7 +196,10 @@ class SharedDirectory:
         config = attrs.evolve(config, data_dir=self.path, take_over=config.take_over and role is Role.FIRST)
         settings = encode_settings(config, handle_of(lock_fd))
         if (python := find_python()) is None:
-            raise StorageError(f"cannot start the shared node's process: no Python interpreter found in {sys.prefix}")
+            raise StorageError(
+                f"cannot start the shared node's process: no Python interpreter found in {sys.prefix}. In a bundled "
+                "program, as with PyInstaller, run the node in the program itself: open(path, shared=False)"
+            )
         prelude = "" if role is Role.STANDBY else DAEMONIZE_CODE
         arguments, handles = [role, self.installation], [handle_of(lock_fd)]
         if heartbeats is not None:
@@ -210,23 +215,28 @@ class SharedDirectory:
         except OSError as error:
             raise StorageError(f"{path}: {error.strerror or error}") from error
         try:
-            process = Process(
-                [python, "-P", "-c", prelude + NODE_PROCESS_CODE, *arguments],
-                # A standby stays in the process group of the first process: see huton.system.child_reaper.
-                "companion" if role is Role.STANDBY else "daemon",
-                stdin=subprocess.PIPE,
-                stdout=log,
-                stderr=log,
-                handles=handles,
-                cwd="/",
-                env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
-            )
+            with without_debugger():
+                process = Process(
+                    [python, "-P", "-c", prelude + NODE_PROCESS_CODE, *arguments],
+                    # A standby stays in the process group of the first process: see huton.system.child_reaper.
+                    "companion" if role is Role.STANDBY else "daemon",
+                    stdin=subprocess.PIPE,
+                    stdout=log,
+                    stderr=log,
+                    handles=handles,
+                    cwd="/",
+                    env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
+                )
         except OSError as error:
             raise StorageError(f"cannot start a node process for {self.path}: {error}") from error
+        except TypeError as error:
+            if "gevent.monkey" not in sys.modules:  # Its ``Popen`` works only in the main thread.
+                raise
+            raise StorageError(f"cannot start a node process for {self.path}: {MONKEY_PATCHED_MESSAGE}") from error
         finally:
             os.close(log)
         assert process.stdin is not None
-        with suppress(OSError):  # The process has exited already.
+        with suppress(OSError), without_sigpipe():  # The process has exited already.
             process.stdin.write(settings)
             process.stdin.close()
         return process

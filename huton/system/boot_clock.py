@@ -10,7 +10,7 @@ from pathlib import Path
 from time import process_time
 from typing import Final
 
-__all__ = ["boot_clock_ns", "process_time", "read_boot_id"]
+__all__ = ["boot_clock_ns", "process_time", "read_boot_id", "steady_clock_s"]
 
 # A partial is faster than a function, and each write reads the clock ten times.
 if sys.platform == "win32":
@@ -19,6 +19,14 @@ if sys.platform == "win32":
 else:
     boot_clock_ns: Final[Callable[[], int]] = partial(
         time.clock_gettime_ns, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+    )
+
+# Like ``time.monotonic``, for timeouts. It keeps running in a program that freezes time, as with freezegun.
+if sys.platform == "win32":
+    steady_clock_s: Final[Callable[[], float]] = partial(time.perf_counter)
+else:
+    steady_clock_s: Final[Callable[[], float]] = partial(
+        time.clock_gettime, getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)
     )
 
 

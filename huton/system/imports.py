@@ -12,7 +12,7 @@ from importlib import import_module
 from typing import Final
 
 from huton.errors import HutonError
-from huton.system.exit_handlers import exit_handlers
+from huton.system.exit_handlers import FINALIZING_MESSAGE, exit_handlers
 from huton.system.forks import register_at_fork
 from huton.system.signals import block_signals, unblock_signals
 
@@ -44,6 +44,8 @@ class _Importer:
         """
         if self._imported.issuperset(modules):
             return
+        if sys.is_finalizing():
+            raise HutonError(FINALIZING_MESSAGE)
         try:
             if not self._acquire():
                 raise HutonError(f"another thread has been importing the rest of huton for {WAIT_MAX_S:g} s")

@@ -7,9 +7,14 @@ import sys
 from socket import socket
 from typing import Any, Final
 
-__all__ = ["EPOLLIN", "SocketWaiter", "can_run_trio", "open_epoll"]
+__all__ = ["EPOLLIN", "MONKEY_PATCHED_MESSAGE", "SocketWaiter", "can_run_trio", "open_epoll"]
 
 EPOLLIN: Final[int] = getattr(select, "EPOLLIN", 0)
+
+MONKEY_PATCHED_MESSAGE: Final = (
+    "gevent or eventlet has monkey-patched the standard library. Use real threads (gunicorn --worker-class gthread), "
+    "or run `huton agent` and use it through a Redis client or HTTP"
+)
 
 
 def open_epoll() -> Any:

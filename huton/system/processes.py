@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, Final, Literal, NoReturn
 
@@ -44,6 +44,7 @@ __all__ = [
     "set_inheritable",
     "wait_pipe_closed",
     "wait_readable",
+    "without_debugger",
 ]
 
 DAEMONIZE_CODE: Final = "" if sys.platform == "win32" else "import os; os.fork() and os._exit(0)\n"
@@ -153,11 +154,18 @@ def fork() -> ForkedProcess | None:
 
 def find_python() -> str | None:
     """Return the path of the Python interpreter. In some servers, ``sys.executable`` is another program."""
+    if getattr(sys, "frozen", False):  # As with PyInstaller, whose program may have any name.
+        return None
     names = ("Scripts/python.exe", "python.exe") if sys.platform == "win32" else ("bin/python3",)
     for path in (Path(sys.executable or "/"), *[Path(sys.prefix, name) for name in names]):
         if path.name.startswith(("python", "pypy")) and path.exists():
             return str(path)
     return None
+
+
+def without_debugger() -> AbstractContextManager[object]:
+    """Keep debugpy out of the processes that the block starts. It would pause them, and end them with its session."""
+    return getattr(sys.modules.get("pydevd"), "skip_subprocess_arg_patch", nullcontext)()
 
 
 def open_log(path: Path) -> int:

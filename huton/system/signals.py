@@ -6,12 +6,14 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Final
 
 __all__ = [
     "CPU_LIMIT_EXIT_CODE",
     "HANGUP_SIGNALS",
+    "PIPE_SIGNALS",
     "STOP_SIGNALS",
     "TERMINATION_SIGNALS",
     "block_signals",
@@ -19,6 +21,7 @@ __all__ = [
     "limit_cpu_time",
     "request_own_stop",
     "unblock_signals",
+    "without_sigpipe",
 ]
 
 STOP_SIGNALS: tuple[signal.Signals, ...]
@@ -29,21 +32,25 @@ TERMINATION_SIGNALS: tuple[signal.Signals, ...]
 
 HANGUP_SIGNALS: tuple[signal.Signals, ...]
 
+PIPE_SIGNALS: tuple[signal.Signals, ...]
+
 CPU_LIMIT_EXIT_CODE: int | None
 """The ``Popen.returncode`` of a process that ``limit_cpu_time`` has ended."""
 
 if sys.platform == "win32":
     STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
     TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGBREAK)
-    HANGUP_SIGNALS = ()
+    HANGUP_SIGNALS = PIPE_SIGNALS = ()
     CPU_LIMIT_EXIT_CODE = None
 else:
     STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
     TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
     HANGUP_SIGNALS = (signal.SIGHUP,)
+    PIPE_SIGNALS = (signal.SIGPIPE,)
     CPU_LIMIT_EXIT_CODE = -signal.SIGPROF
 
 _timers: Final[list[threading.Timer]] = []
+_no_change: Final = nullcontext()
 
 
 def request_own_stop() -> None:
@@ -84,3 +91,38 @@ def unblock_signals(numbers: Collection[int]) -> None:
     """Let the calling thread receive these signals again."""
     if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)
+
+
+def without_sigpipe() -> AbstractContextManager[None]:
+    """During the block, make this thread's writes to a closed socket raise an error, and not end the process.
+
+    Python ignores SIGPIPE, but command line tools often restore its default action.
+    """
+    if sys.platform != "win32" and signal.getsignal(signal.SIGPIPE) is not signal.SIG_IGN:
+        return _sigpipe_mask.blocked()
+    return _no_change
+
+
+class _SigpipeMask(threading.local):
+    """Counts the blocks of one thread, whose tasks may leave them in any order."""
+
+    def __init__(self) -> None:
+        self._depth = 0
+        self._blocked: set[int] = set()
+
+    @contextmanager
+    def blocked(self) -> Iterator[None]:
+        if not self._depth:
+            self._blocked = block_signals(PIPE_SIGNALS)
+        self._depth += 1
+        try:
+            yield
+        finally:
+            self._depth -= 1
+            if sys.platform != "win32" and not self._depth:
+                if self._blocked & signal.sigpending():
+                    signal.sigwait(self._blocked)
+                unblock_signals(self._blocked)
+
+
+_sigpipe_mask: Final = _SigpipeMask()

@@ -28,7 +28,7 @@ import huton.sync
 from huton.runs.records import describe_error
 from huton.system.forks import register_at_fork
 from huton.system.lifeline import ChildProcess, describe_exit, end_with_parent, inherit_connection
-from huton.system.signals import STOP_SIGNALS, block_signals, unblock_signals
+from huton.system.signals import STOP_SIGNALS, block_signals, unblock_signals, without_sigpipe
 from huton.tasks.application import Application, Delivery, Outcome
 from huton.tasks.connection import Proposal, commit_proposal
 from huton.tasks.errors import TaskError, TaskTimeout, WorkerLost
@@ -177,7 +177,7 @@ class _Child:
         return message
 
     def _send(self, message: object) -> None:
-        with suppress(OSError):  # ``_receive`` reports how the child has ended.
+        with suppress(OSError), without_sigpipe():  # ``_receive`` reports how the child has ended.
             self.pipe.send(message)
 
     def _receive(self, timeout: float, check: Callable[[], None]) -> Any:

@@ -101,7 +101,7 @@ def test_fork_without_python_hooks_is_detected(fork: Callable[[], int]) -> None:
         if fork is os.fork:
             fork_safety.check_fork()
         else:
-            with pytest.raises(WrongProcess, match=r"fork hooks.*py-call-osafterfork"):
+            with pytest.raises(WrongProcess, match=r"fork hooks.*py-call-uwsgi-fork-hooks"):
                 fork_safety.check_fork()
             with forked_child(fork_safety.check_fork):
                 pass

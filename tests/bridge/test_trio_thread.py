@@ -35,7 +35,7 @@ for _ in range(3):
     except huton.HutonError as error:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
         print(error)
-    huton.sync.open_node(config)  # Completes the imports.
+    with huton.sync.open_node(config): pass  # Completes the imports.
 with huton.sync.open_node(config) as node:
     print(node.bucket("b").increment("n"))
 """
@@ -59,7 +59,7 @@ def test_gevent_monkey_patching_raises_a_helpful_error(
         else:
             for name in ("epoll", "kqueue"):
                 patched.delattr(select, name, raising=False)
-        with pytest.raises(huton.HutonError, match=r"gevent or eventlet.*thread=False.*huton agent"):
+        with pytest.raises(huton.HutonError, match=r"gevent or eventlet.*gthread.*huton agent"):
             open_node(single_node_config(tmp_path)).__enter__()
     with open_node(single_node_config(tmp_path)) as node:
         node.wait_ready(timeout=DEADLINE_S)

@@ -39,17 +39,21 @@ __all__ = ["PLAIN_TYPES", "ExactEncoder", "NoStableKey", "encode", "is_plain"]
 
 # Any, throughout this module: the attributes of a value depend on its type.
 
-PLAIN_TYPES: Final = frozenset([NoneType, bool, int, float, str, bytes, date, timedelta, Decimal, UUID, type(Path())])
+# While freezegun freezes time, the imported names are its subclasses. The tables must not keep those.
+_DATE: Final[Any] = next(base for base in date.__mro__ if base.__module__ == "datetime")
+_DATETIME: Final[Any] = next(base for base in datetime.__mro__ if base.__module__ == "datetime")
+
+PLAIN_TYPES: Final = frozenset([NoneType, bool, int, float, str, bytes, _DATE, timedelta, Decimal, UUID, type(Path())])
 """The types whose values ``encode`` describes completely."""
 
 _CONTENTS: Final[dict[type, Callable[[Any], object]]] = {
-    **{kind: kind.__repr__ for kind in (float, date, timedelta, Decimal)},
+    **{kind: kind.__repr__ for kind in (float, _DATE, timedelta, Decimal)},
     **{kind: kind.__str__ for kind in (str, UUID, PurePath)},
     **dict.fromkeys((bytes, bytearray), lambda value: bytes(memoryview(value))),
     **dict.fromkeys((set, frozenset), set),
     **dict.fromkeys((list, tuple), list),
     int: int.__int__,
-    datetime: datetime.isoformat,
+    _DATETIME: _DATETIME.isoformat,
     time: time.isoformat,
     dict: lambda value: list(dict.items(value)),
 }

@@ -30,6 +30,7 @@ from huton.node.system import stream_from_socket, system_env
 from huton.storage.borrowing import is_wanted
 from huton.storage.markers import DirectoryIdentity
 from huton.system.forks import register_at_fork
+from huton.system.hosted_trio import run_trio
 
 __all__ = ["FileServer"]
 
@@ -113,7 +114,7 @@ class FileServer:
 
     def _run_thread(self) -> None:
         try:
-            trio.run(self._run)
+            run_trio(self._run)
         except DirectoryLocked:
             pass  # A program was faster, and the clients will use its node.
         except HutonError as error:
