@@ -610,6 +610,9 @@ define("s3", "Backups on a real S3 server.", f"-e .[s3] {groups('quick')}", {
         "pytest tests/node/s3_check.py", gate=Form("-m 'not long'", 0.4), release=Form("-m long", 0.5), default="",
     ),
 })
+define("hosts", "One application in real servers and tools.", f"-e . uv {groups('quick', 'hosts')}", {
+    "application": Check("pytest tests/hosts/hosts_check.py", release=Form("-n 3 --dist loadgroup", 1.5)),
+})
 define("windows", "Python for Windows: under Wine, or natively.", f"-e . uv {groups('quick')}", {
     "pytest": Check(
         f"pytest {WINDOWS}", gate=Form("-m 'not long'", 0.2), release=Form("-m long", 2), default="",

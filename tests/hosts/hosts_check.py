@@ -1,0 +1,189 @@
+"""``app.py`` runs in the real hosts of the manual's table, on a new and on a closed directory: ``nox -s hosts``."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+import huton
+from huton.storage.mapped.closed import CLOSED_FILE
+from tests.contrib.django.servers import User, kill_group, kill_node
+from tests.support.agents import free_addresses
+from tests.support.closed_directories import write_and_close
+from tests.support.waiting import DEADLINE_S, wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+
+HERE = Path(__file__).parent
+ROOT = HERE.parents[1]
+VISITS = 4
+
+UWSGI = "pyuwsgi --http-socket {bind} --module app --master --processes 2 --enable-threads --need-app --die-on-term"
+GUNICORN = "gunicorn app --bind {bind} --workers 2 --timeout 600"
+
+APACHE = """
+ServerName localhost
+Listen {bind}
+PidFile apache.pid
+ErrorLog host.log
+User nobody
+Group nogroup
+LoadModule mpm_event_module /usr/lib/apache2/modules/mod_mpm_event.so
+LoadModule authz_core_module /usr/lib/apache2/modules/mod_authz_core.so
+LoadModule wsgi_module /usr/lib/apache2/modules/mod_wsgi.so
+WSGISocketPrefix {site}/wsgi
+WSGIDaemonProcess app processes=2 home={site} python-home={environment}
+WSGIProcessGroup app
+WSGIScriptAlias / {site}/app.py
+"""
+
+VISIT = f"for _ in range({VISITS}): app.visit()"
+SCRIPTS = {
+    "joblib": f"import app, joblib; joblib.Parallel(2)(joblib.delayed(app.visit)() for _ in range({VISITS}))",
+    "freezegun": f"import app, freezegun\nwith freezegun.freeze_time('2024-03-01'):\n    {VISIT}",
+    "freezegun-first": f"import freezegun; freezegun.freeze_time('2024-03-01').start(); import app\n{VISIT}",
+}
+
+MEMOIZE_AFTER_FREEZE = """
+import datetime, warnings
+def year(day): return day.year
+warnings.simplefilter("error")
+app.db.bucket("years", codec="json").memoize(ttl=60)(year)(datetime.date(1815, 12, 10))
+"""
+SCRIPTS["freezegun"] += MEMOIZE_AFTER_FREEZE
+
+
+@contextmanager
+def public_directory():
+    """Apache's user cannot enter pytest's directories."""
+    with tempfile.TemporaryDirectory() as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
+
+
+@pytest.fixture(params=["new", "closed"])
+def site(request):
+    with public_directory() as site:
+        shutil.copy(HERE / "app.py", site)
+        if request.param == "closed":
+            write_and_close(site / "data", lambda node: node.bucket("counters").set("visits", b"0"))
+            assert (site / "data" / CLOSED_FILE).exists()
+        yield site
+        kill_node(site / "data")
+
+
+@contextmanager
+def hosting(site, *command):
+    with (site / "host.log").open("wb") as log:
+        process = subprocess.Popen(command, cwd=site, stdout=log, stderr=log, start_new_session=True)
+    try:
+        yield process
+    except BaseException as error:
+        error.add_note((site / "host.log").read_text()[-6000:])
+        raise
+    finally:
+        kill_group(process.pid)
+        process.wait()
+
+
+def run(site, *command, code=0):
+    with hosting(site, *command) as process:
+        assert process.wait(5 * DEADLINE_S) == code
+    return (site / "host.log").read_text()
+
+
+def serve(site, bind, *command):
+    with hosting(site, *command) as process:
+        wait_until(lambda: socket.create_connection((bind.host, bind.port)).close() is None, ignoring=OSError)
+        assert [User().get(bind, "/") for _ in range(VISITS)] == list(range(1, VISITS + 1))
+        process.terminate()
+        process.wait(DEADLINE_S)
+
+
+def check_results(site, *, runs_exit_handlers=True):
+    log = (site / "host.log").read_text()
+    assert not [word for word in ("Traceback", "Fatal", "Segmentation") if word in log], log
+    with huton.sync.open(site / "data") as db:
+        assert int(db.bucket("counters")["visits"]) == VISITS
+        assert "exits" in db.bucket("counters") or not runs_exit_handlers, log
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        pytest.param(f"{GUNICORN} --worker-class gthread", id="gunicorn"),
+        pytest.param(f"{GUNICORN} --preload", id="gunicorn-preload"),
+        pytest.param(f"{UWSGI} --lazy-apps", id="uwsgi-lazy-apps"),
+        pytest.param(f"{UWSGI} --py-call-uwsgi-fork-hooks", id="uwsgi-fork-hooks"),
+    ],
+)
+def test_web_server(site, command):
+    (bind,) = free_addresses(1)
+    serve(site, bind, *command.format(bind=bind).split())
+    check_results(site)
+
+
+@pytest.fixture(scope="module")
+def environment():
+    """Debian's mod_wsgi needs Debian's Python, and PyInstaller would bundle the tests' libraries."""
+    with public_directory() as path:
+        run(path, "uv", "venv", "--no-project", "--python", "/usr/bin/python3", "venv")
+        run(path, "uv", "pip", "install", "--python", "venv", "--reinstall-package", "huton", ROOT, "pyinstaller")
+        run(path, "venv/bin/python", "-c", "import huton.server.shared_process, huton.sync; huton.sync.DictView")
+        yield path / "venv"
+
+
+@pytest.mark.xdist_group("environment")
+def test_mod_wsgi(site, environment):
+    (bind,) = free_addresses(1)
+    (site / "apache.conf").write_text(APACHE.format(bind=bind, site=site, environment=environment))
+    if os.getuid() == 0:
+        subprocess.run(["chown", "-R", "nobody:nogroup", site], check=True)
+    serve(site, bind, "/usr/sbin/apache2", "-d", site, "-f", "apache.conf", "-D", "FOREGROUND")
+    check_results(site, runs_exit_handlers=False)  # A subinterpreter that has imported threading runs none.
+
+
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_script(site, name):
+    run(site, sys.executable, "-c", SCRIPTS[name])
+    check_results(site)
+
+
+def test_debugpy(site):
+    (site / "main.py").write_text(f"import app\n{VISIT}")
+    run(site, sys.executable, HERE / "debugger.py", "main.py")
+    check_results(site)
+
+
+@pytest.mark.parametrize("options", ["", "thread=False, select=False"])
+def test_gevent_gets_advice(site, options):
+    program = f"import gevent.monkey; gevent.monkey.patch_all({options}); import huton.aio, app\n{VISIT}"
+
+    assert "--worker-class gthread" in run(site, sys.executable, "-c", program, code=1)
+
+
+@pytest.fixture(scope="module")
+def bundle(tmp_path_factory, environment):
+    """A program that follows the error's advice if it has an argument."""
+    path = tmp_path_factory.mktemp("bundle")
+    source = (HERE / "app.py").read_text()
+    (path / "app.py").write_text(source.replace('"data")', '"data", **{name: False for name in sys.argv[1:]})'))
+    (path / "main.py").write_text(f"import app\n{VISIT}")
+    run(path, environment / "bin/pyinstaller", "--log-level", "WARN", "main.py")
+    return path / "dist/main/main"
+
+
+@pytest.mark.xdist_group("environment")
+@pytest.mark.timeout(10 * DEADLINE_S)
+def test_pyinstaller(site, bundle):
+    assert "shared=False" in run(site, bundle, code=1)
+    run(site, bundle, "shared")
+    check_results(site)
