@@ -18,9 +18,8 @@ import attrs
 
 from huton.api.node import Node
 from huton.api.node_handle import NodeHandle
-from huton.api.open import open_shared_backend
 from huton.backend.remote.backend import RpcBackend
-from huton.backend.remote.open import open_cluster, release_directory
+from huton.backend.remote.open import open_cluster, open_shared, release_directory
 from huton.base.declined import Declined
 from huton.base.secret_files import read_secret
 from huton.bridge.foreign_trio import backend_for_caller
@@ -144,8 +143,14 @@ async def _connect(config: Config | ClientConfig, _env: Env) -> AsyncIterator[No
         return
     assert isinstance(config, DirectoryConfig), "a handle names addresses or a directory"
     check_directory(config)
+    if config.read_only:
+        from huton.backend.remote.read_only import open_read_only  # Imports the storage.
+
+        opening = open_read_only(config, Node)
+    else:
+        opening = open_shared(config)
     try:
-        async with open_shared_backend(config) as backend:
+        async with opening as backend:
             if (found := backend.status().cluster_id) != config.cluster_id:
                 raise WrongCluster(f"expected cluster {config.cluster_id} in {config.data_dir}, got cluster {found}")
             yield Node(backend)
