@@ -21,7 +21,7 @@ import attrs
 import msgspec
 
 from huton.api.values.classes import Classes, is_record
-from huton.api.values.edits import add_checksums, apply_to_text
+from huton.api.values.edits import apply_to_text
 from huton.api.values.exact import find_patch, warn_of_hidden_fields
 from huton.api.values.patches import Patcher, essential, quick_diff, restore_given
 from huton.api.values.pydantic_models import SECRET_MASK, dump_model, is_model, load_model, parse_model
@@ -35,7 +35,6 @@ TYPED_CODECS_MAX: Final = 256
 
 _KEY: Final = "$huton"
 _MASK: Final = SECRET_MASK.encode()
-_quick_text: Final[Callable[[Any], bytes]] = msgspec.json.encode
 
 # Any, throughout this module: the application's values, type expressions and patches.
 
@@ -108,8 +107,6 @@ class TypedCodec:
             patch, to_text = find_patch(value, base, patcher := Patcher(self._type)), _exact_text
             if self._warns:
                 warn_of_hidden_fields(patcher, self._format)
-            if self._is_json and select is None:
-                patch = add_checksums(patch, base, json.loads(data), patcher)
         if (patch := patch if select is None else select(patch)) is None:
             return data
         text = to_text(patch)
@@ -217,6 +214,12 @@ def is_checked_class(value_type: object) -> bool:
         or attrs.has(value_type)
         or is_model(value_type)
     )
+
+
+def _quick_text(patch: Any) -> bytes:
+    """A faster ``_exact_text`` for the result of ``quick_diff``. msgspec escapes fewer characters."""
+    text = msgspec.json.encode(patch)
+    return text if text.isascii() and b"\x7f" not in text else _exact_text(patch)
 
 
 def _exact_text(patch: Any) -> bytes:

@@ -6,6 +6,8 @@ import operator
 import os
 import pickle
 import subprocess
+import sys
+from collections import deque
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from functools import cache
@@ -218,8 +220,6 @@ def test_an_edit_reaches_the_hidden_unset_and_extra_fields_of_a_model():
     assert edited(user, User, "ada", "eve", Revealed).password == "old"
     assert edited(User(name="ada"), User, "ada", "eve").model_fields_set == {"name"}
     assert edited(User(name="ada"), User, "none", "some").model_fields_set == {"name", "note"}
-    users = [User(name=name, password=name) for name in "ab"]
-    assert edited(users, list[User], '{"name":"a","note":"none"},', "")[0].password != "a"
 
 
 @cache
@@ -228,7 +228,7 @@ def accounts():
 
     class Excluded(pydantic.BaseModel):
         name: str
-        role: str = "user"
+        since: datetime | None = None
         password: str = pydantic.Field("", exclude=True)
 
     class Redacted(Excluded):
@@ -247,39 +247,29 @@ def after_edit(place, value, kind, edit):
     return coder.decode(b"key", msgspec.json.encode(text) + data[len(data.rstrip()) :])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("place", ["bucket", "task"])
-@settings(max_examples=100)
-@given(st.integers(0, 1), st.lists(st.sampled_from("abcdxy"), unique=True), st.sets(st.sampled_from("abcd")))
-def test_a_hidden_field_stays_with_its_item(place, style, names, promoted):
+@pytest.mark.parametrize("style", [0, 1], ids=["excluded", "redacted"])
+def test_a_list_with_hidden_fields_is_refused_if_it_has_visibly_changed_its_shape(place, style):
     kind = accounts()[style]
-    passwords = {"a": "1", "b": "2", "d": "4"}
 
-    def edit(text):
-        old = {item["name"]: item for item in text["team"]}
-        text["team"] = [old.get(it, {"name": it}) | ({"role": "admin"} if it in promoted else {}) for it in names]
+    def read(edit, has_times=False):
+        times = [PARIS + timedelta(days) if has_times else None for days in range(3)]
+        team = [kind(name=name, password=name, since=since) for name, since in zip("abc", times, strict=True)]
+        value = after_edit(place, {"team": team}, dict[str, list[kind]], lambda text: edit(text["team"]))
+        return [it.name + it.password for it in value["team"]]
 
-    team = [kind(name=name, password=passwords.get(name, "")) for name in "abcd"]
-    try:
-        read = after_edit(place, {"team": team}, dict[str, list[kind]], edit)["team"]
-    except huton.InvalidRequest:
-        assert any(name in promoted and "abcd".index(name) != at for at, name in enumerate(names))
-    else:
-        expected = [(name, name in promoted, passwords.get(name, "")) for name in names]
-        assert [(it.name, it.role == "admin", it.password) for it in read] == expected
-
-
-def test_a_doubtful_item_gets_no_hidden_field(caplog):
-    kind = accounts()[0]
-
-    def read(names, edit):
-        team = [kind(name=name, password=str(at)) for at, name in enumerate(names)]
-        return [it.password for it in after_edit("bucket", team, list[kind], edit)]
-
-    assert read("ab", lambda text: text[1].update(name="eve")) == ["0", ""]
-    assert "replaced item 1" in caplog.text
-    with pytest.raises(huton.InvalidRequest, match="unclear which item"):
-        read("aa", list.pop)
+    assert read(lambda text: text[1].update(name="x")) == ["aa", "xb", "cc"]
+    assert read(lambda text: text[1].update(since=None), has_times=True) == ["aa", "bb", "cc"]
+    assert read(lambda text: text.append({"name": "x"})) == ["aa", "bb", "cc", "x"]
+    assert read(list.clear) == []
+    for edit, has_times in (
+        (list.pop, False),
+        (lambda text: text.pop(0), False),
+        (lambda text: text.insert(0, {"name": "x"}), True),
+        (list.reverse, True),
+    ):
+        with pytest.raises(huton.InvalidRequest, match="unclear which"):
+            read(edit, has_times)
 
 
 @pytest.mark.parametrize("place", ["bucket", "task"])
@@ -290,6 +280,9 @@ def test_a_hidden_field_stays_with_its_item_in_a_replaced_tuple(place):
     read = after_edit(place, (team, None), tuple[Any, kind | None], lambda text: text[0].reverse())
 
     assert read[0] == team[::-1]
+    twins = tuple(kind(name="a", password=password) for password in "12")
+    with pytest.raises(huton.InvalidRequest, match="unclear which"):
+        after_edit(place, (twins, None), tuple[Any, kind | None], lambda text: text[0].pop())
 
 
 @pytest.mark.parametrize(
@@ -300,11 +293,57 @@ def test_a_hidden_field_stays_with_its_item_in_a_replaced_tuple(place):
         (Crate((7,)), Box, "due", "2032-01-15", Crate((7,), DAY.replace(2032))),
         (Crate((7,)), Any, "content", [8], Crate((8,))),
         ([Path("a"), Path("b")], list[Path], 0, "c", [Path("c"), Path("b")]),
-        ([Path("a"), Path("b")], Any, 0, "c", ["c", Path("b")]),
+        ([Path("a"), Path("b")], Any, 0, "c", [Path("c"), Path("b")]),
+        ([DAY, 7], Any, slice(0), ["x"], ["x", DAY, 7]),
+        ({1: DAY, 2: 7}, Any, "2", 8, {1: DAY, 2: 8}),
+        ({7}, Any, 0, 8, {8}),
     ],
 )
 def test_an_edit_wins_in_the_record_of_a_task(value, kind, key, text, expected):
     assert after_edit("task", value, kind, lambda stored: operator.setitem(stored, key, text)) == expected
+
+
+def test_a_converted_or_described_value_of_a_task_is_no_edit():
+    class Brief(datetime):
+        def __str__(self):
+            return f"{self:%Y-%m-%d %H:%M:%S}"
+
+    @dataclass
+    class Shouted:
+        word: str
+
+        def __post_init__(self):
+            self.word = self.word.upper()
+
+    moment = Brief(2031, 1, 15, microsecond=5)
+    for value, kind, expected in (
+        ([moment, deque([1]), {(1, 2): 3}], Any, None),
+        ([moment, deque([1]), float("inf")], Any, None),
+        (["a//b", {"word": "a"}], tuple[Path, Shouted], (Path("a/b"), Shouted("A"))),
+    ):
+        assert load("it", dump("it", value, kind), kind) == (expected or value)
+
+
+@pytest.mark.slow
+def test_patches_have_the_bytes_of_their_release(tmp_path):
+    program = f"""{SOURCE}
+from huton.api.codecs import make_coder
+from huton.api.values.exact import dump_exact
+
+class User(pydantic.BaseModel):
+    password: str = pydantic.Field("", exclude=True)
+
+times = [datetime.datetime(2031, month, 1, tzinfo=zoneinfo.ZoneInfo("Europe/London")) for month in (1, 7)]
+for value, kind in (
+    ([User(password="a"), User()], list[User]),
+    (LOOSE[:3], list[typing.Any]),
+    *((dict([(key, times)]), dict[str, list[datetime.datetime]]) for key in map(chr, (97, 127, 233))),
+):
+    print(ascii([make_coder(None, kind).encode(value), dump_exact(value, kind), dump_exact(value, kind, "json")]))
+"""
+    released = subprocess.check_output([*released_python("7a52dae2", tmp_path), "-c", program])
+
+    assert subprocess.check_output([sys.executable, "-c", program]) == released
 
 
 @pytest.mark.parametrize("last", [PARIS, PARIS.replace(1900), PARIS.replace(2031, 10, 26, 2, fold=1), None])

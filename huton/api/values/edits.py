@@ -3,8 +3,8 @@
 A patch does not record the text that it was made for. So the reader encodes the patched value again, and compares that
 *expected* text with the *stored* one. A part that differs is read as if it had no patch.
 
-The writer adds checksums where that comparison cannot notice an edit: to a list whose items have hidden fields, and to
-the replaced parts of a task's value, whose text may only describe them.
+A patch names list items by position, and records neither their text nor their number. So the reader notices that items
+have moved only if a patched position is gone, or if a patched part of the text is now in another item.
 """
 
 from __future__ import annotations
@@ -17,79 +17,67 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from huton.api.values.checksums import checksum, find_items, item_checksums
 from huton.api.values.classes import Classes, Layout, Unstorable, field_types, layout_of
 from huton.api.values.declared_types import from_json
 from huton.api.values.patches import TEXT_TYPES, Patcher, from_text
 from huton.api.values.pydantic_models import embed_model
 
-__all__ = ["add_checksums", "apply_to_task_value", "apply_to_text"]
+__all__ = ["ABSENT", "Part", "agrees", "apply_to_text", "entries_of", "fields_of", "items_of", "moved_items", "realign"]
 
 SEARCH_STEPS_MAX: Final = 2000
 """How many wrong positions a read tries for the patches of moved list items. It then tries only the likeliest ones."""
 
-_ABSENT: Final[Any] = object()
-_encode: Final = msgspec.json.Encoder(enc_hook=embed_model).encode
+ABSENT: Final[Any] = object()
+_TEXT_CLASSES: Final = tuple(TEXT_TYPES.values())
+_UNCLEAR_OWNER: Final = (
+    "the items of a list were added, removed or moved, so it is unclear which of them own its hidden fields: "
+    "undo the edit, or copy those fields from the patch into the JSON and remove the patch"
+)
+_encode: Final = msgspec.json.Encoder(
+    enc_hook=lambda it: str(it) if isinstance(it, _TEXT_CLASSES) else embed_model(it)
+).encode
 
 # Any, throughout this module: the application's values, their JSON, type expressions and patches.
 
 
-class _Part(NamedTuple):
-    """A part of a value as JSON types, and what that decodes to without a patch. Either can be ``_ABSENT``."""
+class Part(NamedTuple):
+    """A part of a value as JSON types, and what that decodes to without a patch. Either can be ``ABSENT``."""
 
     text: Any
     base: Any
 
 
-def add_checksums(patch: Any, base: Any, text: Any, patcher: Patcher, is_for_task: bool = False) -> Any:
-    """Return *patch* with checksums of the JSON types *text*, for ``apply_to_text`` or ``apply_to_task_value``."""
-
-    def add(patch: Any, part: _Part) -> Any:
-        if patch[0] == "items" and _items(part) is not None and _hides_data(patch, part, patcher):
-            return [*patch, checksum(part.text), [item_checksums(item) for item in part.text]]
-        if is_for_task and patch[0] in ("prefer", "replace"):
-            return [*patch, None if part.text is _ABSENT else checksum(part.text)]
-        return patch
-
-    return None if patch is None else _rewrite(patch, _Part(text, base), patcher, add)
-
-
-def apply_to_task_value(patch: Any, base: Any, text: Any, patcher: Patcher, convert: Callable[[Any], Any]) -> Any:
-    """Like ``apply_to_text``, for the JSON types *text*. Only a wrong checksum counts as an edit."""
-    if patch is None or not _has_checksums(patch):
-        return patcher.apply(patch, base)
-    edited = []
-
-    def drop_edited(patch: Any, part: _Part) -> Any:
-        match patch:
-            case ["prefer" | "replace", _, expected] if part.text is not _ABSENT and expected != checksum(part.text):
-                edited.append(patch)
-                return None
-        return _follow_items(patch, part)
-
-    value = patcher.apply(_rewrite(patch, _Part(text, base), patcher, drop_edited), base)
-    if not edited:
-        return value
-    merged = apply_to_text(patch, base, json.dumps(text).encode(), patcher.kind, lambda it: convert(json.loads(it)))
-    return value if merged is base else merged  # A merge needs a value that msgspec can encode.
-
-
 def apply_to_text(patch: Any, base: Any, data: bytes, kind: Any, decode: Callable[[bytes], Any]) -> Any:
     """Apply the parts of *patch* that agree with the JSON *data*. *base* is ``decode(data)``, which is a *kind*."""
     patcher = Patcher(kind, unknown_class="base", is_editable=True)
-    if _has_checksums(patch):
-        patch = _rewrite(patch, _Part(json.loads(data), base), patcher, _follow_items)
     value = patcher.apply(patch, base)
     if _attempt(_encode, value) == data and not patcher.has_missed_item:
         return value
-    merger, stored = _Merger(patcher), _Part(json.loads(data), base)
-    value = patcher.apply(_rewrite(patch, stored, patcher, merger.realign), base)
-    if (encoded := _attempt(_encode, value)) is _ABSENT:  # The patch no longer suits the class.
+    stored = Part(json.loads(data), base)
+    value = patcher.apply(realign(patch, stored, patcher), base)
+    if (encoded := _attempt(_encode, value)) is ABSENT:  # The patch no longer suits the class.
         return base
     text = json.loads(encoded)
     if (again := _encode(value)) != encoded:
         text = _without_noise(text, json.loads(again), stored.text)
-    return merger.merge(value, _Part(text, _attempt(decode, encoded)), stored)
+    return _Merger(patcher).merge(value, Part(text, _attempt(decode, encoded)), stored)
+
+
+def agrees(value: Any, text: Any) -> bool:
+    """Return whether *value* encodes to the JSON types *text*."""
+    return (data := _attempt(_encode, value)) is not ABSENT and bool(data == _attempt(_encode, text))
+
+
+def realign(patch: Any, stored: Part, patcher: Patcher) -> Any:
+    """Return *patch* with the current indexes of list items. Raise ``Unstorable`` if hidden fields may have moved."""
+    return _rewrite(patch, stored, patcher, _Merger(patcher).realign)
+
+
+def moved_items(value: Any, parts: list[Part]) -> list[Any] | None:
+    """Return the items of *value* in the order of their stored *parts*, or None if none was added, removed or moved."""
+    if len(value) == len(parts) and not _has_moved([_attempt(_text_of, it) for it in value], [it.text for it in parts]):
+        return None
+    return _find_by_text(value, parts)
 
 
 class _Merger:
@@ -101,19 +89,19 @@ class _Merger:
 
     # ------------------------------------------------------------------ items that have moved
 
-    def realign(self, patch: Any, stored: _Part) -> Any:
-        """Return *patch* with the current indexes of list items, which change if someone adds or removes an item."""
-        if patch[0] == "items" and len(patch) == 2 and (items := _items(stored)) is not None:
+    def realign(self, patch: Any, stored: Part) -> Any:
+        """Return *patch* with the current indexes of its own items, if it is that of a list."""
+        if patch[0] == "items" and (items := items_of(stored)) is not None:
             return ["items", self._place(patch[1], items)]
         return patch
 
-    def _place(self, pairs: list[Any], items: list[_Part]) -> list[tuple[int, Any]]:
+    def _place(self, pairs: list[Any], items: list[Part]) -> list[tuple[int, Any]]:
         """Give each patch to the item whose text it matches. If there is none, it follows the previous patch."""
         pairs = [pair for pair in pairs if type(pair[0]) is int and items]
         is_shortened = any(index >= len(items) for index, _ in pairs)
         shown = {index for index, patch in pairs if _is_shown(patch, items[min(index, len(items) - 1)].base)}
         unmoved = {at: it for at, it in pairs if at in shown and at < len(items) and self._matches(it, items[at])}
-        placed, unmatched, shift = dict(unmoved), {}, 0
+        placed, unmatched, moves, shift = dict(unmoved), {}, {}, 0
         growth = len(items) - 1 - max((index for index, _ in pairs), default=0)  # If the last item has a patch.
         for index, patch in pairs:
             if index in unmoved:
@@ -122,12 +110,17 @@ class _Merger:
                 index in shown
                 and (found := self._search(patch, items, index + shift, index + growth, placed)) is not None
             ):
-                placed[found], shift = patch, found - index
-            elif not is_shortened:  # Otherwise, the hidden fields of a removed item could reach its neighbor.
+                placed[found], moves[index], shift = patch, found, found - index
+            elif not is_shortened:  # Otherwise, its item may be the removed one.
                 unmatched[index + shift] = patch
+        if (is_shortened or moves) and any(
+            _hides_data(patch, items[moves.get(index, min(index, len(items) - 1))], self._patcher)
+            for index, patch in pairs
+        ):
+            raise Unstorable(_UNCLEAR_OWNER)
         return [pair for pair in (unmatched | placed).items() if 0 <= pair[0] < len(items)]
 
-    def _search(self, patch: Any, items: list[_Part], start: int, guess: int, taken: dict[int, Any]) -> int | None:
+    def _search(self, patch: Any, items: list[Part], start: int, guess: int, taken: dict[int, Any]) -> int | None:
         """Return the free position nearest to *start* that matches *patch*. After too many steps, try only a few."""
 
         def fits(index: int) -> bool:
@@ -143,24 +136,26 @@ class _Merger:
                 break
         return guess if fits(guess) else None
 
-    def _matches(self, patch: Any, item: _Part) -> bool:
+    def _matches(self, patch: Any, item: Part) -> bool:
         """Return whether the parts that *patch* replaces have the text that it describes."""
         if patch[0] == "fields":
             if (layout := layout_of(type(item.base))) is None:
                 return False
-            parts = _fields(layout, item)
+            parts = fields_of(layout, item)
             names = [name for name in patch[1] if name in layout.visible]
+            # A patch of a string may restore a redacted field, so any other part identifies the item better.
+            names = [name for name in names if not isinstance(patch[1][name][1], str)] or names
             return all(self._matches(patch[1][name], parts[name]) for name in names)
         value = _attempt(self._patcher.apply, patch, item.base)
         return value is not item.base and _unordered(_attempt(_text_of, value)) == _unordered(item.text)
 
     # ------------------------------------------------------------------ parts that have changed
 
-    def merge(self, value: Any, expected: _Part, stored: _Part) -> Any:
+    def merge(self, value: Any, expected: Part, stored: Part) -> Any:
         """Return *value*, with the stored version of each part whose text is not the expected one."""
         if value is stored.base or _is_same_text(expected.text, stored.text):
             return value
-        if expected.base is not _ABSENT and type(expected.base) is not type(stored.base):
+        if expected.base is not ABSENT and type(expected.base) is not type(stored.base):
             return stored.base
         if (layout := layout_of(type(value))) is not None:
             return self._merge_record(value, layout, expected, stored)
@@ -169,34 +164,34 @@ class _Merger:
         elif type(value) in (list, tuple, deque, set, frozenset):
             merged = self._merge_items(value, expected, stored)
         else:
-            merged = _ABSENT
-        if merged is not _ABSENT:
+            merged = ABSENT
+        if merged is not ABSENT:
             return merged
         return value if self._is_same(expected.base, stored.base) else stored.base  # Only the spelling may differ.
 
-    def _merge_record(self, value: Any, layout: Layout, expected: _Part, stored: _Part) -> Any:
+    def _merge_record(self, value: Any, layout: Layout, expected: Part, stored: Part) -> Any:
         if type(stored.base) is not layout.kind:  # Only the patch names this class.
             if type(expected.text) is not type(stored.text):
                 return stored.base
             if not self._patcher.classes.is_declared(layout.kind):
                 merged = _attempt(self._merge_undeclared, value, layout, expected.text, stored.text)
-                return stored.base if merged is _ABSENT else merged
+                return stored.base if merged is ABSENT else merged
             # pydantic writes only the fields of the declared class, which may be too few for its subclass.
-            if (converted := _attempt(from_json, expected.text, layout.kind)) is not _ABSENT:
-                expected = _Part(expected.text, converted)
-                stored = _Part(stored.text, from_json(stored.text, layout.kind))
-        old, new, fields = _fields(layout, expected), _fields(layout, stored), layout.fields(value)
+            if (converted := _attempt(from_json, expected.text, layout.kind)) is not ABSENT:
+                expected = Part(expected.text, converted)
+                stored = Part(stored.text, from_json(stored.text, layout.kind))
+        old, new, fields = fields_of(layout, expected), fields_of(layout, stored), layout.fields(value)
         given = layout.given(value)
         for name, each in fields.items():
-            if new[name].base is _ABSENT:
+            if new[name].base is ABSENT:
                 continue
-            if new[name].text is not _ABSENT:
+            if new[name].text is not ABSENT:
                 fields[name] = (
-                    self.merge(each, old[name], new[name]) if old[name].text is not _ABSENT else new[name].base
+                    self.merge(each, old[name], new[name]) if old[name].text is not ABSENT else new[name].base
                 )
-                if given is not None and old[name].text is _ABSENT:
+                if given is not None and old[name].text is ABSENT:
                     given = given | {name}
-            elif old[name].text is not _ABSENT:
+            elif old[name].text is not ABSENT:
                 # A field that would need no patch in the text was hidden when it was written. Any other was removed.
                 fields[name] = each if self._is_same(each, old[name].base) else new[name].base
             elif name in (layout.given(stored.base) or ()) and not self._is_same(old[name].base, new[name].base):
@@ -211,20 +206,20 @@ class _Merger:
         if not new:
             raise Unstorable("it has none of its fields")
         for name, text in new.items():
-            if not _is_same_text(before := old.get(name, _ABSENT), text):
+            if not _is_same_text(before := old.get(name, ABSENT), text):
                 kind, base = field_types(layout.kind).get(name, Any), text
                 if kind in TEXT_TYPES.values() and isinstance(text, str):
                     base = from_text(kind, text)
                 elif not Classes(kind).has_records:
                     base = from_json(text, kind)
-                fields[name] = self.merge(fields.get(name), _Part(before, _ABSENT), _Part(text, base))
+                fields[name] = self.merge(fields.get(name), Part(before, ABSENT), Part(text, base))
         kept = {name: each for name, each in fields.items() if name in new or name not in old}
         return layout.build(kept | layout.derived(value), layout.given(value), False)
 
-    def _merge_dict(self, value: Any, expected: _Part, stored: _Part) -> Any:
-        own, old, new = _entries(_Part(expected.text, value)), _entries(expected), _entries(stored)
+    def _merge_dict(self, value: Any, expected: Part, stored: Part) -> Any:
+        own, old, new = entries_of(Part(expected.text, value)), entries_of(expected), entries_of(stored)
         if own is None or new is None:
-            return _ABSENT
+            return ABSENT
         if all(type(each) is str for each in value.values()) and stored.text == {k: [v] for k, v in value.items()}:
             return value  # Form data shows one value for each key, but is encoded with lists.
         merged = value.copy()
@@ -232,82 +227,82 @@ class _Merger:
         for name, (key, part) in new.items():
             if name in own:
                 own_key, (text, item) = own[name]
-                merged[own_key] = self.merge(item, old[name][1] if old else _Part(text, _ABSENT), part)
+                merged[own_key] = self.merge(item, old[name][1] if old else Part(text, ABSENT), part)
             else:
                 merged[key] = part.base
         return merged
 
-    def _merge_items(self, value: Any, expected: _Part, stored: _Part) -> Any:
+    def _merge_items(self, value: Any, expected: Part, stored: Part) -> Any:
         is_set = isinstance(value, set | frozenset)
         if is_set and _unordered(expected.text) == _unordered(stored.text):
             return value
         if isinstance(stored.base, set | frozenset):
-            stored = _Part(_attempt(_text_of, list(stored.base)), list(stored.base))
-        if (new := _items(stored)) is None or not isinstance(expected.text, list):
-            return _ABSENT
+            stored = Part(_attempt(_text_of, list(stored.base)), list(stored.base))
+        if (new := items_of(stored)) is None or not isinstance(expected.text, list):
+            return ABSENT
         if not is_set and len(value) == len(new) == len(expected.text) and not _has_moved(expected.text, stored.text):
-            old = _items(expected) or [_Part(text, _ABSENT) for text in expected.text]
+            old = items_of(expected) or [Part(text, ABSENT) for text in expected.text]
             items = list(map(self.merge, value, old, new))
         else:
-            by_text = {repr(_attempt(_text_of, item)): item for item in value}
-            items = [by_text.get(repr(part.text), part.base) for part in new]
+            items = _find_by_text(value, new)
         if isinstance(value, deque):
             return deque(items, None if value.maxlen is None else max(value.maxlen, len(items)))
         return _attempt(type(value), items)
 
     def _is_same(self, first: Any, second: Any) -> bool:
-        return first is not _ABSENT and _attempt(self._patcher.diff, first, second) is None
+        return first is not ABSENT and _attempt(self._patcher.diff, first, second) is None
 
 
-def _rewrite(patch: Any, part: _Part, patcher: Patcher, change: Callable[[Any, _Part], Any]) -> Any:
+def _rewrite(patch: Any, part: Part, patcher: Patcher, change: Callable[[Any, Part], Any]) -> Any:
     """Return *patch* after a *change* of itself and then of each patch in it. *change* also gets the patched part."""
     if (patch := change(patch, part)) is None:
         return None
     action, content, *rest = patch
 
-    def inner(each: Any, part: _Part | None) -> Any:
+    def inner(each: Any, part: Part | None) -> Any:
         return each if part is None else _rewrite(each, part, patcher, change)
 
     if action == "fields" and content and (layout := layout_of(type(part.base))) is not None:
-        fields = _fields(layout, part)
+        fields = fields_of(layout, part)
         content = {name: inner(each, fields.get(name)) for name, each in content.items()}
-    elif action == "items" and (items := _items(part)) is not None:
+    elif action == "items" and (items := items_of(part)) is not None:
         content = [[at, inner(each, items[at] if at in range(len(items)) else None)] for at, each in content]
-    elif action == "items" and (entries := _entries(part)) is not None:
+    elif action == "items" and (entries := entries_of(part)) is not None:
         by_key = dict(entries.values())
         content = [[key, inner(it, by_key.get(_attempt(patcher.apply, ["replace", key], None)))] for key, it in content]
     return [action, content, *rest]
 
 
-def _hides_data(patch: Any, part: _Part, patcher: Patcher) -> bool:
-    """Return whether *patch* holds a hidden field, a redacted one, or a whole model, which may have either."""
+def _hides_data(patch: Any, part: Part, patcher: Patcher) -> bool:
+    """Return whether *patch* holds an excluded, private or redacted field."""
     hidden = []
 
-    def note(patch: Any, part: _Part) -> Any:
-        match patch:
-            case [_, ["model", *_] | ["record", _, _, _]]:
-                hidden.append(patch)
-            case [_, form, *_] if part.text is _ABSENT or (isinstance(form, str | int) and form != part.text):
-                hidden.append(patch)
+    def note(patch: Any, part: Part) -> Any:
+        action, form, *_ = patch
+        is_redacted = isinstance(form, str | int) and form != part.text
+        value = _attempt(patcher.apply, patch, part.base) if action in ("prefer", "replace") else None
+        if part.text is ABSENT or is_redacted or _has_hidden_fields(value):
+            hidden.append(patch)
         return None if hidden else patch
 
     _rewrite(patch, part, patcher, note)
     return bool(hidden)
 
 
-def _has_checksums(patch: Any) -> bool:
-    if patch[0] == "fields":
-        return any(map(_has_checksums, patch[1].values()))
-    return len(patch) > 2 or (patch[0] == "items" and any(_has_checksums(each) for _, each in patch[1]))
+def _has_hidden_fields(value: Any) -> bool:
+    patcher = Patcher(Any, is_lenient=True)
+    _attempt(patcher.diff, value, None)
+    return bool(patcher.hidden_fields)
 
 
-def _follow_items(patch: Any, part: _Part) -> Any:
-    """Return *patch* with the current indexes of its items, if it has their checksums."""
-    match patch:
-        case ["items", pairs, expected, old] if isinstance(part.text, list) and expected != checksum(part.text):
-            places = find_items(dict(pairs), old, new := [item_checksums(item) for item in part.text])
-            return ["items", list(places.items()), checksum(part.text), new]
-    return patch
+def _find_by_text(value: Any, parts: list[Part]) -> list[Any]:
+    """Return the item of *value* that has the text of each part, or else the part's base."""
+    by_text = {repr(_attempt(_text_of, item)): item for item in value}
+    texts = {repr(part.text) for part in parts}
+    may_be_edited = texts - by_text.keys() and by_text.keys() - texts
+    if (len(by_text) < len(value) or may_be_edited) and _has_hidden_fields(value):
+        raise Unstorable(_UNCLEAR_OWNER)
+    return [by_text.get(repr(part.text), part.base) for part in parts]
 
 
 def _has_moved(old: list[Any], new: list[Any]) -> bool:
@@ -316,28 +311,30 @@ def _has_moved(old: list[Any], new: list[Any]) -> bool:
     return not {before for before, _ in changes}.isdisjoint(after for _, after in changes)
 
 
-def _fields(layout: Layout, part: _Part) -> dict[str, _Part]:
+def fields_of(layout: Layout, part: Part) -> dict[str, Part]:
+    """Return the fields of a record by name."""
     texts, own = layout.texts(part.text), layout_of(type(part.base))
     bases = {} if own is None else own.fields(part.base)
-    return {name: _Part(texts.get(name, _ABSENT), bases.get(name, _ABSENT)) for name in layout.names}
+    return {name: Part(texts.get(name, ABSENT), bases.get(name, ABSENT)) for name in layout.names}
 
 
-def _items(part: _Part) -> list[_Part] | None:
+def items_of(part: Part) -> list[Part] | None:
+    """Return the items of a list, or None unless its text and its base have the same length."""
     if isinstance(part.text, list) and isinstance(part.base, list | tuple | deque) and len(part.text) == len(part.base):
-        return list(map(_Part, part.text, part.base))
+        return list(map(Part, part.text, part.base))
     return None
 
 
-def _entries(part: _Part) -> dict[str, tuple[Any, _Part]] | None:
+def entries_of(part: Part) -> dict[str, tuple[Any, Part]] | None:
     """Return the decoded key and the item for each key in the text of a dict."""
     text, base = part
     if not isinstance(text, dict) or not isinstance(base, dict):
         return None
     if base.keys() <= text.keys():  # A ``TypedDict`` ignores unknown keys.
-        return {key: (key, _Part(text[key], base[key])) for key in base}
+        return {key: (key, Part(text[key], base[key])) for key in base}
     if len(text) != len(base):
         return None
-    return {name: (key, _Part(text[name], base[key])) for name, key in zip(text, base, strict=True)}
+    return {name: (key, Part(text[name], base[key])) for name, key in zip(text, base, strict=True)}
 
 
 def _is_shown(patch: Any, base: Any) -> bool:
@@ -376,7 +373,7 @@ def _text_of(value: Any) -> Any:
 
 
 def _attempt(function: Callable[..., Any], *args: Any) -> Any:
-    """Return ``_ABSENT`` if the call fails. The application's serializers and validators can raise anything."""
+    """Return ``ABSENT`` if the call fails. The application's serializers and validators can raise anything."""
     with suppress(Exception):
         return function(*args)
-    return _ABSENT
+    return ABSENT

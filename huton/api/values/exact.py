@@ -6,14 +6,14 @@ import json
 import logging
 import re
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Any, Final, Literal
 
 from huton.api.values.classes import CLASSES_MAX, Unstorable, class_name
 from huton.api.values.declared_types import conform, from_json, load_json, to_json
-from huton.api.values.edits import add_checksums, apply_to_task_value
 from huton.api.values.patches import Patcher, quick_diff, to_scalar
 from huton.api.values.pydantic_models import dump_model, is_model
+from huton.api.values.task_edits import apply_to_task_value
 from huton.api.values.waivers import waiving
 
 __all__ = ["Mode", "dump_exact", "dump_plain", "find_patch", "load_accepted", "warn_of_hidden_fields"]
@@ -53,17 +53,16 @@ def dump_exact(value: object, kind: Any, mode: Mode = "typed", warns: bool = Tru
 def _dump(value: object, patcher: Patcher, mode: Mode) -> tuple[Any, list[Any] | None]:
     kind = patcher.kind
     data = _plain(value, is_typed=mode == "json" or (kind is not Any and kind is not object))
-    with_checksums = partial(add_checksums, text=data, patcher=patcher, is_for_task=True)
     if mode != "typed":
-        return data, [mode, with_checksums(patcher.checked_diff(value, data), data)]
+        return data, [mode, patcher.checked_diff(value, data)]
     try:
         base = data if kind is Any else from_json(data, kind)
     except Exception:  # msgspec lacks the type, or the value does not match it.
-        return data, ["json", with_checksums(patcher.checked_diff(conform(value, kind), data), data)]
+        return data, ["json", patcher.checked_diff(conform(value, kind), data)]
     try:
         patch = quick_diff(value, base)
     except Exception:
-        patch = with_checksums(find_patch(value, base, patcher), base)
+        patch = find_patch(value, base, patcher)
     return data, None if patch is None else [mode, patch]
 
 
@@ -100,10 +99,14 @@ def load_exact(data: Any, exact: list[Any] | None, kind: Any) -> Any:
     mode, patch = exact
     if mode == "typed":
         patcher = Patcher(kind, unknown_class="prefer" if kind in (Any, object) or _is_placeholder(data) else "data")
-        return apply_to_task_value(patch, load_json(data, kind), data, patcher, partial(load_json, kind=kind))
+        return _apply(patch, load_json(data, kind), data, patcher)
     patcher = Patcher(kind, is_lenient=True, unknown_class="refuse" if _is_placeholder(data) else "prefer")
-    value = apply_to_task_value(patch, data, data, patcher, lambda text: text)
+    value = _apply(patch, data, data, patcher)
     return conform(value, kind) if mode == "json" else value
+
+
+def _apply(patch: Any, base: Any, data: Any, patcher: Patcher) -> Any:
+    return patcher.apply(patch, base) if _is_placeholder(data) else apply_to_task_value(patch, base, data, patcher)
 
 
 def find_patch(value: object, base: object, patcher: Patcher) -> Any:

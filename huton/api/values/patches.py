@@ -9,8 +9,7 @@ encoding decodes to, the *base*, into the original. Patches are JSON:
     ["replace", FORM]                           replaces the base
 
 GIVEN is optional, and lists the fields of a model that were set. A *form* describes a value without the help of an
-annotation. It is a JSON scalar, or a list that begins with a tag; see ``Patcher._value``. ``edits`` appends
-checksums to some patches, which this module ignores.
+annotation. It is a JSON scalar, or a list that begins with a tag; see ``Patcher._value``.
 """
 
 from __future__ import annotations
@@ -127,7 +126,7 @@ def _diff_times(times: list[Any], base: list[Any]) -> list[Any] | None:
     zones = [it.tzinfo.key if type(it) is datetime and type(it.tzinfo) is ZoneInfo else None for it in times]
     if not all(zones) or times != base or times[0].tzinfo is base[0].tzinfo:
         return None
-    texts = msgspec.to_builtins(times)
+    texts = [text.replace("Z", "+00:00") for text in msgspec.to_builtins(times)]  # As ``isoformat`` writes them.
     return [[at, ["prefer", ["datetime", texts[at], zones[at], it.fold]]] for at, it in enumerate(times)]
 
 
@@ -215,7 +214,7 @@ class Patcher:
 
     Attributes:
         hidden_fields: the classes and names of the excluded and private fields that ``diff`` has put into a patch.
-        has_missed_item: whether ``apply`` has skipped an item that the base lacks.
+        has_missed_item: whether ``apply`` has skipped an item that the base lacks, or a time that has changed.
     """
 
     def __init__(
@@ -432,6 +431,7 @@ class Patcher:
         if action == "prefer" and type(value) is datetime and not self._is_lenient:
             # It was equal to its base, unless the declaration or the text has changed. ``edits`` handles editable text.
             is_stale = type(base) is str if self._is_editable else base != datetime.fromisoformat(content[1])
+            self.has_missed_item |= is_stale
             return base if is_stale else value
         return value
 
