@@ -304,6 +304,11 @@ def test_an_edit_wins_in_the_record_of_a_task(value, kind, key, text, expected):
 
 
 def test_a_converted_or_described_value_of_a_task_is_no_edit():
+    import pydantic
+
+    class Price(pydantic.BaseModel):
+        amount: Annotated[int, pydantic.PlainSerializer(lambda it: it * 100)]
+
     class Brief(datetime):
         def __str__(self):
             return f"{self:%Y-%m-%d %H:%M:%S}"
@@ -318,7 +323,8 @@ def test_a_converted_or_described_value_of_a_task_is_no_edit():
     moment = Brief(2031, 1, 15, microsecond=5)
     for value, kind, expected in (
         ([moment, deque([1]), {(1, 2): 3}], Any, None),
-        ([moment, deque([1]), float("inf")], Any, None),
+        ([moment, deque([1]), (float("inf"),), [None]], Any, None),
+        (([Price(amount=10), Price(amount=1000)], moment), tuple[list[Price], Any], None),
         (["a//b", {"word": "a"}], tuple[Path, Shouted], (Path("a/b"), Shouted("A"))),
     ):
         assert load("it", dump("it", value, kind), kind) == (expected or value)

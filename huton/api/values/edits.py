@@ -100,7 +100,7 @@ class _Merger:
         pairs = [pair for pair in pairs if type(pair[0]) is int and items]
         is_shortened = any(index >= len(items) for index, _ in pairs)
         shown = {index for index, patch in pairs if _is_shown(patch, items[min(index, len(items) - 1)].base)}
-        unmoved = {at: it for at, it in pairs if at in shown and at < len(items) and self._matches(it, items[at])}
+        unmoved = {at: it for at, it in pairs if at in shown and at < len(items) and self._is_in_place(it, items[at])}
         placed, unmatched, moves, shift = dict(unmoved), {}, {}, 0
         growth = len(items) - 1 - max((index for index, _ in pairs), default=0)  # If the last item has a patch.
         for index, patch in pairs:
@@ -135,6 +135,13 @@ class _Merger:
             if distance > 1 and self._steps > SEARCH_STEPS_MAX:
                 break
         return guess if fits(guess) else None
+
+    def _is_in_place(self, patch: Any, item: Part) -> bool:
+        """Like ``_matches``, but allow for a serializer, which can give a part the text of its neighbor's value."""
+        self._patcher.has_missed_item = False
+        value = _attempt(self._patcher.apply, patch, item.base)
+        is_applied = value is not item.base and not self._patcher.has_missed_item
+        return (is_applied and agrees(value, item.text)) or self._matches(patch, item)
 
     def _matches(self, patch: Any, item: Part) -> bool:
         """Return whether the parts that *patch* replaces have the text that it describes."""

@@ -103,7 +103,7 @@ def _follow_items(value: Any, stored: Part) -> Any:
 def _follow_scalar(value: Any, stored: Part) -> Any:
     kind, text = type(value), stored.text
     if isinstance(value, Enum):
-        return next((member for member in (value, *kind) if member.value == text), value)
+        return next((member for member in (value, *type(value)) if member.value == text), value)
     if value is None or text is None or kind in (bool, int, float, str):
         return value if value == text or agrees(value, text) else stored.base
     with suppress(Exception):  # Any other text may be the ``str`` of a subclass, and so may a time with a space.
