@@ -5,7 +5,6 @@ from __future__ import annotations
 import fcntl
 import os
 import pkgutil
-import queue
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
@@ -239,10 +238,6 @@ REPLACEMENTS: Final[Mapping[str, Callable[..., object]]] = {
     **{
         f"huton.{module}.boot_clock_ns": lambda real: time.monotonic_ns()
         for module in ("node.system", "node.direct_reads", "rpc.mapped_reader")
-    },
-    **{
-        f"huton.{module}.SimpleQueue": lambda real: queue.Queue()
-        for module in ("node.thread_writes", "eventloop.slices")
     },
 }
 """What simulated threads call instead of each function. A replacement takes the original as its first argument."""

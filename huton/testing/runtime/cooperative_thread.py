@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from types import FrameType
-from typing import Final, Protocol
+from typing import Final, NoReturn, Protocol
 
 from huton.base.public import public
 from huton.errors import HutonError
@@ -36,6 +37,20 @@ NEVER: Final = 1 << 62
 
 STUCK_TIMEOUT_S: Final = 100.0
 """Real seconds that a program may run without yielding before it is reported as stuck."""
+
+BLOCKED_TIMEOUT_S: Final = 5.0
+"""The same limit for a program that stays on one line and uses no CPU time."""
+
+STUCK_POLL_S: Final = 0.25
+
+IDLE_CPU_S: Final = 0.0005
+"""A thread that uses less CPU time than this between two polls counts as idle."""
+
+DEBUGGER_FILES: Final = ("bdb.py", "pydevd.py")
+"""A thread that waits in one of these files is at a breakpoint."""
+
+BUSY_CLOCK_READS: Final = 200_000
+"""After a program has read the clock this often without waiting, each 100 further reads take a millisecond."""
 
 SHUTDOWN_WAITS_MAX: Final = 1_000
 """How many times a simulated program's cleanup code may block while the program is being terminated.
@@ -70,6 +85,9 @@ current: Final = _CurrentThread()
 
 activity: Final[ContextVar[str]] = ContextVar("activity", default="")
 """The name of the HTTP request that the calling code handles, such as "request 7", or an empty string."""
+
+_blocked_at: Final[set[str]] = set()
+"""The stacks at which programs were blocked. A search repeats a failed run many times, and waits in full only once."""
 
 
 @contextmanager
@@ -118,7 +136,9 @@ class CooperativeThread:
         self._wake_on_callback = True
         self._skipped_ns = 0
         self._shutdown_waits = 0
+        self._clock_reads = 0
         self._os_thread: threading.Thread | None = None
+        self._cpu_clock: int | None = None
         self._is_killed = False
         with unsimulated():
             self._resume_lock = threading.Lock()
@@ -151,20 +171,48 @@ class CooperativeThread:
         """Run the thread until it waits or finishes.
 
         Raises:
-            StuckProgram: the thread did neither within ``STUCK_TIMEOUT_S``.
+            StuckProgram: the thread did neither within ``STUCK_TIMEOUT_S`` or ``BLOCKED_TIMEOUT_S``.
         """
         if self._os_thread is None:
             self.start_in(threading.Thread(name=f"huton: {self.name}"))
         assert self._os_thread is not None
+        self._clock_reads = 0
         self._resume_lock.release()
-        if not self._yield_lock.acquire(timeout=STUCK_TIMEOUT_S):
-            # A running thread cannot be stopped, so abandon it.
-            self.done = True
-            stack = "".join(traceback.format_stack(frame)[-3:]) if (frame := self.frame) is not None else ""
-            raise StuckProgram(
-                f"{self.name} has not yielded for {STUCK_TIMEOUT_S:g} real seconds; it is computing or "
-                f"blocked in a real call, such as on a lock that was created outside the simulation, at\n{stack}"
-            )
+        # Counting polls keeps a suspended or starved process from looking stuck.
+        waited_s = idle_s = cpu_s = 0.0
+        where = ""
+        while not self._yield_lock.acquire(timeout=STUCK_POLL_S):
+            is_idle = self._cpu_seconds() - cpu_s < IDLE_CPU_S
+            stack = traceback.extract_stack(self.frame)
+            if any(entry.filename.endswith(DEBUGGER_FILES) for entry in stack):
+                continue
+            before, where = where, "".join(traceback.format_list(stack[-6:]))
+            waited_s += STUCK_POLL_S
+            idle_s = idle_s + STUCK_POLL_S if is_idle and self.in_user_code and where == before else 0
+            if idle_s >= (STUCK_POLL_S if where in _blocked_at else BLOCKED_TIMEOUT_S):
+                _blocked_at.add(where)
+                self._abandon(
+                    f"is blocked in a real call at\n{where}Create locks and database connections inside the "
+                    "simulation, and replace other blocking calls with stubs"
+                )
+            if waited_s >= STUCK_TIMEOUT_S:
+                self._abandon(
+                    f"has not yielded for {STUCK_TIMEOUT_S:g} real seconds, at\n{where}"
+                    "If it waits in a loop, add a short sleep, so that other threads can run"
+                )
+            cpu_s = self._cpu_seconds()
+
+    def _cpu_seconds(self) -> float:
+        """Return the CPU time of this thread, or of the whole process where the system does not tell them apart."""
+        if self._cpu_clock is not None and sys.platform == "linux":
+            with suppress(OSError):  # The thread has just ended.
+                return time.clock_gettime(self._cpu_clock)
+        return time.process_time()
+
+    def _abandon(self, problem: str) -> NoReturn:
+        """Give up on this thread, because a running thread cannot be stopped."""
+        self.done = True
+        raise StuckProgram(f"{self.name} {problem}")
 
     def start_in(self, os_thread: threading.Thread) -> None:
         """Start *os_thread* as the OS thread of this thread. It does nothing until the first ``resume``."""
@@ -200,6 +248,8 @@ class CooperativeThread:
 
     def _run(self) -> None:
         current.thread = self
+        if sys.platform == "linux":
+            self._cpu_clock = time.pthread_getcpuclockid(threading.get_ident())
         self._resume_lock.acquire()
         try:
             self._body(self)
@@ -235,6 +285,11 @@ class CooperativeThread:
         if self._is_killed:
             raise Killed
 
+    def let_others_run(self) -> None:
+        """Yield to the scheduler but stay runnable, even if this thread is terminating."""
+        self.wake_at = 0
+        self._yield_to_scheduler()
+
     def _yield_to_scheduler(self) -> None:
         self._yield_lock.release()
         self._resume_lock.acquire()
@@ -266,6 +321,14 @@ class CooperativeThread:
             self.wait(until, wake_on_callback=False)
             if self.now >= until:
                 return
+
+    def read_clock(self) -> int:
+        """Return ``now`` to the program. Time passes for a program that polls the clock in a busy loop."""
+        self._clock_reads = reads = self._clock_reads + 1
+        if reads > BUSY_CLOCK_READS and reads % 100 == 0 and self.in_user_code:
+            self.sleep(0.001)
+            self._clock_reads = reads
+        return self.now
 
     def run_callbacks(self) -> None:
         """Run the callbacks that other threads have queued."""
@@ -305,7 +368,7 @@ class _Process(Protocol):
 
 def unwind(processes: Sequence[_Process]) -> None:
     """Run the terminating threads of *processes* until all have finished, or the remaining ones can never finish."""
-    for _ in range(SHUTDOWN_WAITS_MAX):
+    for _ in range(2 * SHUTDOWN_WAITS_MAX):
         threads = [(process, thread) for process in processes for thread in process.threads if not thread.done]
         runnable = [(process, thread) for process, thread in threads if thread.is_runnable]
         blocked = [thread for _, thread in threads if thread.is_blocked]

@@ -22,10 +22,18 @@ import attrs
 import trio
 import trio.testing
 
-from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, unsimulated
+from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, Killed, unsimulated
 from huton.testing.runtime.futures import WatchedLoop
 
-__all__ = ["LOOP_ADAPTERS", "LoopAdapter", "LoopKind", "VirtualTimeLoop", "trio_scheduler_rng", "user_stack"]
+__all__ = [
+    "LOOP_ADAPTERS",
+    "LoopAdapter",
+    "LoopKind",
+    "VirtualTimeLoop",
+    "run_nested_trio",
+    "trio_scheduler_rng",
+    "user_stack",
+]
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -38,6 +46,9 @@ WORKER_THREADS_MAX: Final = 32
 
 BUSY_ITERATIONS_MAX: Final = 1_000
 """An asyncio loop that has run this many iterations without waiting lets other threads run, for ``BUSY_WAIT_S``."""
+
+SHUTDOWN_ITERATIONS_MAX: Final = 10
+"""The same limit for a thread that is terminating."""
 
 BUSY_WAIT_S: Final = 0.001
 
@@ -58,7 +69,7 @@ class LoopAdapter:
 # ------------------------------------------------------------------ trio
 
 
-def _run_trio(thread: CooperativeThread, function: Callable[[], Awaitable[None]]) -> None:
+def _run_trio(thread: CooperativeThread, function: Callable[[], Awaitable[None]], **options: Any) -> None:
     clock = trio.testing.MockClock()
 
     async def main() -> None:
@@ -71,7 +82,30 @@ def _run_trio(thread: CooperativeThread, function: Callable[[], Awaitable[None]]
             finally:
                 thread.in_user_code = False
 
-    trio.run(main, clock=clock)
+    trio.run(main, **{**options, "clock": clock})
+
+
+def run_nested_trio(
+    real: Callable[..., T], thread: CooperativeThread, function: Callable[..., Awaitable[T]], *args: Any, **options: Any
+) -> T:
+    """Replace ``trio.run`` for blocking programs. A run that brings its own clock is left alone."""
+    if options.get("clock") is not None:
+        return real(function, *args, **options)
+    results: list[T] = []
+
+    async def main() -> None:
+        thread.in_user_code = in_user_code
+        results.append(await function(*args))
+
+    is_sync, in_user_code = thread.is_sync, thread.in_user_code
+    thread.is_sync = thread.in_user_code = False
+    try:
+        _run_trio(thread, main, **options)
+    finally:
+        thread.is_sync, thread.in_user_code = is_sync, in_user_code
+    if thread.terminating:
+        raise Killed
+    return results[0]
 
 
 async def _drive_clock(thread: CooperativeThread, clock: trio.testing.MockClock, scope: trio.CancelScope) -> None:
@@ -129,7 +163,11 @@ class _Selector(selectors.SelectSelector):
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         thread = self._thread
         self._busy_iterations += 1
-        if timeout == 0 and self._busy_iterations > BUSY_ITERATIONS_MAX:
+        if timeout == 0 and thread.terminating and self._busy_iterations > SHUTDOWN_ITERATIONS_MAX:
+            # anyio keeps the loop busy until its cancelled tasks have ended, and they may be waiting for a worker.
+            thread.let_others_run()
+            timeout = BUSY_WAIT_S
+        elif timeout == 0 and self._busy_iterations > BUSY_ITERATIONS_MAX:
             timeout = BUSY_WAIT_S
         if timeout is None or timeout > 0:
             self._busy_iterations = 0

@@ -17,6 +17,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
+from huton.errors import HutonError
+
 __all__ = ["PrivateLoader", "PrivateModules", "project_packages"]
 
 ALWAYS_SHARED: Final = ("huton", "__main__")
@@ -29,6 +31,9 @@ _TABLES: Final[tuple[dict[str, Any], ...]] = (
     # A process can wait or crash during an import, while it holds the import system's lock for that module.
     vars(importlib)["_bootstrap"]._module_locks,
 )
+
+_imported_files: Final[set[str]] = set()
+"""The files that some process has imported without an error."""
 
 _django_setups: Final[list[PrivateModules]] = []
 """The modules of the process that set Django up. Django refers only weakly to the signal receivers in them."""
@@ -80,7 +85,17 @@ class PrivateLoader(SourceFileLoader):
             for name in [name for name in sys.modules if name.startswith(prefix)]:
                 if "." not in (child := name.removeprefix(prefix)):
                     setattr(module, child, sys.modules[name])
-        super().exec_module(module)
+        try:
+            super().exec_module(module)
+        except Exception as error:
+            if self.path in _imported_files and not isinstance(error, HutonError) and not hasattr(error, "__notes__"):
+                error.add_note(
+                    f"Each instance imports its own copy of {module.__name__}, but all share the installed libraries. "
+                    "If this line registers something with a library, put it in a module that opens no node, and "
+                    "pass that module to cluster.serve in shared=[...]."
+                )
+            raise
+        _imported_files.add(self.path)
 
 
 class PrivateModules:

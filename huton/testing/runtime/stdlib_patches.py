@@ -12,20 +12,23 @@ import pkgutil
 import random
 import signal
 import sys
+import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from functools import cache, wraps
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cache, partial, wraps
 from types import FrameType
 from typing import Any, Final, NoReturn
 
 import trio
 
 from huton.bridge.trio_thread import TrioLoop
-from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated, current
-from huton.testing.runtime.loops import VirtualTimeLoop, trio_scheduler_rng
+from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated, current, unsimulated
+from huton.testing.runtime.file_locks import FILE_LOCK_FUNCTIONS
+from huton.testing.runtime.loops import VirtualTimeLoop, run_nested_trio, trio_scheduler_rng
 from huton.testing.runtime.private_modules import PrivateLoader
-from huton.testing.runtime.threads import THREAD_FUNCTIONS, THREAD_METHODS, SimulatedLock
+from huton.testing.runtime.stored_functions import StoredFunctions
+from huton.testing.runtime.threads import THREAD_FUNCTIONS, THREAD_METHODS, SimulatedLock, patch_simple_queue
 from huton.testing.runtime.wall_clock import START_UNIX_TIME_S, patch_datetime, wall_ns
 
 __all__ = ["START_UNIX_TIME_S", "patch_stdlib", "rng"]
@@ -57,7 +60,8 @@ def _is_importing_shared_module() -> bool:
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
         if frame.f_code.co_name == "<module>" and (spec := frame.f_globals.get("__spec__")) is not None:
-            return not isinstance(spec.loader, PrivateLoader)
+            # Under ``python -m``, the main module has a spec too.
+            return frame.f_globals.get("__name__") != "__main__" and not isinstance(spec.loader, PrivateLoader)
         frame = frame.f_back
     return False
 
@@ -101,7 +105,8 @@ class _Replacement:
         return getattr(self.real, name)
 
     def __reduce__(self) -> tuple[object, ...]:
-        return pkgutil.resolve_name, (f"{self.real.__module__}:{self.real.__name__}",)
+        module = "random" if self.real in _RANDOM_FUNCTIONS else self.real.__module__
+        return pkgutil.resolve_name, (f"{module}:{self.real.__name__}",)
 
     # Since Python 3.13, ``threading.Lock`` is a class, which programs use in ``isinstance`` and in annotations.
 
@@ -122,6 +127,17 @@ def _with_virtual_default(real: Callable[..., Any]) -> Callable[..., Any]:
 
 def _urandom(thread: CooperativeThread, size: int) -> bytes:
     return _real_urandom(size) if _is_importing_shared_module() else rng.randbytes(size)
+
+
+def _draw(real: Callable[..., Any], thread: CooperativeThread, /, *args: Any, **kwargs: Any) -> Any:
+    """Call *real*, a function of ``random``. A library's import must not advance the run's generator."""
+    function = getattr(random.SystemRandom(), real.__name__) if _is_importing_shared_module() else real
+    return function(*args, **kwargs)
+
+
+_RANDOM_FUNCTIONS: Final = [
+    getattr(random, name) for name in random.__all__ if name.islower() and name not in ("seed", "getstate", "setstate")
+]
 
 
 def _set_signal_handler(thread: CooperativeThread, number: int, handler: Any) -> Any:
@@ -146,21 +162,31 @@ _real_urandom, _strftime, _localtime, _signal = os.urandom, time.strftime, time.
 _VIRTUAL_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     time.time: lambda thread: wall_ns(thread) / 1e9,
     time.time_ns: wall_ns,
-    time.monotonic: lambda thread: thread.now / 1e9,
-    time.monotonic_ns: lambda thread: thread.now,
-    time.perf_counter: lambda thread: thread.now / 1e9,
-    time.perf_counter_ns: lambda thread: thread.now,
+    **dict.fromkeys((time.monotonic, time.perf_counter), lambda thread: thread.read_clock() / 1e9),
+    **dict.fromkeys((time.monotonic_ns, time.perf_counter_ns), CooperativeThread.read_clock),
     time.sleep: CooperativeThread.sleep,
     time.strftime: lambda thread, text, when=None: _strftime(text, when or _localtime(wall_ns(thread) / 1e9)),
     **{real: _with_virtual_default(real) for real in (time.localtime, time.gmtime, time.ctime)},
     os.urandom: _urandom,
+    **{real: partial(_draw, real) for real in _RANDOM_FUNCTIONS},
     signal.signal: _set_signal_handler,
     **THREAD_FUNCTIONS,
+    **FILE_LOCK_FUNCTIONS,
+    trio.run: partial(run_nested_trio, trio.run),
     asyncio.new_event_loop: VirtualTimeLoop,
     trio.open_signal_receiver: _open_empty_signal_receiver,
 }
 
+with suppress(ImportError):  # Python can be built without SQLite.
+    from huton.testing.runtime.sqlite import SQLITE_FUNCTIONS
+
+    _VIRTUAL_FUNCTIONS.update(SQLITE_FUNCTIONS)
+
 REPLACEMENTS: Final = tuple([_Replacement(real, virtual) for real, virtual in _VIRTUAL_FUNCTIONS.items()])
+
+CLOCK_NAMES: Final = ("time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns", "sleep")
+
+_stored_clocks: Final = StoredFunctions([each for each in REPLACEMENTS if getattr(each, "__name__", "") in CLOCK_NAMES])
 
 LOCK_TYPE_NAMES: Final = ("lock", "LockType", "_LockType")
 """Names under which modules keep the class of locks, which must stay a class."""
@@ -187,6 +213,11 @@ _VIRTUAL_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     (TrioLoop, "_schedule"): _refuse_real_node,
 }
 
+with suppress(ImportError):
+    from huton.testing.runtime.prometheus import PROMETHEUS_METHODS
+
+    _VIRTUAL_METHODS.update(PROMETHEUS_METHODS)
+
 
 @contextmanager
 def _patch_method(cls: type, name: str, virtual: Callable[..., Any]) -> Iterator[None]:
@@ -195,7 +226,8 @@ def _patch_method(cls: type, name: str, virtual: Callable[..., Any]) -> Iterator
     @wraps(real)
     def method(*args: Any, **kwargs: Any) -> Any:
         if current.thread is None or _is_importing_shared_module():
-            return real(*args, **kwargs)
+            with unsimulated():
+                return real(*args, **kwargs)
         return virtual(real, *args, **kwargs)
 
     setattr(cls, name, method)
@@ -229,14 +261,18 @@ def patch_stdlib() -> Iterator[None]:
 
 def _apply_patches() -> None:
     _install_audit_hook()
+    # tempfile seeds its generator on first use, which would make that run differ from its repetition.
+    tempfile.mktemp(dir=os.curdir)  # noqa: S306  # the name is not used
     _undo.callback(random.setstate, random.getstate())
     _undo.callback(trio_scheduler_rng().setstate, trio_scheduler_rng().getstate())
     _undo.enter_context(patch_datetime())
+    _undo.enter_context(patch_simple_queue())
     for (cls, name), virtual in _VIRTUAL_METHODS.items():
         _undo.enter_context(_patch_method(cls, name, virtual))
     # Scan again on exit, because a module that was first imported in the meantime has copied the replacements.
     _undo.callback(_replace_in_modules, {id(replacement): replacement.real for replacement in REPLACEMENTS})
     _replace_in_modules({id(replacement.real): replacement for replacement in REPLACEMENTS})
+    _undo.enter_context(_stored_clocks.patch())
 
 
 _PATCHED_IDS: Final = frozenset([id(each) for replacement in REPLACEMENTS for each in (replacement, replacement.real)])

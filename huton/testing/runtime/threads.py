@@ -9,8 +9,9 @@ import _thread
 import queue
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from math import ceil
 from typing import Any, Final, Protocol, cast
@@ -21,8 +22,16 @@ import trio
 from huton.backend.simulation_hook import SimulationHook, simulated_process
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current, unsimulated
 from huton.testing.runtime.futures import WatchedFuture
+from huton.testing.runtime.wall_clock import set_builtin_attributes
 
-__all__ = ["THREAD_FUNCTIONS", "THREAD_METHODS", "SimulatedLock"]
+__all__ = [
+    "THREAD_FUNCTIONS",
+    "THREAD_METHODS",
+    "SimulatedLock",
+    "SimulatedProcess",
+    "patch_simple_queue",
+    "user_process",
+]
 
 
 class SimulatedLock:
@@ -68,25 +77,67 @@ class SimulatedLock:
         self.release()
 
 
-class _Process(SimulationHook, Protocol):
-    """The part of ``UserProcess`` that this module uses."""
+class SimulatedProcess(SimulationHook, Protocol):
+    """The part of ``UserProcess`` that the replacements use."""
+
+    member: object
+    program: Any
+    resources: ExitStack
 
     def start_thread(
         self, function: Callable[[], object], os_thread: threading.Thread | None = None
     ) -> CooperativeThread: ...
 
 
-def _calling_process() -> _Process:
+def _calling_process() -> SimulatedProcess:
     process = simulated_process.get()
     if process is None:
         raise NotSimulated("a simulated program cannot start a thread from an empty contextvars.Context")
-    return cast("_Process", process)
+    return cast("SimulatedProcess", process)
+
+
+def user_process() -> SimulatedProcess | None:
+    """Return the calling process, if the calling thread runs a simulated program of the user."""
+    thread = current.thread
+    return cast("SimulatedProcess | None", simulated_process.get()) if thread and thread.in_user_code else None
+
+
+# ------------------------------------------------------------------ queue.SimpleQueue
+
+
+@contextmanager
+def patch_simple_queue() -> Iterator[None]:
+    """Make simulated threads wait for a ``SimpleQueue`` in virtual time. The class itself blocks in C."""
+    real = {name: getattr(queue.SimpleQueue, name) for name in ("get", "put", "put_nowait")}
+    waiters: dict[CooperativeThread, object] = {}
+
+    def get(self: queue.SimpleQueue[Any], block: bool = True, timeout: float | None = None) -> Any:
+        thread = current.thread
+        if thread is None or not block or (timeout is not None and timeout < 0):
+            return real["get"](self, block, timeout)
+        deadline = NEVER if timeout is None else min(NEVER, thread.now + ceil(timeout * 1e9))
+        while self.empty() and thread.now < deadline:
+            waiters[thread] = self
+            try:
+                thread.block(deadline)
+            finally:
+                del waiters[thread]
+        return self.get_nowait()
+
+    def put(self: queue.SimpleQueue[Any], item: object, block: bool = True, timeout: float | None = None) -> None:
+        real["put"](self, item)
+        for thread, awaited in waiters.copy().items():
+            if awaited is self:
+                thread.wake()
+
+    set_builtin_attributes(queue.SimpleQueue, get=get, put=put, put_nowait=put)
+    try:
+        yield
+    finally:
+        set_builtin_attributes(queue.SimpleQueue, **real)
 
 
 # ------------------------------------------------------------------ trio's worker threads
-
-_real_send_to_trio: Final[tuple[Any]] = (getattr(vars(trio).get("_threads"), "_send_message_to_trio", None),)
-"""A private function of trio, or None if trio has changed. The tuple keeps it from being replaced in this module."""
 
 
 def _start_trio_worker(
@@ -94,12 +145,6 @@ def _start_trio_worker(
 ) -> None:
     """Replace ``trio.lowlevel.start_thread_soon``."""
     _calling_process().start_thread(lambda: deliver(outcome.capture(function))).trio_parent = thread
-
-
-def _send_to_trio(thread: CooperativeThread, token: object, message: object) -> object:
-    """Replace the core of ``trio.from_thread``, which waits on a ``SimpleQueue``. That class blocks in C."""
-    object.__setattr__(message, "queue", queue.Queue())
-    return _real_send_to_trio[0](token, message)
 
 
 # ------------------------------------------------------------------ threading.Thread
@@ -208,7 +253,6 @@ THREAD_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     **dict.fromkeys((_thread.allocate_lock, threading.Lock), lambda thread: SimulatedLock()),
     threading.RLock: lambda thread: threading._PyRLock(),  # type: ignore[attr-defined]  # the version that uses Lock
     trio.lowlevel.start_thread_soon: _start_trio_worker,
-    **({} if _real_send_to_trio[0] is None else {_real_send_to_trio[0]: _send_to_trio}),
 }
 """The replacement of each function for simulated programs. A replacement takes the calling thread first."""
 

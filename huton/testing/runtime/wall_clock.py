@@ -19,7 +19,7 @@ else:
     # Versions before 3.0 also patch time.monotonic, which would disturb the test's real threads.
     HAS_TIME_MACHINE = not hasattr(time_machine.escape_hatch.time, "monotonic")
 
-__all__ = ["START_UNIX_TIME_S", "patch_datetime", "wall_ns"]
+__all__ = ["START_UNIX_TIME_S", "patch_datetime", "set_builtin_attributes", "wall_ns"]
 
 START_UNIX_TIME_S: Final = 1_767_225_600
 """The Unix time at which every simulation starts: 2026-01-01 00:00 UTC."""
@@ -27,7 +27,7 @@ START_UNIX_TIME_S: Final = 1_767_225_600
 
 def wall_ns(thread: CooperativeThread) -> int:
     """Return the virtual Unix time of *thread*, in nanoseconds."""
-    return START_UNIX_TIME_S * 10**9 + thread.now
+    return START_UNIX_TIME_S * 10**9 + thread.read_clock()
 
 
 @contextmanager
@@ -70,16 +70,16 @@ def _patch_class_methods() -> Iterator[None]:
         thread = current.thread
         return real_today(cls) if thread is None else cls.fromtimestamp(wall_ns(thread) / 1e9)
 
-    _set_builtin_attributes(datetime.datetime, now=classmethod(now), utcnow=classmethod(utcnow))
-    _set_builtin_attributes(datetime.date, today=classmethod(today))
+    set_builtin_attributes(datetime.datetime, now=classmethod(now), utcnow=classmethod(utcnow))
+    set_builtin_attributes(datetime.date, today=classmethod(today))
     try:
         yield
     finally:
-        _set_builtin_attributes(datetime.datetime, now=real_now, utcnow=real_utcnow)
-        _set_builtin_attributes(datetime.date, today=real_today)
+        set_builtin_attributes(datetime.datetime, now=real_now, utcnow=real_utcnow)
+        set_builtin_attributes(datetime.date, today=real_today)
 
 
-def _set_builtin_attributes(cls: type, **attributes: object) -> None:
+def set_builtin_attributes(cls: type, **attributes: object) -> None:
     """Set attributes of a class that is implemented in C, for which ``setattr`` fails."""
     (namespace,) = gc.get_referents(vars(cls))
     # The interpreter's method cache borrows the old values, so keep them alive until it is invalidated.

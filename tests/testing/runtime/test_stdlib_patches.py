@@ -6,6 +6,7 @@ import datetime as dt
 import importlib
 import os
 import pickle
+import queue
 import random
 import subprocess
 import sys
@@ -21,11 +22,13 @@ from huton.testing.runtime import wall_clock
 
 LATE_MODULE = """
 import os
+import random
 from datetime import datetime
 from threading import Lock
 from time import monotonic, time
 
 secret = os.urandom(8)
+number = random.random()
 lock = Lock()
 
 
@@ -61,7 +64,7 @@ def test_dates_are_virtual_and_keep_their_classes(has_time_machine, monkeypatch)
 
 def patchable_state() -> list[object]:
     namespaces = (time, os, threading, threading.Thread, ThreadPoolExecutor, random.Random, dt, dt.datetime, dt.date)
-    return [random.getstate(), list(sys.meta_path), *[dict(vars(each)) for each in namespaces]]
+    return [random.getstate(), list(sys.meta_path), *[dict(vars(each)) for each in (*namespaces, queue.SimpleQueue)]]
 
 
 @pytest.mark.parametrize("has_time_machine", [True, False])
@@ -94,6 +97,7 @@ def test_module_first_imported_by_a_program_keeps_nothing_simulated(tmp_path, mo
     )
     assert late.Timer().clock() <= time.monotonic()
     assert late.secret != modules[0].secret
+    assert late.number != modules[0].number
     with late.lock:
         assert not late.lock.acquire(timeout=0.001)
 
@@ -105,3 +109,29 @@ def test_pytest_does_not_warn_if_huton_was_imported_first(tmp_path) -> None:
     code = "import huton.fixtures, pytest, sys; sys.exit(pytest.main(['-q', '-W', 'error']))"
     done = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+def test_stored_clocks_are_virtual_only_during_the_simulation() -> None:
+    with open_cluster(nodes=1):
+        pass  # The next simulation must notice the new references.
+    clock = time.monotonic
+
+    class Plain:
+        shared = clock
+
+    class Slotted:
+        __slots__ = ("own",)
+
+    plain, slotted = Plain(), Slotted()
+    plain.own = slotted.own = clock
+
+    def stored(default=clock, *, keyword=clock):
+        return {default, keyword, clock, Plain.shared, plain.own, slotted.own}
+
+    assert stored() == {time.monotonic}
+    for _ in range(2):
+        with open_cluster(nodes=1) as cluster:
+            offsets = cluster.start(lambda node: {each() - time.monotonic() for each in stored()})
+            assert offsets.wait() == {"n1": {0}}
+        assert stored() == {time.monotonic}

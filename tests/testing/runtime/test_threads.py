@@ -14,7 +14,8 @@ import anyio.to_thread
 import pytest
 
 import huton
-from huton.testing import NotSimulated, open_cluster
+from huton.testing import NotSimulated, StuckProgram, open_cluster
+from huton.testing.runtime import cooperative_thread
 from tests.support.waiting import DEADLINE_S
 
 
@@ -157,3 +158,37 @@ def test_program_may_connect_and_open_its_directory_repeatedly() -> None:
 def test_real_node_is_refused(tmp_path) -> None:
     with huton.sync.open(tmp_path, shared=False) as real, pytest.raises(NotSimulated, match="uses a real node"):
         run(lambda node: real.bucket("a").set("b", b""))
+
+
+def test_simple_queue_from_before_the_simulation_waits_in_virtual_time() -> None:
+    items = queue.SimpleQueue()
+
+    def program(node) -> None:
+        began = time.monotonic()
+        threading.Timer(3, items.put_nowait, ["item"]).start()
+        with pytest.raises(queue.Empty):
+            items.get(timeout=1)
+        assert (items.get(), round(time.monotonic() - began)) == ("item", 3)
+
+    run(program)
+
+
+@pytest.mark.slow
+def test_time_passes_in_a_busy_loop_and_in_a_nested_trio_run() -> None:
+    def program(node) -> None:
+        began = time.monotonic()
+        while time.monotonic() < began + 0.01:
+            pass
+        anyio.run(anyio.sleep, 2, backend="trio")
+        assert round(time.monotonic() - began) == 2
+
+    run(program)
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+def test_real_blocking_call_fails_with_its_line(monkeypatch) -> None:
+    monkeypatch.setattr(cooperative_thread, "BLOCKED_TIMEOUT_S", 0.5)
+    older = threading.Lock()
+    with older, pytest.raises(StuckProgram, match=r"older\.acquire.*\s+Create locks"):
+        run(lambda node: older.acquire())
