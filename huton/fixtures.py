@@ -14,10 +14,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Generator, Iterator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from inspect import iscoroutinefunction
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
 
 import pytest
 
@@ -31,6 +32,11 @@ if TYPE_CHECKING:
     from huton.testing.simulated_tasks import SimulatedTasks
 
 __all__ = ["huton_cluster", "huton_processes", "huton_tasks"]
+
+SIMULATION: Final = "_huton_task_simulation"
+
+_task_fixtures: Final[WeakKeyDictionary[object, set[str]]] = WeakKeyDictionary()
+"""For each test, the names of ``huton_tasks`` and of the fixtures that depend on it."""
 
 
 @pytest.fixture
@@ -52,12 +58,18 @@ def huton_processes(tmp_path: Path) -> Iterator[Processes]:
 
 
 @pytest.fixture
-def huton_tasks(request: pytest.FixtureRequest) -> Iterator[SimulatedTasks]:
+def huton_tasks(request: pytest.FixtureRequest, _huton_task_simulation: SimulatedTasks) -> SimulatedTasks:
     """Runs the workers of ``huton.tasks`` on a clock that skips backoffs, sleeps, timeouts and schedules."""
-    from huton.testing.simulated_tasks import open_tasks
-
     if hasattr(request.instance, "setUp") or iscoroutinefunction(request.function):
         pytest.fail("huton_tasks needs a plain pytest function, which may call asyncio.run", pytrace=False)
+    return _huton_task_simulation
+
+
+@pytest.fixture
+def _huton_task_simulation() -> Iterator[SimulatedTasks]:
+    """The value of ``huton_tasks``. It can be set up early, even if a project overrides that fixture."""
+    from huton.testing.simulated_tasks import open_tasks
+
     with open_tasks() as tasks:
         yield tasks
 
@@ -100,8 +112,21 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, N
 def pytest_fixture_setup(
     fixturedef: pytest.FixtureDef[object], request: pytest.FixtureRequest
 ) -> Generator[None, object, None]:
-    with _use_tasks(request.getfixturevalue("huton_tasks") if "huton_tasks" in fixturedef.argnames else None):
+    """Set up and tear down the fixtures that depend on ``huton_tasks`` inside its simulation."""
+    names = _task_fixtures.get(request.node, {"huton_tasks"})
+    if names.isdisjoint(fixturedef.argnames):
+        may_start_app = fixturedef.scope == "function" and "starlette.testclient" in sys.modules
+        if may_start_app and fixturedef.argname != SIMULATION and SIMULATION in request.fixturenames:
+            request.getfixturevalue(SIMULATION)  # The application's lifespan needs the simulated node.
         yield
+        return
+    _task_fixtures[request.node] = names | {fixturedef.argname}
+    tasks, teardown = request.getfixturevalue("huton_tasks"), ExitStack()
+    # Finalizers run in reverse order, so these two enclose the fixture's own.
+    request.addfinalizer(teardown.close)
+    with _use_tasks(tasks):
+        yield
+    request.addfinalizer(lambda: teardown.enter_context(_use_tasks(tasks)))
 
 
 def _use_tasks(fixture: object) -> AbstractContextManager[None]:

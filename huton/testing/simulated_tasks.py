@@ -32,6 +32,7 @@ from huton.testing.cluster import SyncCluster
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, DriverThread, current, unsimulated
 from huton.testing.runtime.stdlib_patches import START_UNIX_TIME_S, patch_stdlib
 from huton.testing.simulation import Simulation, TestFailed
+from huton.testing.web.starlette_client import StarletteClients
 
 __all__ = ["SimulatedTasks", "open_tasks"]
 
@@ -70,6 +71,8 @@ class SimulatedTasks:
 
     def __init__(self, simulation: _SkippingSimulation) -> None:
         self._simulation: Final = simulation
+        self._clients: Final = StarletteClients(self._activate, simulation.cleanup)
+        self._clients.patch()
 
     def start(self, tasks: Tasks, *, loop: Literal["asyncio", "trio"] = "asyncio", **options: Any) -> None:
         """Run a worker for *tasks* until the test ends. *options* are those of ``Tasks.work``.
@@ -93,6 +96,7 @@ class SimulatedTasks:
     @contextmanager
     def _activate(self) -> Iterator[None]:
         """Give the calling thread the simulated node and clock. pytest's own code must not see them."""
+        self._clients.patch()  # A fixture may have imported Starlette in the meantime.
         test, before = self._simulation.test, current.thread
         process = simulated_process.set(test)
         intervals = [each.set(LIMIT_S) for each in (dead_check_interval, signal_poll_interval)]
