@@ -8,15 +8,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     import pytest
 
-__all__ = ["SUMMARY_PROPERTY", "configs", "running_items"]
+__all__ = ["SUMMARY_PROPERTY", "after_test", "configs", "running_items"]
 
 configs: Final[list[pytest.Config]] = []
 """The configuration of each active pytest session, innermost last."""
 
 running_items: Final[list[pytest.Item]] = []
 """The test that each active pytest session is running, innermost last."""
+
+after_test: Final[list[Callable[[BaseException | None], None]]] = []
+"""The functions to call with the error of each test, or None, before its teardown. They can raise to fail the test."""
 
 SUMMARY_PROPERTY: Final = "huton_simulation"
 """The name of the pytest user property that holds the statistics of a test's simulated runs.

@@ -13,7 +13,7 @@ import attrs
 import trio
 
 from huton.runs.records import derive_id
-from huton.tasks.attempt import Attempt, leaves
+from huton.tasks.attempt import Attempt, leaves, report_error
 from huton.tasks.errors import Fail, Retry, StepFailed, TaskTimeout, WorkerLost, raised_cause
 from huton.tasks.options import (
     DURATION_MAX_S,
@@ -158,6 +158,7 @@ class StepTries:
 
     def _delay(self, error: Exception, number: int) -> float:
         """Return the delay after the try *number*, or raise its *error* if it was the last."""
+        report_error(error)
         retry = requested_retry(error)
         if retry is not None and not retry.use_try:
             raise error

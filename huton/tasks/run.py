@@ -10,6 +10,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final, Generic, TypeVar
 
+from huton.backend.simulation_hook import report_failure_read
 from huton.runs import trees
 from huton.runs.records import RUN_ID, Exact, RunInfo, State, Step, debounce_key, describe_error, keys_of, run_info
 from huton.runs.store import RunStore
@@ -157,7 +158,13 @@ class Run(Generic[R_co]):
         await self._find(runtime)
         if (info := run_info(self.id, await self._connection.records(runtime, self.id))) is None:
             raise self._unknown()
+        if info.errors or any(step.error for step in info.steps):
+            self._report_read()
         return info
+
+    def _report_read(self) -> None:
+        if current_attempt.get() is None:  # Another task could hide the failure from a simulated test.
+            report_failure_read(self.id)
 
     async def _send(self, runtime: Runtime, event: str, value: object) -> bool:
         name = check_name("event", event)
@@ -203,6 +210,7 @@ class Run(Generic[R_co]):
         if state.status == "SUCCESSFUL":
             return self._load(state)
         if state.status == "FAILED":
+            self._report_read()
             raise TaskFailed(subject, *state.errors[-1])
         if state.status == "CANCELLED":
             raise TaskCancelled(f"{subject} was cancelled")

@@ -21,6 +21,7 @@ from huton.testing.consistency import (
 from huton.testing.decorator import simulate
 from huton.testing.faults import FAULT_KINDS as FAULTS
 from huton.testing.handles import Programs, SyncPrograms
+from huton.testing.hidden_errors import FailedAssertionWarning
 from huton.testing.runtime.cooperative_thread import NotSimulated, StuckProgram
 from huton.testing.search.progress import IneffectiveFaultsWarning
 from huton.testing.simulation import TestFailed
@@ -28,6 +29,7 @@ from huton.testing.simulation import TestFailed
 __all__ = [
     "FAULTS",
     "Cluster",
+    "FailedAssertionWarning",
     "Inconsistent",
     "IneffectiveFaultsWarning",
     "NotSimulated",

@@ -3,6 +3,9 @@
 A search first runs the test without faults to find its *call sites*, the places in the user's code that call huton.
 Consecutive seeds then go through all pairs of a call site and a scenario, in a shuffled order. Some runs get further
 faults at random calls, which also reach the code that runs only after an error.
+
+The *late* sites, which a run reaches after the window for random faults, have their own sequence of pairs. A test that
+cannot be run in advance, such as a state machine, gets faults that name a site by the order in which it is reached.
 """
 
 from __future__ import annotations
@@ -22,7 +25,14 @@ from huton.sim.world import World
 from huton.testing.calls import Call
 from huton.testing.event_log import ProgramEventLog
 
-__all__ = ["AimedFault", "AimedFaults", "CallSite", "find_call_sites", "generate_aimed_faults"]
+__all__ = [
+    "AimedFault",
+    "AimedFaults",
+    "CallSite",
+    "find_call_sites",
+    "generate_aimed_faults",
+    "generate_ordinal_fault",
+]
 
 Moment = Literal["before", "sending", "during", "after"]
 """The point of a call at which a fault starts.
@@ -40,11 +50,13 @@ class CallSite:
         key: the ``Call.site`` of its calls.
         visits: the number of its calls in a run without faults.
         writes: whether any of those calls was a write.
+        is_late: whether the first call came after the window for random faults.
     """
 
     key: object
     visits: int
     writes: bool
+    is_late: bool
 
 
 @attrs.frozen(kw_only=True)
@@ -57,6 +69,8 @@ class AimedFault(Fault):
         chance: for a random call, the probability that the fault starts at the first call from a site. Later calls
             from that site are less likely, so that a polling loop does not attract most faults.
         other: selects "$other" among the other members.
+        ordinal: if not 0, it replaces *site*: 1 is the first site that reaches *moment* after the fault is armed.
+        after_site: for a random call, a site that must have been reached before.
     """
 
     moment: Moment
@@ -64,6 +78,8 @@ class AimedFault(Fault):
     visit: int = 0
     chance: float
     other: int
+    ordinal: int = 0
+    after_site: object = None
 
 
 SHORT_MS: Final = (500, 1_000, 2_000, 3_000)
@@ -129,6 +145,9 @@ RANDOM_FAULT_COUNTS: Final = (0, 0, 1, 2)
 CHANCES: Final = (0.6, 0.3, 0.15)
 """The values of ``AimedFault.chance`` from which each fault picks one."""
 
+ORDINALS_MAX: Final = (2, 4, 4, 8, 24)
+"""The upper bounds from which a fault picks one for its ordinal, because the number of sites is unknown."""
+
 OUTLASTED_TTL_MAX_S: Final = 120
 """A long pause is extended to outlast every TTL up to this length that its member's programs have set."""
 
@@ -139,11 +158,13 @@ AMOUNTS: Final = {"flaky": 0.3, "slow_disk": 200.0}
 
 
 def find_call_sites(event_log: ProgramEventLog, seconds: float) -> tuple[CallSite, ...]:
-    """Return the call sites that the programs of a run reached within *seconds* of their first call."""
-    calls = [call for _, kind, _, call in event_log.entries if kind == "call" and isinstance(call, Call) and call.visit]
-    calls = [call for call in calls if call.started_at <= calls[0].started_at + seconds * SECOND]
-    writing = {call.site for call in calls if call.has_writes}
-    return tuple(CallSite(key, visits, key in writing) for key, visits in Counter(call.site for call in calls).items())
+    """Return the call sites of a run. Those that it reached more than *seconds* after its first call are late."""
+    calls = event_log.target_calls()
+    early = [call for call in calls if call.started_at <= calls[0].started_at + seconds * SECOND]
+    early_sites = {call.site for call in early}
+    calls = early + [call for call in calls if call.site not in early_sites]
+    writing, visits = {call.site for call in calls if call.has_writes}, Counter(call.site for call in calls)
+    return tuple(CallSite(key, count, key in writing, key not in early_sites) for key, count in visits.items())
 
 
 def generate_aimed_faults(
@@ -153,6 +174,27 @@ def generate_aimed_faults(
 
     *sites* may be empty. Most runs of the first pass over the sites get only one fault, and none of *others*.
     """
+    faults = _generate_for_sites(seed, kinds, [site for site in sites if not site.is_late], others)
+    if late_sites := [site for site in sites if site.is_late]:
+        late = [each for each in _generate_for_sites(seed, kinds, late_sites, ()) if isinstance(each, AimedFault)]
+        faults += [attrs.evolve(each, after_site=late[0].site or late_sites[0].key) for each in late]
+    return faults
+
+
+def generate_ordinal_fault(seed: int, kinds: Sequence[str]) -> AimedFault:
+    """Return a fault of one of *kinds* for a test whose call sites are unknown."""
+    rng = KeyedRandom(seed)
+    scenarios = [scenario for scenario in 2 * SCENARIOS + EXTRA_SCENARIOS if {*scenario.kinds} & {*kinds}]
+    return attrs.evolve(
+        _generate_fault(rng, 0, rng.choice(scenarios, "scenario"), kinds),
+        ordinal=rng.between(1, rng.choice(ORDINALS_MAX, "ordinals"), "ordinal"),
+        visit=1 if rng.chance(0.75, "first visit") else rng.between(2, 6, "visit"),
+    )
+
+
+def _generate_for_sites(
+    seed: int, kinds: Sequence[str], sites: Sequence[CallSite], others: Sequence[Fault]
+) -> list[Fault]:
     rng = KeyedRandom(seed)
     faults: list[Fault] = []
     pairs = [
@@ -200,7 +242,8 @@ class AimedFaults:
     """Decides at which calls the aimed faults of one run start, and injects them.
 
     Attributes:
-        extension_ns: the total time by which pauses were extended to outlast a TTL.
+        extension_ns: the time that does not count toward the test's deadlines: that by which pauses were extended to
+            outlast a TTL, and that of the faults that can begin at any point of a run.
     """
 
     def __init__(self, world: World, event_log: ProgramEventLog) -> None:
@@ -208,7 +251,8 @@ class AimedFaults:
         self._world = world
         self._event_log = event_log
         self._armed: list[AimedFault] = []
-        self._is_stopped = False
+        self._is_stopped = self._is_late = False
+        self._visits_by_fault: dict[str, Counter[object]] = {}
         self._draw_count = 0
         self._visits: Counter[object] = Counter()
         self._ttl_by_member: dict[str, int] = {}
@@ -216,6 +260,12 @@ class AimedFaults:
     def arm(self, faults: Sequence[AimedFault]) -> None:
         """Let *faults* start at the calls that follow."""
         self._armed += faults
+        self._is_stopped = False
+
+    def end_window(self) -> None:
+        """Disarm the faults that wait for any random call. The others keep waiting for their sites."""
+        self._armed = [fault for fault in self._armed if fault.site or fault.ordinal or fault.after_site]
+        self._is_late = True
 
     def stop(self) -> None:
         """Start no further faults."""
@@ -249,15 +299,22 @@ class AimedFaults:
     def _choose(self, moment: Moment, call: Call) -> AimedFault | None:
         """Return the fault that starts at this *moment* of *call*, if any, and disarm it."""
         self._draw_count += 1
-        for fault in self._armed:
-            if fault.moment == moment and (
-                self._world.rng.chance(fault.chance / call.visit, "aim", fault.id, self._draw_count)
-                if fault.site is None
-                else (fault.site, fault.visit) == (call.site, call.visit)
-            ):
-                self._armed.remove(fault)
-                return fault
-        return None
+        due = [fault for fault in self._armed if fault.moment == moment and self._is_due(fault, call)]
+        if not due:
+            return None
+        self._armed.remove(due[0])
+        return due[0]
+
+    def _is_due(self, fault: AimedFault, call: Call) -> bool:
+        if fault.ordinal:
+            visits = self._visits_by_fault.setdefault(fault.id, Counter())
+            visits[call.site] += 1
+            return list(visits).index(call.site) + 1 == fault.ordinal and visits[call.site] >= fault.visit
+        if fault.site is not None:
+            return (fault.site, fault.visit) == (call.site, call.visit)
+        if fault.after_site is not None and not self._visits[fault.after_site]:
+            return False
+        return self._world.rng.chance(fault.chance / call.visit, "aim", fault.id, self._draw_count)
 
     def _start(self, fault: AimedFault | None, call: Call) -> bool:
         if fault is not None:
@@ -275,6 +332,8 @@ class AimedFaults:
         other = others[fault.other % len(others)]
         resolved = inject.resolve_targets(world, fault, world.members[call.member], other)
         assert resolved is not None, "an aimed fault needs no leader"
+        if self._is_late or fault.ordinal:
+            self.extension_ns += fault.for_ns
         if fault.do == "pause" and fault.for_ns >= LONG_MS[0] * MS:
             extension_ns = max(0, self._ttl_by_member.get(call.member, 0) + TTL_MARGIN_NS - fault.for_ns)
             self.extension_ns += extension_ns

@@ -268,6 +268,7 @@ class _CallRecorder:
     ) -> None:
         self.result: object = None
         self._simulation = process.simulation
+        self._errors = process.errors
         self._member = process.member
         self._thread = thread
         self._receiver = receiver
@@ -286,6 +287,7 @@ class _CallRecorder:
 
     def __enter__(self) -> None:
         call, aimed_faults = self._call, self._simulation.fault_plan.aimed_faults
+        self._assertion = self._errors.on_call()
         if self._is_target:
             call.on_write = partial(aimed_faults.on_write, call)
             call.on_lease = partial(aimed_faults.note_ttl, call.member)
@@ -317,6 +319,8 @@ class _CallRecorder:
         log.end_call(now, call, outcome, "retried" if call.request_errors else "")
         if self._is_target and self._simulation.fault_plan.aimed_faults.after_call(call):
             self._yield_to_fault()
+        if self._assertion is not None:
+            self._errors.on_received(self._assertion, is_raised=True)
 
     def _describe_error(self, error: BaseException) -> tuple[str, str]:
         """Return the outcome of a call that raised *error*, and the kind of disturbance that this indicates, or ""."""

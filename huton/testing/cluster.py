@@ -6,7 +6,16 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from inspect import iscoroutine, iscoroutinefunction, signature
+from inspect import (
+    isasyncgen,
+    isasyncgenfunction,
+    isawaitable,
+    iscoroutine,
+    iscoroutinefunction,
+    isgenerator,
+    isgeneratorfunction,
+    signature,
+)
 from itertools import count
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, TypeVar, TypeVarTuple, cast, overload
@@ -32,6 +41,7 @@ from huton.testing.handles import Programs, SyncPrograms, poll_until_ended
 from huton.testing.runtime.cooperative_thread import DriverThread, NotSimulated
 from huton.testing.runtime.loops import LOOP_ADAPTERS, LoopKind
 from huton.testing.runtime.stdlib_patches import patch_stdlib
+from huton.testing.simulated_bridge import running_invariant
 from huton.testing.simulated_node import LeaderReplica
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram
 from huton.testing.web.start import start_app
@@ -39,7 +49,7 @@ from huton.testing.web.start import start_app
 if TYPE_CHECKING:
     import httpx
 
-__all__ = ["BaseCluster", "Cluster", "MemberSelector", "SyncCluster", "open_cluster"]
+__all__ = ["BaseCluster", "Cluster", "MemberSelector", "SyncCluster", "drive_cluster", "open_cluster"]
 
 MemberSelector = str | Sequence[str]
 """A member's name, a sequence of names, or "*" for all members."""
@@ -183,12 +193,30 @@ class BaseCluster(ABC, Generic[H]):
     def always(self, check: Callable[[], object]) -> None:
         """Register an invariant: call *check* after every step of every simulated program.
 
-        The test fails if *check* raises or returns False.
+        The test fails if *check* raises or returns False. No virtual time can pass during the call, so *check* must be
+        a plain function that makes no requests.
+
+        Raises:
+            InvalidRequest: *check* is an async function or a generator, or needs arguments.
         """
+        _check_call(check, (), "none")
+        name = getattr(check, "__name__", "the invariant")
+        refusal = f"{name} must be a plain function, because an invariant cannot wait: check stored data in a program"
+        if iscoroutinefunction(check):
+            raise InvalidRequest(refusal)
 
         def check_invariant() -> None:
-            if check() is False:
-                raise TestFailed(f"{getattr(check, '__name__', 'the invariant')} is False at {self.now:.3f}s")
+            token = running_invariant.set(name)
+            try:
+                result = check()
+            finally:
+                running_invariant.reset(token)
+            if iscoroutine(result):
+                result.close()  # Avoids the "never awaited" warning.
+            if isawaitable(result) or isgenerator(result) or isasyncgen(result):
+                raise InvalidRequest(refusal)
+            if result is False:
+                raise TestFailed(f"{name} is False at {self.now:.3f}s")
 
         self._simulation.checks.append(check_invariant)
 
@@ -460,6 +488,8 @@ def _check_call(function: object, args: tuple[object, ...], description: str) ->
         raise InvalidRequest(f"expected a function, got a coroutine: pass {_name_of(function)} without calling it")
     if not callable(function):
         raise InvalidRequest(f"expected a function, got {type(function).__name__}")
+    if isgeneratorfunction(function) or isasyncgenfunction(function):
+        raise InvalidRequest(f"{_name_of(function)} contains `yield`, so calling it would not run it")
     try:
         signature(function, follow_wrapped=False).bind(*args)
     except ValueError:
@@ -490,14 +520,23 @@ def open_cluster(*, nodes: int = 3, seed: int = 1, faults: str = "", lasting: Se
     """Simulate a cluster inside a ``with`` block.
 
     The simulation advances only during calls to the ``SyncCluster`` and its buckets. Programs see virtual time; the
-    code in the block sees real time. The arguments are the same as for ``simulate``.
+    code in the block sees real time. The arguments are the same as for ``simulate``, but all faults begin at random
+    calls or times, within *lasting* seconds.
     """
     lasting = to_seconds(lasting)
     drawn = generate_faults(seed, nodes, parse_fault_kinds(faults), lasting)
+    with drive_cluster(seed, nodes=nodes, faults=drawn, fault_window_s=lasting) as cluster:
+        yield cluster
+
+
+@contextmanager
+def drive_cluster(seed: int, **options: Any) -> Iterator[SyncCluster]:
+    """Like ``open_cluster``, with the *options* of ``Simulation``."""
     with patch_stdlib(), record_calls():
-        simulation = Simulation(seed, nodes=nodes, faults=drawn, fault_window_s=lasting)
+        simulation = Simulation(seed, **options)
         driver = DriverThread("the test", lambda: simulation.world.now, simulation.drive)
         try:
-            yield SyncCluster(simulation, simulation.start_driver(driver), "trio")
+            with simulation.checking():
+                yield SyncCluster(simulation, simulation.start_driver(driver), "trio")
         finally:
             simulation.close()

@@ -16,12 +16,22 @@ from huton.base.durations import Seconds, to_seconds
 from huton.errors import InvalidRequest
 from huton.testing.faults import parse_fault_kinds
 from huton.testing.search.failure_report import explain_failure
-from huton.testing.search.progress import SearchProgress
+from huton.testing.search.progress import SearchProgress, progress_of_examples
 from huton.testing.search.rerun import write_outcome
 from huton.testing.search.seed_search import FailedRun, SeedSearch
-from huton.testing.search.under_hypothesis import disable_deadline, hypothesis_context, is_searching, use_context
+from huton.testing.search.under_hypothesis import (
+    disable_deadline,
+    draw_seeds,
+    hypothesis_context,
+    is_searching,
+    use_context,
+)
 
 __all__ = ["simulate"]
+
+SEEDS_DEFAULT: Final = 100
+
+SEEDS_PER_EXAMPLE_DEFAULT: Final = 3
 
 SEED_VARIABLE: Final = "HUTON_SEED"
 """The environment variable that selects a single run: ``SEED``, or ``SEED:ID,ID`` to inject only those faults."""
@@ -43,9 +53,9 @@ def simulate(test: Callable[..., Any], /) -> Callable[..., None]: ...
 @overload
 def simulate(
     *,
-    seeds: int | Iterable[int] = 100,
+    seeds: int | Iterable[int] | None = None,
     faults: str = "",
-    lasting: Seconds = 10,
+    lasting: Seconds | None = None,
     nodes: int = 3,
     loop: Literal["trio", "asyncio"] = "trio",
     limit: Seconds = 600,
@@ -56,9 +66,9 @@ def simulate(
     test: Callable[..., Any] | None = None,
     /,
     *,
-    seeds: int | Iterable[int] = 100,
+    seeds: int | Iterable[int] | None = None,
     faults: str = "",
-    lasting: Seconds = 10,
+    lasting: Seconds | None = None,
     nodes: int = 3,
     loop: Literal["trio", "asyncio"] = "trio",
     limit: Seconds = 600,
@@ -74,11 +84,12 @@ def simulate(
     reads. Some runs get further faults at random calls or times, which also reach error handlers.
 
     A fault lasts up to 20 seconds. If a member's programs have set a TTL of up to 120 seconds, a pause is extended
-    until that TTL has expired. The extra time does not count toward the *within* of ``finished`` and ``wait``.
+    until that TTL has expired. The extra time does not count toward the *within* of ``finished`` and ``wait``, nor
+    does a fault that begins after the first 10 seconds.
 
     A search prints its progress every 10 seconds. pytest's summary then says in how many runs a call failed, timed out,
-    was retried by huton, or was interrupted by a crash or a pause. If all runs pass but no fault affected a call, the
-    test issues ``IneffectiveFaultsWarning``.
+    was retried by huton, or was interrupted by a crash or a pause, and names the lines that no fault reached. If all
+    runs pass but no fault affected a call, the test issues ``IneffectiveFaultsWarning``.
 
     If a run fails, huton spends a few seconds looking for a smaller set of faults that still makes it fail. It also
     repeats the run in a second process with the same pytest options, to check that the failure is reproducible. The
@@ -95,10 +106,12 @@ def simulate(
 
     Args:
         test: the test, if ``@simulate`` is used without parentheses.
-        seeds: the number of seeds, or the seeds themselves.
+        seeds: the number of seeds, or the seeds themselves; 100 by default. Under ``@given``, Hypothesis draws this
+            number of seeds for each example, 3 by default. A list or range gives every example the same seeds.
         faults: the kinds of fault to inject, separated by spaces or commas. See ``huton.testing.FAULTS``; "all"
             selects every kind.
-        lasting: the length of the period in which faults may begin, in virtual seconds.
+        lasting: the length of the period in which faults may begin, in virtual seconds. By default, faults are aimed
+            at lines throughout the run, and those at random times begin in the first 10 seconds.
         nodes: the number of members in the cluster.
         loop: the event loop of an async test, and the default for its programs.
         limit: the time limit of each run, in virtual seconds.
@@ -106,10 +119,11 @@ def simulate(
     Raises:
         InvalidRequest: an argument is invalid, or the decorated object is not a test with a ``cluster`` parameter.
     """
-    chosen = _check_seeds(seeds)
-    lasting, limit = to_seconds(lasting), to_seconds(limit)
+    chosen = _check_seeds(SEEDS_DEFAULT if seeds is None else seeds)
+    per_example = SEEDS_PER_EXAMPLE_DEFAULT if seeds is None else seeds
+    lasting, limit = None if lasting is None else to_seconds(lasting), to_seconds(limit)
     _check("faults", faults, isinstance(faults, str), 'a string such as "crash partition"')
-    _check("lasting", lasting, _is_number(lasting) and 0 <= lasting < inf, "a number of seconds")
+    _check("lasting", lasting, lasting is None or (_is_number(lasting) and 0 <= lasting < inf), "a number of seconds")
     _check("nodes", nodes, type(nodes) is int and nodes >= 1, "a positive integer")
     _check("loop", loop, loop in ("trio", "asyncio"), "'trio' or 'asyncio'")
     _check("limit", limit, _is_number(limit) and limit > 0, "a positive number of seconds")
@@ -133,7 +147,8 @@ def simulate(
             # Wrong arguments raise TypeError here, before any run. ``mock.patch`` supplies some arguments itself.
             (visible.bind_partial if hasattr(test, "patchings") else visible.bind)(*args, **kwargs)
             search = SeedSearch(_bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit)
-            failure = _find_failure(search, chosen)
+            drawn = draw_seeds(per_example) if isinstance(per_example, int) else None
+            failure = _find_failure(search, drawn or chosen)
             if failure is not None:
                 raise failure.error.with_traceback(_strip_internal_frames(failure.error.__traceback__))
 
@@ -228,11 +243,16 @@ def _find_failure(search: SeedSearch, seeds: Sequence[int]) -> FailedRun | None:
                 f"{SEED_VARIABLE}: expected a seed such as 7, or a seed with fault ids such as 7:f1,f3, got {setting!r}"
             )
         seeds, only = (int(seed),), ids.split(",") if colon else None
-    progress = SearchProgress(search.test.__name__, len(seeds), has_faults=bool(search.fault_kinds))
-    failure = search.find_first_failure(seeds, only=only, progress=progress)
-    # A single seed or a single Hypothesis example says little about the whole test.
-    if failure is None and not setting and hypothesis_context() is None:
-        progress.finish()
+    name, has_faults = search.test.__name__, bool(search.fault_kinds)
+    if setting:  # A single seed says little about the whole test.
+        failure = search.find_first_failure(seeds, only=only)
+    elif hypothesis_context() is not None:
+        failure = search.find_first_failure(seeds, progress=progress_of_examples(name, has_faults=has_faults))
+    else:
+        progress = SearchProgress(name, len(seeds), has_faults=has_faults)
+        failure = search.find_first_failure(seeds, progress=progress)
+        if failure is None:
+            progress.finish()
     if EVENT_LOG_VARIABLE in os.environ:
         write_outcome(Path(os.environ[EVENT_LOG_VARIABLE]), failure)
     elif failure is not None and not _is_misuse(failure.error) and not is_searching():

@@ -95,6 +95,10 @@ class ProgramEventLog(Trace):
             if call is not None:
                 self._calls_by_request[member, id] = call
 
+    def target_calls(self) -> list[Call]:
+        """Return the calls at which a fault can be aimed."""
+        return [call for _, kind, _, call in self.entries if kind == "call" and isinstance(call, Call) and call.visit]
+
     def when_logged(self, command: bytes, members: Sequence[str], action: Callable[[], object]) -> None:
         """Call *action* once, when one of *members* begins to write *command* to its log, or forwards it."""
         self._log_waiters.append((command, members, action))

@@ -22,7 +22,15 @@ from huton.sim.world import World
 from huton.testing.aimed_faults import AimedFault, AimedFaults, CallSite, generate_aimed_faults
 from huton.testing.event_log import ProgramEventLog
 
-__all__ = ["FAULT_KINDS", "FaultPlan", "generate_faults", "make_schedule", "parse_fault_kinds"]
+__all__ = [
+    "FAULT_KINDS",
+    "WINDOW_DEFAULT_S",
+    "FaultPlan",
+    "generate_faults",
+    "make_schedule",
+    "number_faults",
+    "parse_fault_kinds",
+]
 
 FAULT_KINDS: Final = {
     "crash": "a member and its programs crash, and restart later",
@@ -44,6 +52,9 @@ No fault removes a member permanently, because the programs on that member must 
 """
 
 FOREVER_NS: Final = 10**9 * SECOND
+
+WINDOW_DEFAULT_S: Final = 10
+"""The window for faults at random times and calls, unless the test limits all faults with ``lasting``."""
 
 KEEP_PROBABILITIES: Final = (0.0, 0.0, 0.0, 0.2, 1.0)
 """The probabilities of keeping a fault that is not aimed at a call. Each run picks one, and applies it to all of them.
@@ -100,10 +111,14 @@ def _profile_for(kinds: tuple[str, ...]) -> Profile:
 
 
 def generate_faults(
-    seed: int, nodes: int, kinds: tuple[str, ...], seconds: float, sites: Sequence[CallSite] = ()
+    seed: int, nodes: int, kinds: tuple[str, ...], seconds: float | None, sites: Sequence[CallSite] = ()
 ) -> tuple[Fault, ...]:
-    """Return the faults that *seed* generates for a window of *seconds*, in a test with the given call *sites*."""
-    window_ns = round(seconds * SECOND)
+    """Return the faults that *seed* generates for a window of *seconds*, in a test with the given call *sites*.
+
+    If *seconds* is None, the late sites get faults too.
+    """
+    window_ns = _window_ns(seconds)
+    sites = [site for site in sites if seconds is None or not site.is_late]
     options = attrs.evolve(make_schedule(seed, nodes).options, heal_at_ns=window_ns, duration_ns=2 * window_ns)
     rng = KeyedRandom(seed)
     if not kinds or not window_ns:
@@ -111,9 +126,16 @@ def generate_faults(
     keep_probability = rng.choice(KEEP_PROBABILITIES, "share")
     timed = draw_faults(rng, _profile_for(kinds), options) if keep_probability else []
     kept = [fault for fault in timed if rng.chance(keep_probability, "kept", fault.id)]
-    drawn = generate_aimed_faults(seed, kinds, sites, kept)
-    # Keep the ids short, because they appear in the command that reproduces a run.
-    return tuple([attrs.evolve(fault, id=f"f{number}") for number, fault in enumerate(drawn, start=1)])
+    return number_faults(generate_aimed_faults(seed, kinds, sites, kept))
+
+
+def number_faults(faults: Iterable[Fault]) -> tuple[Fault, ...]:
+    """Give *faults* their ids. These are short, because they appear in the command that reproduces a run."""
+    return tuple([attrs.evolve(fault, id=f"f{number}") for number, fault in enumerate(faults, start=1)])
+
+
+def _window_ns(seconds: float | None) -> int:
+    return round((WINDOW_DEFAULT_S if seconds is None else seconds) * SECOND)
 
 
 class FaultPlan:
@@ -122,18 +144,19 @@ class FaultPlan:
     Args:
         world: the simulated cluster.
         faults: the random faults that were generated from the run's seed.
-        seconds: the length of the period, from the call to ``start``, in which those faults may begin.
+        seconds: the length of the period, from the call to ``start``, in which those faults may begin. If None, a
+            fault that is aimed at a call site waits for that site without a limit.
 
     Attributes:
         aimed_faults: injects those of *faults* that start at a program's call.
     """
 
-    def __init__(self, world: World, faults: Sequence[Fault], seconds: float) -> None:
+    def __init__(self, world: World, faults: Sequence[Fault], seconds: float | None) -> None:
         assert isinstance(world.trace, ProgramEventLog)
         self.aimed_faults: Final = AimedFaults(world, world.trace)
         self._world = world
         self._faults = faults
-        self._window_ns = round(seconds * SECOND)
+        self._seconds = seconds
         self._scheduler: FaultScheduler | None = None
         self._fault_ids = count(1)
 
@@ -149,12 +172,21 @@ class FaultPlan:
             )
             self.aimed_faults.arm([fault for fault in self._faults if isinstance(fault, AimedFault)])
             # Faults that are still active when the injection window ends last their full duration.
-            world.call_later(self._window_ns, self._stop)
+            world.call_later(_window_ns(self._seconds), self._end_window if self._seconds is None else self._stop)
+
+    def _end_window(self) -> None:
+        assert self._scheduler is not None
+        self._scheduler.stop()
+        self.aimed_faults.end_window()
 
     def _stop(self) -> None:
         if self._scheduler is not None:
             self._scheduler.stop()
-            self.aimed_faults.stop()
+        self.aimed_faults.stop()
+
+    def aim(self, fault: AimedFault) -> None:
+        """Let *fault* start at one of the calls that follow."""
+        self.aimed_faults.arm([attrs.evolve(fault, id=f"test {next(self._fault_ids)}")])
 
     def inject_fault(
         self, kind: str, seconds: float, *, node: str | None = None, groups: Iterable[Sequence[str]] = ()

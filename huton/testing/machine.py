@@ -19,16 +19,27 @@ Example::
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Callable
 from contextlib import ExitStack
-from typing import ClassVar
+from functools import wraps
+from typing import Any, ClassVar, TypeVar
 
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 from huton.base.durations import Seconds
-from huton.testing.cluster import SyncCluster, open_cluster
+from huton.testing.aimed_faults import generate_ordinal_fault
+from huton.testing.cluster import SyncCluster, drive_cluster
+from huton.testing.faults import parse_fault_kinds
+from huton.testing.search.failure_report import explain_example, new_example_log
+from huton.testing.search.progress import progress_of_examples
+from huton.testing.search.seed_search import FailedRun
+from huton.testing.search.under_hypothesis import SEED_COUNT, draw_seeds
 
 __all__ = ["ClusterMachine"]
+
+F = TypeVar("F", bound=Callable[..., Any])
 
 MEMBER_INDEXES = st.integers(0, 6)
 """Indexes of members, taken modulo the cluster size."""
@@ -39,32 +50,72 @@ SECONDS = st.sampled_from((0.1, 2.0, 12.0))
 The first is shorter than an election, the second is longer than an election, and the third is longer than a lock's TTL.
 """
 
+FAULT_NUMBERS = st.sampled_from(range(SEED_COUNT))
+"""Each number but 0 stands for a fault, and for the line at which it is aimed."""
+
+
+def _needs(*kinds: str) -> Callable[[F], F]:
+    return precondition(lambda machine: any(kind in machine._parsed_fault_kinds for kind in kinds))
+
 
 class ClusterMachine(RuleBasedStateMachine):
     """A base class for stateful tests. Add rules and invariants that use ``self.cluster``.
 
-    The built-in rules kill, pause and isolate members, and advance virtual time so that started programs can run.
-    Each sequence of steps gets a new cluster. Hypothesis shrinks a failing sequence.
+    The built-in rules kill, pause and isolate members, aim faults at the programs' calls, and advance virtual time so
+    that started programs can run. Each sequence of steps gets a new cluster. Hypothesis shrinks a failing sequence, and
+    the error shows its timeline.
 
     Attributes:
         nodes: the number of members.
-        seed: seeds all randomness that the steps do not determine.
+        seed: seeds all randomness that the steps do not determine. Hypothesis draws it, unless a subclass sets it. To
+            repeat the printed steps outside Hypothesis, set it to the seed in the report.
+        fault_kinds: the kinds of fault that the built-in rules inject, like ``faults`` of ``simulate``.
         cluster: the simulated cluster.
     """
 
     nodes: ClassVar[int] = 3
     seed: ClassVar[int] = 1
+    fault_kinds: ClassVar[str] = "all"
     cluster: SyncCluster
 
     def __init__(self) -> None:
         super().__init__()
+        has_seed = any("seed" in vars(each) for each in (self, *type(self).__mro__) if each is not ClusterMachine)
+        seeds = None if has_seed else draw_seeds(1)
+        self._parsed_fault_kinds = parse_fault_kinds(self.fault_kinds)
         self._exit_stack = ExitStack()
-        self.cluster = self._exit_stack.enter_context(open_cluster(nodes=self.nodes, seed=self.seed))
+        cluster = drive_cluster(seeds[0] if seeds else self.seed, nodes=self.nodes, event_log=new_example_log())
+        self.cluster = cluster.__enter__()
+        self._exit_stack.push(self._report_run)
+        self._exit_stack.push(cluster)
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        """Close the cluster even if a check in the subclass's ``teardown`` fails."""
+        super().__init_subclass__(**kwargs)
+        if (teardown := vars(cls).get("teardown")) is not None:
+
+            @wraps(teardown)
+            def closing_teardown(self: ClusterMachine) -> None:
+                try:
+                    teardown(self)
+                finally:
+                    self._exit_stack.__exit__(*sys.exc_info())
+
+            cls.teardown = closing_teardown  # type: ignore[method-assign]  # wraps the subclass's own method
 
     def teardown(self) -> None:
-        """Close the cluster. A subclass that overrides this method must call it."""
-        self._exit_stack.close()
+        """Close the cluster. A subclass can override this method to check the final state first."""
+        self._exit_stack.__exit__(*sys.exc_info())  # Hypothesis calls this method in a ``finally`` block.
         super().teardown()
+
+    def _report_run(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        simulation, name = self.cluster._simulation, type(self).__name__
+        if error is None:
+            # A machine that only uses the test's own buckets has no call that a fault could affect.
+            progress = progress_of_examples(name, has_faults=bool(self._parsed_fault_kinds), warns=False)
+            progress.add_run(simulation.event_log)
+        else:
+            explain_example(FailedRun(simulation.seed, (), 0, error, simulation.event_log, simulation.world), name)
 
     def _member_name(self, number: int) -> str:
         return self.cluster.names[number % len(self.cluster.names)]
@@ -73,14 +124,29 @@ class ClusterMachine(RuleBasedStateMachine):
     def time_passes(self, seconds: Seconds) -> None:
         self.cluster.sleep(seconds)
 
+    @initialize(faults=st.tuples(FAULT_NUMBERS, FAULT_NUMBERS, FAULT_NUMBERS))
+    def first_faults(self, faults: tuple[int, ...]) -> None:
+        """Aim faults before any other rule runs, because many programs do their work only once."""
+        for fault in faults:
+            self.fault_at_a_call(fault)
+
+    @rule(fault=FAULT_NUMBERS)
+    def fault_at_a_call(self, fault: int) -> None:
+        """Aim a fault at one of the lines that the programs reach next. The number *fault* selects both; 0 is none."""
+        if fault and self._parsed_fault_kinds:
+            self.cluster._simulation.fault_plan.aim(generate_ordinal_fault(fault, self._parsed_fault_kinds))
+
+    @_needs("crash")
     @rule(number=MEMBER_INDEXES, back_after=SECONDS)
     def a_member_dies(self, number: int, back_after: Seconds) -> None:
         self.cluster.kill(self._member_name(number), back_after=back_after)
 
+    @_needs("pause")
     @rule(number=MEMBER_INDEXES, seconds=SECONDS)
     def a_member_stands_still(self, number: int, seconds: Seconds) -> None:
         self.cluster.pause(self._member_name(number), seconds)
 
+    @_needs("partition", "isolate")
     @rule(number=MEMBER_INDEXES, seconds=SECONDS)
     def a_member_is_cut_off(self, number: int, seconds: Seconds) -> None:
         self.cluster.partition(self._member_name(number), seconds=seconds)

@@ -7,19 +7,24 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Final, ParamSpec, TypeVar
 
 import trio
 
 from huton.backend.simulation_hook import SimulationHook, simulated_process
 from huton.bridge.trio_thread import LoopCall, TrioLoop
+from huton.errors import InvalidRequest
 from huton.eventloop.thread_guard import Closed, ThreadGuard
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current
 
-__all__ = ["CooperativeLock", "SimulatedLoop"]
+__all__ = ["CooperativeLock", "SimulatedLoop", "running_invariant"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+running_invariant: Final = ContextVar("running_invariant", default="")
+"""The name of the invariant that the scheduler is calling. No loop can run meanwhile."""
 
 
 class CooperativeLock:
@@ -114,6 +119,8 @@ class SimulatedLoop(TrioLoop):
             self._schedule(call.abandon)
 
     def _check_process(self) -> None:
+        if name := running_invariant.get():
+            raise InvalidRequest(f"{name} calls huton, but an invariant cannot wait: check stored data in a program")
         if self._owner is not None and simulated_process.get() is not self._owner:
             raise NotSimulated(
                 f"{self._caller.name} uses a node that another simulated process opened ({self._main_thread.name}): "

@@ -283,6 +283,8 @@ class LeaderReplica:
 
     @property
     def data_version(self) -> int:
+        if not any(member.replica for member in self._members):
+            return self._members[0].world.options.data_version  # The request then waits for a restart.
         return self._most_recent_replica().revisions.version
 
     @property

@@ -9,8 +9,8 @@ from __future__ import annotations
 import random
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
 from typing import Any, Final, TypeVar
@@ -19,6 +19,7 @@ import attrs
 
 from huton.backend.simulation_hook import simulated_process
 from huton.base.public import public
+from huton.base.pytest_session import after_test
 from huton.config import Config, DirectoryConfig
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 from huton.raft.types import RecoveredState
@@ -29,6 +30,7 @@ from huton.sim.options import SECOND
 from huton.sim.world import World
 from huton.testing.event_log import ProgramEventLog
 from huton.testing.faults import FaultPlan, make_schedule
+from huton.testing.hidden_errors import HiddenErrors, ProcessErrors, watch_logs
 from huton.testing.requests import SimulatedRequests
 from huton.testing.runtime.cooperative_thread import (
     NEVER,
@@ -140,6 +142,12 @@ class UserProcess:
         self.resources: Final = simulation.cleanup.enter_context(ExitStack())
         self._data_dir: Path | None = None
         self._thread_count = 0
+        self.errors: Final = ProcessErrors(
+            simulation.hidden_errors,
+            program.name,
+            lambda text: simulation.event_log.record(simulation.world.now, "note", program.name, text),
+            is_test=main is not None or program.member is None,
+        )
         self._locals: dict[object, Any] = {}
 
     def _run(self, thread: CooperativeThread) -> None:
@@ -253,7 +261,7 @@ class Simulation:
         *,
         nodes: int,
         faults: Sequence[Fault] = (),
-        fault_window_s: float = 0,
+        fault_window_s: float | None = 0,
         limit: float = 3600,
         event_log: ProgramEventLog | None = None,
     ) -> None:
@@ -265,6 +273,8 @@ class Simulation:
         self.programs: Final[list[UserProgram]] = []
         self.checks: Final[list[Callable[[], None]]] = []
         self.cleanup: Final = ExitStack()
+        self.cleanup.enter_context(watch_logs())
+        self.hidden_errors: Final = HiddenErrors()
         self._time_limit_s = limit
         self._processes: list[UserProcess] = []
         self._dead: list[UserProcess] = []
@@ -315,6 +325,9 @@ class Simulation:
 
         With a *member*, the test can open that member's node.
         """
+        # A fixture ends after its test, which pytest would already have reported as passed.
+        after_test.append(self.hidden_errors.conclude)
+        self.cleanup.callback(after_test.remove, self.hidden_errors.conclude)
         return self._spawn(UserProgram(driver.name, member, "plain", _noop), driver)
 
     def _spawn(self, program: UserProgram, main: CooperativeThread | None = None) -> UserProcess:
@@ -330,6 +343,7 @@ class Simulation:
 
     def _on_member_crash(self, member: SimMember) -> None:
         for process in [process for process in self._processes if process.member is member]:
+            process.errors.on_crash()
             self._mark_dead(process)
 
     def _mark_dead(self, process: UserProcess) -> None:
@@ -390,6 +404,8 @@ class Simulation:
         if thread.done and thread is process.main:
             if process in self._processes:
                 self._mark_dead(process)
+            if thread.error is not None:
+                process.errors.on_crash()
             process.program.ended = not self._restart_if_transient(process.program, thread.error)
         elif thread.error is not None and not _is_transient(thread.error):
             raise thread.error
@@ -425,7 +441,22 @@ class Simulation:
         self.requests.flush()
         self._last_activity_at = self.world.now
         self._wake_at(driver.wake_at)
-        self.run_until(lambda: driver.is_runnable)
+        try:
+            self.run_until(lambda: driver.is_runnable)
+        except BaseException as error:
+            self.hidden_errors.annotate(error)
+            raise
+
+    @contextmanager
+    def checking(self) -> Iterator[None]:
+        """Surround the test. Raise a hidden error if it passes, and add one to its error if it fails."""
+        __tracebackhide__ = True
+        try:
+            yield
+        except BaseException as error:
+            self.hidden_errors.conclude(error)
+            raise
+        self.hidden_errors.conclude(None)
 
     def _is_deadlocked(self) -> bool:
         threads = [thread for process in self._processes for thread in (process.main, *process.threads)]

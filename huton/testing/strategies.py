@@ -11,21 +11,28 @@ Example::
 from __future__ import annotations
 
 from collections.abc import Callable
-from inspect import iscoroutinefunction
+from inspect import isasyncgen, iscoroutine, iscoroutinefunction, isgenerator
 from typing import Any, Final, Literal
 
 import attrs
 from hypothesis import strategies as st
 
 from huton.base.durations import Seconds, to_seconds
+from huton.errors import InvalidRequest
 from huton.sim.fault_kinds import Fault
-from huton.testing.faults import generate_faults, parse_fault_kinds
+from huton.testing.aimed_faults import generate_ordinal_fault
+from huton.testing.faults import generate_faults, number_faults, parse_fault_kinds
 from huton.testing.runtime.stdlib_patches import patch_stdlib
+from huton.testing.search.failure_report import explain_example, new_example_log
+from huton.testing.search.progress import progress_of_examples
 from huton.testing.search.seed_search import SeedSearch
 
 __all__ = ["Run", "runs"]
 
 SEED_COUNT: Final = 1 << 32
+
+ORDINAL_FAULTS: Final = 3
+"""The number of faults that a run aims at lines. About half of them name a line that a short program lacks."""
 
 
 @attrs.frozen(repr=False)
@@ -45,26 +52,31 @@ class Run:
         return f"<seed {self.seed} with {len(self.faults)} faults: {', '.join(fault.do for fault in self.faults)}>"
 
     def __call__(self, function: Callable[..., Any], *args: object) -> None:
-        """Run ``function(cluster, *args)`` against a simulated cluster, and re-raise any failure."""
+        """Run ``function(cluster, *args)`` against a simulated cluster once, and raise any failure with its report."""
 
         async def async_test(cluster: Any) -> None:
             await function(cluster, *args)
 
         def sync_test(cluster: Any) -> None:
-            function(cluster, *args)
+            result = function(cluster, *args)
+            if iscoroutine(result) or isgenerator(result) or isasyncgen(result):
+                raise InvalidRequest(f"{name} has not run: it returned an object of type {type(result).__name__}")
 
+        name, event_log = getattr(function, "__name__", "test"), new_example_log()
         search = attrs.evolve(self.hunt, test=async_test if iscoroutinefunction(function) else sync_test)
         with patch_stdlib():
-            failure = search.run(self.seed, self.faults, self.of)
+            failure = search.run(self.seed, self.faults, self.of, event_log)
         if failure is not None:
+            explain_example(failure, name)
             raise failure.error
+        progress_of_examples(name, has_faults=bool(search.fault_kinds)).add_run(event_log)
 
 
 def runs(
-    *, faults: str = "", lasting: Seconds = 10, nodes: int = 3, loop: Literal["trio", "asyncio"] = "trio"
+    *, faults: str = "", lasting: Seconds | None = None, nodes: int = 3, loop: Literal["trio", "asyncio"] = "trio"
 ) -> st.SearchStrategy[Run]:
     """Return a strategy for runs, which shrinks toward fewer faults. The arguments are as for ``simulate``."""
-    lasting = to_seconds(lasting)
+    lasting = None if lasting is None else to_seconds(lasting)
     kinds = parse_fault_kinds(faults)
     search = SeedSearch(_noop, kinds, lasting, nodes, loop, 600)
 
@@ -72,8 +84,14 @@ def runs(
     def draw_run(draw: st.DrawFn) -> Run:
         seed = draw(st.integers(0, SEED_COUNT - 1))
         drawn = generate_faults(seed, nodes, kinds, lasting)
-        # Hypothesis shrinks toward zero, which drops the fault.
-        kept = tuple([fault for fault in drawn if draw(st.integers(0, 9))])
+        if not drawn:
+            return Run(seed, (), 0, search)
+        aimed = [generate_ordinal_fault(seed * ORDINAL_FAULTS + each, kinds) for each in range(ORDINAL_FAULTS)]
+        drawn = number_faults([*aimed, *drawn])
+        # Hypothesis shrinks each byte toward zero, which drops its fault. With a separate draw for each fault, it would
+        # spend most examples on swapping those draws, instead of trying new seeds.
+        weights = draw(st.binary(min_size=len(drawn), max_size=len(drawn)))
+        kept = tuple([fault for fault, weight in zip(drawn, weights, strict=True) if weight % 3])
         return Run(seed, kept, len(drawn), search)
 
     return draw_run()

@@ -1,6 +1,7 @@
 """Ten common bugs in programs that use a store, each with a corrected version.
 
     python -m tests.testing.mistakes          run both versions of each program with many seeds
+    python -m tests.testing.mistakes given    do so with the default settings of one of WAYS
 
 Each program is called as ``program(node, seen)`` on all members at once, and restarts with its member. It records its
 external side effects in ``seen``. The result is checked at the end, after all faults have been healed.
@@ -11,18 +12,24 @@ from __future__ import annotations
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any, Final, Literal
 from uuid import uuid4
 
 import attrs
 import trio
+from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import precondition, rule, run_state_machine_as_test
 
 import huton
-from huton.testing import Cluster, TestFailed
+from huton.testing import Cluster, TestFailed, simulate
 from huton.testing.faults import parse_fault_kinds
+from huton.testing.machine import ClusterMachine
 from huton.testing.search.seed_search import FailedRun, SeedSearch
+from huton.testing.strategies import runs
 
-__all__ = ["MISTAKES", "Mistake", "find_failure"]
+__all__ = ["MISTAKES", "WAYS", "Mistake", "find_failure", "is_found"]
 
 TRANSIENT_ERRORS: Final = (huton.NoLeader, huton.Overloaded, huton.StorageFull)
 """Errors after which nothing was written, so a retry is safe."""
@@ -369,19 +376,103 @@ MISTAKES: Final = (
 )
 
 
-def find_failure(mistake: Mistake, which: Literal["wrong", "right"], seeds: Sequence[int]) -> FailedRun | None:
-    """Return the first failing run of the program selected by *which*, or None."""
-    program = getattr(mistake, which)
+class WrongResult(TestFailed):
+    """The final state is wrong, as opposed to a timeout or another error."""
 
+
+def as_test(mistake: Mistake, program: Program) -> Callable[[Cluster], Awaitable[None]]:
     async def test(cluster: Cluster) -> None:
         seen: list[Any] = []
         cluster.start(program, seen)
         await cluster.finished(within=300)
         cluster.heal()
         if not await mistake.verdict(cluster, seen):
-            raise TestFailed(mistake.name)
+            raise WrongResult(mistake.name)
 
-    return SeedSearch(test, parse_fault_kinds(mistake.faults), 10, 3, "trio", 600).find_first_failure(seeds)
+    return test
+
+
+def find_failure(mistake: Mistake, which: Literal["wrong", "right"], seeds: Sequence[int]) -> FailedRun | None:
+    """Return the first failing run of the program selected by *which*, or None."""
+    test = as_test(mistake, getattr(mistake, which))
+    return SeedSearch(test, parse_fault_kinds(mistake.faults), None, 3, "trio", 600).find_first_failure(seeds)
+
+
+# ------------------------------------------------------------------ the ways to write a test
+
+
+def with_simulate(mistake: Mistake, program: Program, options: settings) -> None:
+    simulate(faults=mistake.faults)(as_test(mistake, program))()
+
+
+def with_given(mistake: Mistake, program: Program, options: settings) -> None:
+    @options
+    @given(unused=st.integers())
+    @simulate(faults=mistake.faults)
+    async def test(cluster: Cluster, unused: int) -> None:
+        await as_test(mistake, program)(cluster)
+
+    test()
+
+
+def with_runs(mistake: Mistake, program: Program, options: settings) -> None:
+    options(given(run=runs(faults=mistake.faults))(lambda run: run(as_test(mistake, program))))()
+
+
+def with_machine(mistake: Mistake, program: Program, options: settings) -> None:
+    async def verdict(node: huton.Node, names: tuple[str, ...], seen: list[Any]) -> bool:
+        return await mistake.verdict(SimpleNamespace(bucket=node.bucket, names=names), seen)
+
+    class Machine(ClusterMachine):
+        fault_kinds = mistake.faults
+        seen = None
+
+        @precondition(lambda self: self.seen is None)
+        @rule()
+        def start(self) -> None:
+            self.seen = []
+            self.cluster.start(program, self.seen)
+
+        def teardown(self) -> None:
+            if self.seen is not None:
+                self.cluster.finished(within=300)
+                self.cluster.heal()
+                if not self.cluster.start(verdict, self.cluster.names, self.seen, on="n1").wait()["n1"]:
+                    raise WrongResult(mistake.name)
+
+    run_state_machine_as_test(Machine, settings=options)
+
+
+WAYS: Final = {"simulate": with_simulate, "given": with_given, "runs": with_runs, "machine": with_machine}
+
+
+def is_found(way: str, mistake: Mistake, program: Program, **options: Any) -> bool:
+    """Return whether a test of *program* fails. Hypothesis searches as by default, but does not shrink."""
+    defaults = settings(
+        settings.get_profile("default"),
+        deadline=None,
+        database=None,
+        phases=[Phase.generate],
+        report_multiple_bugs=False,
+        suppress_health_check=list(HealthCheck),
+    )
+    try:
+        WAYS[way](mistake, program, settings(defaults, **options))
+    except WrongResult:
+        return True
+    return False
+
+
+def check_way(way: str) -> int:
+    """Like ``main``, for one of ``WAYS``."""
+    wrong = 0
+    for mistake in MISTAKES:
+        found = is_found(way, mistake, mistake.wrong, derandomize=True)
+        false_alarm = is_found(way, mistake, mistake.right)
+        wrong += not found or false_alarm
+        rest = f"corrected version {'FAILS' if false_alarm else 'passes'}"
+        print(f"{way}: {mistake.name}: {'found' if found else 'NOT FOUND'}; {rest}", flush=True)
+    return wrong
 
 
 def main(seeds: int = 200, right: int = 1000) -> int:
@@ -405,4 +496,6 @@ def main(seeds: int = 200, right: int = 1000) -> int:
 
 
 if __name__ == "__main__":
+    if sys.argv[1:] and sys.argv[1] in WAYS:
+        sys.exit(bool(sum(map(check_way, sys.argv[1:]))))
     sys.exit(bool(main(*map(int, sys.argv[1:]))))

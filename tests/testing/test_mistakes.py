@@ -10,7 +10,7 @@ import pytest
 
 from huton.testing import Cluster
 from huton.testing.search.seed_search import SeedSearch
-from tests.testing.mistakes import MISTAKES, Mistake, find_failure
+from tests.testing.mistakes import MISTAKES, Mistake, find_failure, is_found
 
 PAGE = Path(__file__).parents[2] / "docs/guide/testing.md"
 
@@ -21,6 +21,14 @@ def test_buggy_program_fails_and_corrected_program_passes(mistake: Mistake) -> N
     # The first seed is enough, unless the cluster's behaviour for that seed has changed.
     assert find_failure(mistake, "wrong", range(mistake.seed, mistake.seed + 200)) is not None
     assert find_failure(mistake, "right", range(mistake.seed, mistake.seed + 3)) is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("way", ["given", "runs", "machine"])
+def test_hypothesis_finds_a_mistake_that_needs_an_aimed_fault(way: str) -> None:
+    mistake = MISTAKES[0]
+    assert is_found(way, mistake, mistake.wrong, derandomize=True)
+    assert not is_found(way, mistake, mistake.right, derandomize=True, max_examples=3)
 
 
 @pytest.mark.slow

@@ -19,6 +19,7 @@ from huton.backend.blocking import on_discard
 from huton.backend.fencing import fencing_condition
 from huton.backend.interface import Backend, NodeBackend
 from huton.backend.leases.job_ledger import Lease
+from huton.backend.simulation_hook import report_failure_read
 from huton.backend.submit import submit, submit_transaction
 from huton.base.public import public
 from huton.base.text import quote_bytes
@@ -222,6 +223,8 @@ class Queue(Generic[V]):
     async def get(self, job_id: int) -> JobStatus[V] | None:
         """Return the job *job_id* without taking it, or None if it was acknowledged or deleted."""
         job = await self._backend.query(JobQuery(self._options.name, check_job_id(job_id)))
+        if job is not None and job.reason:
+            report_failure_read((self._options.name, job.id))
         return None if job is None else job_status(job, self._options.coder)
 
     async def dead(self, *, after: int = 0, limit: int = 100) -> list[JobStatus[V]]:
@@ -238,6 +241,8 @@ class Queue(Generic[V]):
             )
             page, has_more = await self._backend.query(query)
             jobs += [job_status(job, self._options.coder) for job in page]
+        for job in jobs:
+            report_failure_read((self._options.name, job.id))
         return jobs
 
     async def revive(self, job_id: int) -> bool:

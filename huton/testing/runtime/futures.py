@@ -8,41 +8,23 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 from collections.abc import Generator
-from typing import Any, Protocol
+from typing import Any
 
-from huton.backend.simulation_hook import simulated_process
+from huton.backend.simulation_hook import ErrorWatcher, simulated_process
 
-__all__ = ["ErrorWatcher", "WatchedFuture", "WatchedLoop", "error_watchers"]
-
-
-class ErrorWatcher(Protocol):
-    """Follows the errors that pass through the futures of one process."""
-
-    def on_stored(self, error: BaseException) -> None:
-        """A future holds *error* for whoever asks for its result."""
-
-    def on_received(self, error: BaseException, *, is_raised: bool) -> None:
-        """A future has raised *error* in its caller, or else returned it as a value."""
-
-    def on_dropped(self, error: BaseException) -> None:
-        """No code can receive *error* any more."""
+__all__ = ["WatchedFuture", "WatchedLoop"]
 
 
-def error_watchers() -> list[ErrorWatcher]:
-    """Return a new list. Each simulated process keeps its watchers in ``process.local(error_watchers)``."""
-    return []
-
-
-def _own_watchers() -> list[ErrorWatcher]:
+def _own_watcher() -> ErrorWatcher | None:
     process = simulated_process.get()
-    return [] if process is None else process.local(error_watchers)
+    return None if process is None else process.errors
 
 
 class _Watched:
     """A mixin for the futures of both ``asyncio`` and ``concurrent.futures``."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        self._watchers = _own_watchers()
+        self._watcher = _own_watcher()
         self._is_reported = False
         super().__init__(*args, **kwargs)
 
@@ -57,14 +39,13 @@ class _Watched:
             error = self._base.exception()
         if error is not None and not self._is_reported:
             self._is_reported = True
-            for watcher in self._watchers:
-                watcher.on_stored(error)
+            if self._watcher is not None:
+                self._watcher.on_stored(error)
         return error
 
     def _receive(self, *, is_raised: bool) -> None:
-        if (error := self._report()) is not None:
-            for watcher in self._watchers:
-                watcher.on_received(error, is_raised=is_raised)
+        if (error := self._report()) is not None and self._watcher is not None:
+            self._watcher.on_received(error, is_raised=is_raised)
 
     def set_exception(self, exception: Any) -> None:
         self._base.set_exception(exception)
@@ -114,14 +95,13 @@ class WatchedLoop(asyncio.SelectorEventLoop):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self._watchers = _own_watchers()
+        self._watcher = _own_watcher()
         self.set_task_factory(_create_task)
 
     def create_future(self) -> asyncio.Future[Any]:
         return _AsyncioFuture(loop=self)
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
-        if (error := context.get("exception")) is not None:
-            for watcher in self._watchers:
-                watcher.on_dropped(error)
+        if (error := context.get("exception")) is not None and self._watcher is not None:
+            self._watcher.on_dropped(error)
         super().default_exception_handler(context)

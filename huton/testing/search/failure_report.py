@@ -14,11 +14,13 @@ from huton.sim.explain import Explanation, Recording
 from huton.sim.options import SECOND
 from huton.sim.viewer import page_data, render_page
 from huton.system.terminal import command_with_variable
+from huton.testing.event_log import ProgramEventLog
 from huton.testing.search.rerun import check_reproducible, current_test_id
 from huton.testing.search.seed_search import FailedRun, SeedSearch
 from huton.testing.search.timeline import TimelineRow, build_timeline, select_rows
+from huton.testing.search.under_hypothesis import is_searching
 
-__all__ = ["explain_failure", "format_timeline", "write_failure_page"]
+__all__ = ["explain_example", "explain_failure", "format_timeline", "new_example_log", "write_failure_page"]
 
 TITLE_MAX: Final = 300
 """The maximum length of the title of a failed run's HTML page."""
@@ -67,6 +69,21 @@ def explain_failure(
             "to reproduce: " + command_with_variable(seed_variable, seed_setting, f"python -m pytest '{test_id}'"),
         )
     )
+
+
+def new_example_log() -> ProgramEventLog:
+    """Return the log for a run that only Hypothesis can repeat. It records details if Hypothesis would report it."""
+    return ProgramEventLog(None if is_searching() else Recording())
+
+
+def explain_example(failure: FailedRun, name: str) -> None:
+    """Add the report to the error of *failure*, a run with a ``new_example_log``, unless Hypothesis is searching."""
+    if failure.event_log.recording is not None:
+        rows = build_timeline(failure.event_log, failure.world.now)
+        lines = ["", f"simulated with seed {failure.seed}", *format_timeline(select_rows(rows, ROWS_MAX))]
+        if (page := write_failure_page(failure, rows, name)) is not None:
+            lines.append(f"to see it: {page}")
+        failure.error.add_note("\n".join(lines))
 
 
 def format_timeline(rows: Sequence[TimelineRow]) -> Iterator[str]:

@@ -6,18 +6,22 @@ import sys
 import time
 import warnings
 from collections import Counter
-from collections.abc import Collection
 from contextlib import nullcontext
 from typing import Final
+from weakref import WeakValueDictionary
 
 from huton.base.public import public
-from huton.base.pytest_session import SUMMARY_PROPERTY, running_items
-from huton.testing.event_log import DISTURBANCES
+from huton.base.pytest_session import SUMMARY_PROPERTY, after_test, running_items
+from huton.testing.calls import SourceLine
+from huton.testing.event_log import DISTURBANCES, ProgramEventLog
 
-__all__ = ["IneffectiveFaultsWarning", "SearchProgress"]
+__all__ = ["IneffectiveFaultsWarning", "SearchProgress", "progress_of_examples"]
 
 PROGRESS_INTERVAL_S: Final = 10.0
 """Real seconds between two progress lines."""
+
+LINES_MAX: Final = 20
+"""The summary names at most this many lines that got no fault."""
 
 
 @public("huton.testing")
@@ -30,29 +34,46 @@ class SearchProgress:
 
     Args:
         name: the test's name.
-        total: the number of seeds.
+        total: the number of seeds, or None if Hypothesis decides how many runs there are.
         has_faults: whether the test asked for random faults.
+        warns: whether to warn if they have no effect.
     """
 
-    def __init__(self, name: str, total: int, *, has_faults: bool) -> None:
+    def __init__(self, name: str, total: int | None, *, has_faults: bool, warns: bool = True) -> None:
+        self._warns = warns
         self._name = name
         self._total = total
         self._has_faults = has_faults
         self._runs = 0
         self._disturbed_runs = 0
         self._runs_by_disturbance: Counter[str] = Counter()
+        self._lines: set[SourceLine] = set()
+        self._lines_with_faults: set[SourceLine] = set()
         self._started = self._shown = time.monotonic()
 
-    def add_run(self, disturbances: Collection[str]) -> None:
+    def add_run(self, event_log: ProgramEventLog) -> None:
         """Count a run that passed, and show a progress line if one is due."""
         self._runs += 1
-        self._disturbed_runs += bool(disturbances)
-        self._runs_by_disturbance.update(disturbances)
+        self._disturbed_runs += bool(event_log.disturbances)
+        self._runs_by_disturbance.update(event_log.disturbances)
+        calls = event_log.target_calls()
+        hit = [call for call in calls if call.is_disturbed] + [call for _, call in event_log.fault_targets.values()]
+        self._lines.update(line for call in calls for line in call.stack[-2:])
+        self._lines_with_faults.update(line for call in hit for line in call.stack)
         now = time.monotonic()
-        if now - self._shown >= PROGRESS_INTERVAL_S and self._runs < self._total:
+        if now - self._shown >= PROGRESS_INTERVAL_S and self._runs != self._total:
             self._shown = now
+            if self._total is None:
+                _show(f"{self._name}: {self._runs} runs passed")
+                return
             remaining = (now - self._started) / self._runs * (self._total - self._runs)
             _show(f"{self._name}: {self._runs} of {self._total} seeds passed, about {remaining:.0f} s left")
+
+    def finish_examples(self, error: BaseException | None) -> None:
+        """Call ``finish`` unless the Hypothesis test has ended with an *error*."""
+        after_test.remove(self.finish_examples)
+        if error is None:
+            self.finish()
 
     def finish(self) -> None:
         """Report the statistics after all runs have passed, and warn if the faults had no effect."""
@@ -62,18 +83,37 @@ class SearchProgress:
             summary += f"; faults affected a call in {self._disturbed_runs} ({counts})"
         elif self._has_faults:
             summary += "; no fault affected a call"
+        if missed := sorted(self._lines - self._lines_with_faults):
+            summary += f"; no fault reached {', '.join(map(str, missed[:LINES_MAX]))}"
+            summary += f" and {len(missed) - LINES_MAX} more lines" if len(missed) > LINES_MAX else ""
         if running_items:
             running_items[-1].user_properties.append((SUMMARY_PROPERTY, summary if self._has_faults else ""))
         elif self._has_faults:
             _show(f"{self._name}: {summary}")
-        if self._has_faults and not self._disturbed_runs:
+        if self._has_faults and not self._disturbed_runs and self._warns and self._runs:
             warnings.warn(
                 f"{self._name} passed, but in none of its {self._runs} runs did a call fail, time out, get retried or "
                 "get interrupted, so its error handling is untested. Check that the test waits for its programs, and "
-                "that they call huton within the first `lasting` seconds; or use more seeds or kinds of fault",
+                "that they call huton (within `lasting`, if that is set); or use more seeds or kinds of fault",
                 IneffectiveFaultsWarning,
                 stacklevel=2,
             )
+
+
+_by_name: Final[WeakValueDictionary[str, SearchProgress]] = WeakValueDictionary()
+
+
+def progress_of_examples(name: str, *, has_faults: bool, warns: bool = True) -> SearchProgress:
+    """Return the progress that all examples of the Hypothesis test *name* share.
+
+    Only pytest knows which example was the last, so other test runners show no summary.
+    """
+    progress = _by_name.get(name)
+    if progress is None or progress.finish_examples not in after_test:
+        progress = _by_name[name] = SearchProgress(name, None, has_faults=has_faults, warns=warns)
+        if running_items:
+            after_test.append(progress.finish_examples)
+    return progress
 
 
 def _show(line: str) -> None:

@@ -17,7 +17,7 @@ from huton.testing.aimed_faults import CallSite, find_call_sites
 from huton.testing.call_recorder import record_calls
 from huton.testing.cluster import Cluster, SyncCluster
 from huton.testing.event_log import ProgramEventLog
-from huton.testing.faults import generate_faults
+from huton.testing.faults import WINDOW_DEFAULT_S, generate_faults
 from huton.testing.runtime.loops import LoopKind
 from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.search.progress import SearchProgress
@@ -57,7 +57,7 @@ class SeedSearch:
 
     test: Callable[..., Any]
     fault_kinds: tuple[str, ...]
-    fault_window_s: float
+    fault_window_s: float | None
     nodes: int
     loop: Literal["trio", "asyncio"]
     limit: float
@@ -85,17 +85,17 @@ class SeedSearch:
                 if failure is not None:
                     return failure
                 if progress is not None:
-                    progress.add_run(event_log.disturbances)
+                    progress.add_run(event_log)
         return None
 
     def _find_call_sites(self) -> tuple[CallSite, ...]:
         """Run the test once without faults, to learn where its programs call huton. That run may fail."""
-        if not self.fault_kinds or not self.fault_window_s:
+        if not self.fault_kinds or self.fault_window_s == 0:
             return ()
         event_log = ProgramEventLog()
         # The seed is fixed, so that a run's faults do not depend on the other seeds of the search.
         self.run(0, (), 0, event_log)
-        return find_call_sites(event_log, self.fault_window_s)
+        return find_call_sites(event_log, self.fault_window_s or WINDOW_DEFAULT_S)
 
     def shrink(self, failure: FailedRun) -> FailedRun:
         """Remove as many faults from *failure* as possible within ``SHRINK_BUDGET_S``, and return the resulting run.
@@ -152,7 +152,7 @@ class SeedSearch:
         simulation.start(program)
         error: BaseException | None = None
         try:
-            with record_calls():
+            with record_calls(), simulation.checking():
                 simulation.run_until(lambda: program.ended)
         except KeyboardInterrupt:
             # A program's thread may still be running, so the simulation cannot be closed.

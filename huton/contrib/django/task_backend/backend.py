@@ -22,6 +22,7 @@ from django.utils.json import normalize_json
 import huton
 import huton.aio
 import huton.sync
+from huton.backend.simulation_hook import report_failure_read
 from huton.bridge.guesses import CannotGuess, Guess, Known
 from huton.contrib.django.task_backend.options import CENTURY_S, TaskOptions, parse_task_options
 from huton.contrib.django.task_backend.results import find_task, to_result
@@ -205,7 +206,10 @@ class HutonTaskBackend(BaseTaskBackend):
         call, state = entries
         if call is None or state is None:
             raise TaskResultDoesNotExist(result_id)
-        return to_result(self.alias, str(result_id), Call.decode(call.value), State.decode(state.value))
+        result = to_result(self.alias, str(result_id), Call.decode(call.value), State.decode(state.value))
+        if result.errors:
+            report_failure_read(result.id)
+        return result
 
 
 def _task_at(path: str) -> Task:

@@ -1,0 +1,259 @@
+"""Find the errors that end no program, but must fail a simulated test.
+
+These are assertions that a worker retries or that code only logs, and errors in futures that nobody reads. A retry or a
+reader may still come, so they are judged when the run ends.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+import warnings
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from traceback import extract_tb, format_exception
+from typing import Any, Final
+
+import attrs
+
+from huton.backend.simulation_hook import simulated_process
+from huton.base.public import public
+from huton.errors import HutonError, LeaseLost, LockLost
+from huton.eventloop.thread_guard import Closed
+from huton.testing.calls import is_library_file
+from huton.testing.event_log import FAULT_ERRORS
+from huton.testing.runtime.cooperative_thread import current
+
+__all__ = ["FailedAssertionWarning", "HiddenErrors", "ProcessErrors", "watch_logs"]
+
+EXPECTED_ERRORS: Final = (*FAULT_ERRORS, LockLost, LeaseLost, Closed, TimeoutError)
+"""One fault raises these in several concurrent calls, of which a correct program may receive only the first."""
+
+
+@public("huton.testing")
+class FailedAssertionWarning(UserWarning):
+    """An assertion failed in a simulated job or task, but a retry succeeded or the test read the failure."""
+
+
+@attrs.define(eq=False)
+class _Hidden:
+    """An error that the test has not seen.
+
+    Attributes:
+        error: the error.
+        process: where it happened.
+        place: what has become of it, as the end of a sentence.
+        is_stored: whether it is in a future, where code can still receive it.
+        work: the job or run, and the step, whose try it has ended.
+        parents: the runs that have failed because that run has.
+        excuse: why it only causes a warning.
+    """
+
+    error: BaseException
+    process: ProcessErrors
+    place: str
+    is_stored: bool = False
+    work: tuple[object, str | None] | None = None
+    parents: list[object] = attrs.Factory(list)
+    excuse: str = ""
+
+
+class HiddenErrors:
+    """The hidden errors of one run, in the order in which they happened."""
+
+    def __init__(self) -> None:
+        self.entries: Final[list[_Hidden]] = []
+
+    def find(self, error: BaseException) -> _Hidden | None:
+        return next((entry for entry in reversed(self.entries) if entry.error is error), None)
+
+    def conclude(self, error: BaseException | None) -> None:
+        """Judge the errors after a test has ended with *error*. If it has passed, raise the first, or else warn."""
+        __tracebackhide__ = True
+        if error is not None:
+            self.annotate(error)
+            self.entries.clear()
+        entries, self.entries[:] = list(self.entries), []
+        for entry in entries:
+            if not entry.excuse:
+                entry.error.add_note(f"{entry.process.name} raised this error {entry.place}.")
+                raise entry.error
+        for message, filename, line in dict.fromkeys(map(_warning_for, entries)):
+            warnings.warn_explicit(message, FailedAssertionWarning, filename, line)
+
+    def annotate(self, error: BaseException) -> None:
+        """Add the first hidden error to *error*, which has failed the test and may be its consequence."""
+        self.entries[:] = [entry for entry in self.entries if entry not in map(self.find, _with_causes(error))]
+        if (entry := next((entry for entry in self.entries if not entry.excuse), None)) is not None:
+            traceback = "".join(format_exception(entry.error, limit=-3, chain=False))
+            note = f"Before that, {entry.process.name} raised an error {entry.place}:\n{traceback}"
+            if note not in getattr(error, "__notes__", ()):
+                error.add_note(note)
+
+
+class ProcessErrors:
+    """Receives the reports of one simulated process: as its ``ErrorWatcher``, and from logging.
+
+    Args:
+        note: adds a row to the timeline.
+        is_test: whether the process is the test itself, which may catch and inspect its own assertions.
+    """
+
+    def __init__(self, errors: HiddenErrors, name: str, note: Callable[[str], None], *, is_test: bool) -> None:
+        self.name: Final = name
+        self._errors = errors
+        self._note = note
+        self._is_test = is_test
+
+    def _add(self, error: BaseException, place: str, **details: Any) -> None:
+        if _is_terminating():
+            return
+        if (known := self._errors.find(error)) is not None:
+            if known.work is not None or not (known.is_stored or "work" in details):
+                return
+            self._errors.entries.remove(known)
+        elif _is_assertion(error):
+            self._note("an assertion fails")
+        self._errors.entries.append(_Hidden(error, self, place, **details))
+
+    def on_crash(self) -> None:
+        """Forget the errors that the process could still have received, except assertions."""
+        entries = self._errors.entries
+        entries[:] = [
+            each for each in entries if each.process is not self or not each.is_stored or _is_assertion(each.error)
+        ]
+
+    # ------------------------------------------------------------------ futures
+
+    def on_stored(self, error: BaseException) -> None:
+        for each in _failures_in(error):
+            self._add(each, "in a task or future whose result no code has used", is_stored=True)
+
+    def on_received(self, error: BaseException, *, is_raised: bool) -> None:
+        for each in () if _is_terminating() else _failures_in(error):
+            entry = self._errors.find(each)
+            # ``gather(return_exceptions=True)`` must not hide a program's assertion.
+            if entry is not None and entry.is_stored and (is_raised or self._is_test or not _is_assertion(each)):
+                self._errors.entries.remove(entry)
+
+    def on_dropped(self, error: BaseException) -> None:
+        for each in _failures_in(error):
+            self._add(each, "in a callback or task, and no code has received it")
+
+    # ------------------------------------------------------------------ jobs and tasks
+
+    def on_try(self, work: object, step: str | None, error: BaseException | None) -> None:
+        if error is None:
+            self._excuse(lambda entry: entry.work == (work, step), "a retry succeeded")
+            return
+        for each in _with_causes(error):
+            if _is_assertion(each):
+                place = "in a job or task. No retry succeeded, and the test did not read the failure"
+                self._add(each, place, work=(work, step))
+            elif isinstance(each, HutonError):  # The text of ``TaskFailed`` names the runs that have failed.
+                for entry in self._errors.entries:
+                    if entry.work is not None and f"[{entry.work[0]}]" in str(each):
+                        entry.parents.append(work)
+
+    def on_failure_read(self, work: object) -> None:
+        self._excuse(
+            lambda entry: entry.work is not None and work in (entry.work[0], *entry.parents),
+            "the test read the failure",
+        )
+
+    def _excuse(self, matches: Callable[[_Hidden], bool], excuse: str) -> None:
+        for entry in () if _is_terminating() else filter(matches, self._errors.entries):
+            entry.excuse = entry.excuse or excuse
+
+    # ------------------------------------------------------------------ logging and cleanup code
+
+    def on_log(self, record: logging.LogRecord) -> None:
+        """Note the assertion that *record* contains, or that the calling code is handling."""
+        if record.name == "asyncio":
+            return  # The garbage collector logs the tasks of other runs too. ``on_dropped`` gets those of this one.
+        logged = record.exc_info[1] if record.exc_info else None
+        if record.name == "concurrent.futures" and logged is not None:
+            self.on_dropped(logged)
+        for value in () if self._is_test else (logged, sys.exception(), record.msg, *(record.args or ())):
+            if isinstance(value, BaseException):
+                for each in filter(_is_assertion, _with_causes(value)):
+                    self._add(each, "and only logged it")
+
+    def on_call(self) -> BaseException | None:
+        """Note and return the assertion that the caller of huton is handling, for example while it leaves a lock.
+
+        A crash or an error in the call would replace it. Pass it to ``on_received`` if the call returns.
+        """
+        error = sys.exception()
+        if error is None or self._is_test:
+            return None
+        assertion = next(filter(_is_assertion, _with_causes(error)), None)
+        if assertion is not None:
+            self._add(assertion, "before a fault interrupted its cleanup code", is_stored=True)
+        return assertion
+
+
+@attrs.frozen
+class _RecordFactory:
+    """Creates log records with *create*, and shows them to the calling process. A handler would miss some loggers."""
+
+    create: Callable[..., logging.LogRecord]
+
+    def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
+        record, process = self.create(*args, **kwargs), simulated_process.get()
+        if process is not None and isinstance(process.errors, ProcessErrors):
+            process.errors.on_log(record)
+        return record
+
+
+_log_watchers: Final[list[None]] = []
+
+
+@contextmanager
+def watch_logs() -> Iterator[None]:
+    """Show each simulated process its log records inside the block. Several blocks may end in any order."""
+    if not isinstance(factory := logging.getLogRecordFactory(), _RecordFactory):
+        logging.setLogRecordFactory(_RecordFactory(factory))
+    _log_watchers.append(None)
+    try:
+        yield
+    finally:
+        _log_watchers.pop()
+        if not _log_watchers and isinstance(factory := logging.getLogRecordFactory(), _RecordFactory):
+            logging.setLogRecordFactory(factory.create)
+
+
+def _is_terminating() -> bool:
+    """Return whether the calling thread is unwinding, after a crash or after the end of the run."""
+    return current.thread is not None and current.thread.terminating
+
+
+def _is_assertion(error: BaseException) -> bool:
+    pytest = sys.modules.get("pytest")
+    return isinstance(error, AssertionError) or (pytest is not None and isinstance(error, pytest.fail.Exception))
+
+
+def _with_causes(error: BaseException) -> list[BaseException]:
+    """Return *error*, its causes, and the members of the groups among them."""
+    found = [error]
+    for each in found:
+        linked = [each.__cause__, *(each.exceptions if isinstance(each, BaseExceptionGroup) else ())]
+        found.extend(new for new in linked if new is not None and not any(new is old for old in found))
+    return found
+
+
+def _failures_in(error: BaseException) -> Iterator[BaseException]:
+    """Yield *error* or the members of its group, unless they are cancellations or the results of a fault."""
+    if isinstance(error, BaseExceptionGroup):
+        for each in error.exceptions:
+            yield from _failures_in(each)
+    elif _is_assertion(error) or (isinstance(error, Exception) and not isinstance(error, EXPECTED_ERRORS)):
+        yield error
+
+
+def _warning_for(entry: _Hidden) -> tuple[str, str, int]:
+    """Return the text, file and line of the warning. The text is the same in each run, so pytest shows it once."""
+    frames = extract_tb(entry.error.__traceback__)
+    own = [frame for frame in frames if not is_library_file(frame.filename)] or frames
+    filename, line = (own[-1].filename, own[-1].lineno or 0) if own else ("<unknown>", 0)
+    return f"an assertion failed in a job or task, but {entry.excuse}", filename, line

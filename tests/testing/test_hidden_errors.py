@@ -1,0 +1,218 @@
+"""Errors that end no program still fail a simulated test, and errors that code has handled do not."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext, suppress
+
+import pytest
+
+import huton
+from huton.tasks import StepFailed, TaskFailed, Tasks
+from huton.testing import FailedAssertionWarning, TestFailed, open_cluster
+
+pytestmark = pytest.mark.slow
+
+
+def fail(kind):
+    raise kind("planted")
+
+
+async def afail(kind):
+    fail(kind)
+
+
+def failing(kind=AssertionError):
+    return pytest.raises(kind, match="planted")
+
+
+# ------------------------------------------------------------------ tasks, futures and logs
+
+
+async def forgotten_task(kind):
+    task = asyncio.create_task(afail(kind))
+    await asyncio.sleep(1)
+    task.cancel()  # This keeps asyncio from logging the error.
+
+
+async def forgotten_executor_job(kind):
+    asyncio.get_running_loop().run_in_executor(None, fail, kind)
+    await asyncio.sleep(1)
+
+
+async def loop_callback(kind):
+    asyncio.get_running_loop().call_soon(fail, kind)
+    await asyncio.sleep(1)
+
+
+def forgotten_future(kind):
+    with ThreadPoolExecutor() as pool:
+        pool.submit(fail, kind)
+
+
+def future_callback(kind):
+    with ThreadPoolExecutor() as pool:
+        pool.submit(int).add_done_callback(lambda _: fail(kind))
+
+
+async def gathered(kind):
+    await asyncio.gather(afail(kind), return_exceptions=True)
+
+
+def logged(kind):
+    try:
+        fail(kind)
+    except Exception:
+        logging.getLogger("app").warning("carrying on")
+
+
+def mapped(kind):
+    with ThreadPoolExecutor() as pool, suppress(kind):
+        results = pool.map(fail, [kind, kind])
+        list(results)
+
+
+async def awaited(kind):
+    late = asyncio.create_task(afail(kind))
+    for each in (asyncio.create_task(afail(kind)), asyncio.to_thread(fail, kind), late):
+        with suppress(kind):
+            await each
+
+
+UNRECEIVED = (forgotten_task, forgotten_executor_job, loop_callback, forgotten_future, future_callback)
+
+
+@pytest.mark.parametrize("kind", [AssertionError, KeyError, huton.Overloaded])
+@pytest.mark.parametrize("main", [*UNRECEIVED, gathered, logged, mapped, awaited])
+def test_error_fails_the_test_unless_it_is_handled(main, kind):
+    fails = {AssertionError: main is not awaited, KeyError: main in UNRECEIVED}.get(kind)
+    factory = logging.getLogRecordFactory()
+    with failing(kind) if fails else nullcontext(), open_cluster(nodes=1) as cluster:
+        cluster.start_main(main, kind, loop="asyncio").wait()
+    assert logging.getLogRecordFactory() is factory
+
+
+@pytest.mark.parametrize("kind", [AssertionError, KeyError])
+def test_crash_excuses_an_unreceived_error_but_no_assertion(kind):
+    with failing() if kind is AssertionError else nullcontext(), open_cluster(nodes=1) as cluster:
+        cluster.start_main(forgotten_task, kind, loop="asyncio")
+        cluster.sleep(0.5)
+        cluster.kill("n1")
+
+
+def test_fault_in_cleanup_code_does_not_hide_an_assertion():
+    def program(node):
+        with node.lock("a"):
+            cluster.partition("n1")
+            fail(AssertionError)
+
+    with failing(), open_cluster() as cluster:
+        cluster.start(program, on="n1")
+        cluster.sleep(0.5)
+        cluster.kill("n1")
+
+
+def test_timeout_shows_the_hidden_error_that_came_first():
+    with pytest.raises(TestFailed, match=r"(?s)Before that.*planted"), open_cluster(nodes=1) as cluster:
+        cluster.start_main(forgotten_task, KeyError, loop="asyncio").wait(within=0.5)
+
+
+def generator():
+    yield
+
+
+async def coroutine():
+    pass
+
+
+@pytest.mark.parametrize("check", [coroutine, generator, lambda: coroutine(), lambda: generator()])
+def test_invariant_that_would_not_run_is_refused(check):
+    with open_cluster(nodes=1) as cluster, pytest.raises(huton.InvalidRequest):
+        cluster.always(check)
+        cluster.start_main(time.sleep, 1).wait()
+
+
+def test_invariant_that_reads_the_store_is_refused():
+    with open_cluster(nodes=1) as cluster, pytest.raises(huton.InvalidRequest, match="cannot wait"):
+        cluster.always(lambda: cluster.bucket("a").get("b"))
+        cluster.start_main(time.sleep, 1).wait()
+
+
+# ------------------------------------------------------------------ jobs and tasks
+
+outcomes = pytest.mark.parametrize(
+    ("kind", "failures", "reads", "expected"),
+    [
+        (AssertionError, 9, False, failing),
+        (AssertionError, 9, True, lambda: pytest.warns(FailedAssertionWarning, match="the test read")),
+        (AssertionError, 1, False, lambda: pytest.warns(FailedAssertionWarning, match="a retry succeeded")),
+        (KeyError, 9, False, nullcontext),
+    ],
+)
+
+
+@outcomes
+@pytest.mark.parametrize("loop", ["trio", "asyncio", None])
+def test_assertion_in_a_job(loop, kind, failures, reads, expected):
+    def handle(job):
+        if job.value == b"bad" and job.attempt <= failures:
+            fail(kind)
+
+    def work(node):
+        return node.queue("jobs").work(handle)
+
+    async def awork(node):
+        await work(node)
+
+    with expected(), open_cluster(nodes=1) as cluster:
+        queue = cluster.queue("jobs", tries=2, backoff=(0.1, 0.1))
+        queue.put(b"bad")
+        queue.put(b"good", delay=1)
+        cluster.start(awork if loop else work, loop=loop)
+        cluster.sleep(3)
+        assert not reads or len(queue.dead()) == 1
+
+
+@outcomes
+@pytest.mark.parametrize("place", ["plain", "on_loop", "step", "step_with_tries", "parent"])
+def test_assertion_in_a_task(place, kind, failures, reads, expected):
+    tasks, left, options = Tasks("data"), [kind] * failures, {"tries": 2, "backoff": (0.1, 0.1)}
+
+    def check():
+        if left:
+            fail(left.pop())
+
+    @tasks.task(name="plain", **options)
+    def plain():
+        check()
+
+    @tasks.task(name="on_loop", **options)
+    async def on_loop():
+        await asyncio.gather(asyncio.to_thread(check))
+
+    @tasks.workflow(name="step", **options)
+    def step(context):
+        context.step("check", check)
+
+    @tasks.workflow(name="step_with_tries", **options)
+    def step_with_tries(context):
+        with suppress(() if reads else StepFailed):  # The run succeeds, although the step may not.
+            context.using(**options).step("check", check)
+
+    @tasks.workflow(name="parent", **options)
+    def parent(context):
+        context.result(context.start("child", plain))
+
+    def enqueue():
+        run = tasks.registered[place].enqueue()
+        time.sleep(2)
+        if reads:
+            with failing(TaskFailed):
+                run.result()
+
+    with expected(), open_cluster(nodes=1) as cluster:
+        cluster.start_main(tasks.work)
+        cluster.start_main(enqueue).wait()
