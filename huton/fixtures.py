@@ -22,10 +22,11 @@ from weakref import WeakKeyDictionary
 
 import pytest
 
-from huton.base.pytest_session import SUMMARY_PROPERTY, configs, running_items
+from huton.base.pytest_session import SUMMARY_PROPERTY, after_test, configs, running_items
 
 if TYPE_CHECKING:
     from _pytest.terminal import TerminalReporter
+    from pluggy import Result
 
     from huton.testing import SyncCluster
     from huton.testing.processes import Processes
@@ -94,10 +95,16 @@ def pytest_collection_finish() -> None:
 
 # An old-style wrapper, because every version of pytest must be able to load this plugin.
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Result[None], None]:
+    __tracebackhide__ = True
     running_items.append(item)
     try:
-        yield
+        outcome = yield
+        for conclude in list(after_test):
+            try:
+                conclude(outcome.exception)
+            except (Exception, pytest.fail.Exception) as error:
+                outcome.force_exception(error)
     finally:
         running_items.pop()
 

@@ -301,7 +301,7 @@ class Cluster(BaseCluster[Programs]):
         ``Node.bucket``.
         """
         process, checked = self._process, check_bucket_name(name)
-        coder = None if codec is type is key_type is None else make_coder(codec, type, key_type)
+        coder = None if codec is None and type is None and key_type is None else make_coder(codec, type, key_type)
         if self._loop_kind == "trio":
             bucket = _make_test_bucket(process, process.main, checked)
             return bucket if coder is None else CodedBucket(bucket, coder)
@@ -415,7 +415,7 @@ class SyncCluster(BaseCluster[SyncPrograms]):
         """Like ``Cluster.bucket``, but return a bucket of ``huton.sync``."""
         loop = self._process.loop()
         bucket = sync.Bucket(_make_test_bucket(self._process, loop.thread, check_bucket_name(name)), loop)
-        coder = None if codec is type is key_type is None else make_coder(codec, type, key_type)
+        coder = None if codec is None and type is None and key_type is None else make_coder(codec, type, key_type)
         return bucket if coder is None else sync.CodedBucket(bucket, coder)
 
     def queue(

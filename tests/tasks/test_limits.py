@@ -109,7 +109,8 @@ def test_a_run_keeps_its_slot_through_retries_and_waits(tasks):
     def flow(context, number: int):
         context.sleep("nap", 1 / (number + 1))
         events.append(number)
-        assert number
+        if not number:
+            raise ValueError
 
     start_worker(tasks, concurrency=2)
     flow.enqueue(0)
@@ -255,7 +256,8 @@ def test_a_rate_spaces_the_tries_of_all_workers(tasks, worker, limit):
     @tasks.task(rate=(4, 2), limit=limit, tries=2, backoff=0)
     def call(number: int):
         times.append(time.monotonic())
-        assert number or tasks.current().is_last
+        if not number and not tasks.current().is_last:
+            raise ValueError
         time.sleep(0 if limit else 2)
 
     runs = [call.enqueue(number) for number in range(7)]

@@ -28,7 +28,8 @@ def test_a_task_knows_its_run(tasks):
     def probe():
         seen.append(run := tasks.current())
         tasks.node.transact(lambda each: each.bucket("b").set("k", b""), holding=run.token)
-        assert run.is_last
+        if not run.is_last:
+            raise ValueError
 
     start_worker(tasks)
     (run := probe.using(key="a").enqueue()).result()

@@ -77,6 +77,43 @@ def test_huton_processes_fixture_works_in_another_project(tmp_path: Path) -> Non
     assert "1 passed" in run_project(tmp_path, PROCESSES)
 
 
+VERDICTS = """
+from hypothesis import given, settings, strategies as st
+
+from huton.tasks import Tasks
+from huton.testing import simulate
+
+tasks = Tasks("data")
+
+
+@tasks.task(tries=1)
+def broken():
+    assert False
+
+
+def test_unread_failure(huton_tasks):
+    huton_tasks.start(tasks)
+    broken.enqueue()
+    huton_tasks.sleep(1)
+
+
+@settings(max_examples=2, deadline=None, database=None)
+@given(number=st.integers())
+@simulate(faults="crash", nodes=1)
+def test_examples(cluster, number):
+    cluster.start(lambda node: node.bucket("a").get("b")).wait()
+"""
+
+
+@pytest.mark.real_time
+@pytest.mark.slow
+def test_plugin_fails_a_test_on_a_hidden_error_and_sums_up_the_examples_of_another(tmp_path: Path) -> None:
+    output = run_project(tmp_path, VERDICTS)
+    assert "1 failed, 1 passed" in output
+    assert "the test did not read the failure" in output
+    assert "test_examples: 6 runs passed; faults affected" in output
+
+
 async def add_all(cluster: Cluster, amounts: list[int]) -> None:
     for amount in amounts:
         await cluster.bucket("sums").increment("sum", amount)
