@@ -116,6 +116,8 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         # The contents that a reset has delivered so far. They replace ``_contents`` once they are complete.
         self._incoming: _Contents | None = None
         self._revision = 0
+        # Revisions repeat after a rollback, so ``_revision`` counts only while this number is current.
+        self._rollbacks = 0
         self._was_entered = self._is_stopped = False
         # The error that reads raise; None while the mirror is running.
         self._error: Exception | None = Closed("this mirror is not open yet: enter it with `async with`")
@@ -228,7 +230,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         revision = check_revision(revision)
         await trio.lowlevel.checkpoint()
         self._slots()
-        while self._revision < revision:
+        while self._revision < revision or self._rollbacks != self._backend.held_leases.rollbacks:
             await self._waiters.park()
             self._slots()
 
@@ -280,6 +282,8 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         """
         if batch.reset:
             self._incoming = _Contents()
+            if self._rollbacks != (rollbacks := self._backend.held_leases.rollbacks):
+                self._rollbacks, self._revision = rollbacks, 0
         contents = self._incoming or self._contents
         contents.apply(batch, len(self._prefix))
         if contents.size > self._max_bytes:

@@ -8,6 +8,7 @@ import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,6 +20,7 @@ import huton.sync
 import huton.testing
 from huton.api.mirror import Mirror
 from huton.backend.changes import Batch, Change
+from huton.backend.leases.lock_tasks import HeldLeases
 from tests.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -172,8 +174,10 @@ class ScriptedWatch:
 async def scripted_mirror() -> AsyncIterator[tuple[Mirror[bytes, bytes], ScriptedWatch]]:
     watch: Any = ScriptedWatch()
     watch.sender.send_nowait(Batch(5, (Change("set", b"old", b"1"),), reset=True))
-    async with trio.open_nursery() as nursery, Mirror(watch, b"", 10_000, nursery) as mirror:
-        yield mirror, watch
+    async with trio.open_nursery() as nursery:
+        backend: Any = SimpleNamespace(start_soon=nursery.start_soon, held_leases=HeldLeases())
+        async with Mirror(watch, b"", 10_000, backend) as mirror:
+            yield mirror, watch
 
 
 @pytest.mark.anyio

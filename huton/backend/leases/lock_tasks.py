@@ -51,6 +51,7 @@ class HeldLeases:
         write_behind: the cache writes that must finish before the locks are released.
         is_cache_down: whether memoized functions with ``fail_open`` skip the cache, because the cluster has no quorum.
         revoked: the fencing tokens that this process held before a rollback. The cluster may issue them again.
+        rollbacks: the number of rollbacks that this process has noticed.
     """
 
     def __init__(self) -> None:
@@ -61,6 +62,7 @@ class HeldLeases:
         self.write_behind: Final = WriteBehind()
         self.is_cache_down = False
         self.revoked: Final[set[int]] = set()
+        self.rollbacks = 0
         self._lost_fences: deque[int] = deque(maxlen=LOST_LOCKS_MAX)
         self._leases: dict[LockLease, tuple[trio.CancelScope, trio.Event]] = {}
         self._writes: dict[trio.Event, None] = {}
@@ -90,6 +92,7 @@ class HeldLeases:
 
     def revoke_all(self) -> None:
         """Lose all locks and jobs, because the cluster's data was rolled back. Waiters keep waiting."""
+        self.rollbacks += 1
         self.revoked.update(self._lost_fences)
         for lease, (cancel_scope, _) in tuple(self._leases.items()):
             if lease.fence:
