@@ -124,10 +124,12 @@ class Loan:
     Attributes:
         session: the borrower updates only its ``last_sequence`` and ``used_at``.
         revision: the highest revision that the borrower has seen.
+        position: the ``ClientReply.position`` of its last successful write.
     """
 
     session: ClientSession
     revision: int = 0
+    position: tuple[int, int] | None = None
 
 
 class PendingCalls:
@@ -334,12 +336,18 @@ class PendingCalls:
         if loan is not self._loan:
             return
         self.revision = max(self.revision, loan.revision)
+        self._adopt_position(loan)
         self._loan, session = None, loan.session
         session.acked_below = session.oldest_pending
         if self._session is None and self._session_request is None:
             self._session = session
         elif self._is_resumed:
             self._send(EndSession(session.id))
+
+    def _adopt_position(self, loan: Loan) -> None:
+        position = loan.position
+        if position is not None and (self._position is None or position[0] > self._position[0]):
+            self._position = position
 
     # ------------------------------------------------------------------ connections
 
@@ -362,6 +370,8 @@ class PendingCalls:
         self._session_request = None
         self._outgoing.clear()
         self._is_resumed, self._check_id = False, 0
+        if self._loan is not None:
+            self._adopt_position(self._loan)
         if self._position is None or not has_positions:
             self._resume(now, list(self._requests.values()))
             return
