@@ -46,7 +46,7 @@ from huton.system.signals import without_sigpipe
 if TYPE_CHECKING:
     from huton.backend.remote.backend import RpcBackend
 
-__all__ = ["connect", "make_client_config", "open", "open_node", "open_or_connect", "open_shared_backend"]
+__all__ = ["connect", "make_client_config", "open", "open_node", "open_or_connect"]
 
 log: Final = logging.getLogger("huton.node")
 
@@ -177,7 +177,7 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
             yield Node(simulated)
         return
     if config.shared:
-        async with _without_sigpipe(), open_shared_backend(config) as shared:
+        async with _without_sigpipe(), _open_shared_backend(config) as shared:
             if shared.name != config.name and not (isinstance(config, DirectoryConfig) and config.adopts_name):
                 raise ConfigError(
                     f"name: {config.data_dir} belongs to the node {shared.name!r}, not to {config.name!r}"
@@ -199,7 +199,7 @@ async def _without_sigpipe() -> AsyncIterator[None]:
         yield
 
 
-def open_shared_backend(config: Config) -> AbstractAsyncContextManager[RpcBackend]:
+def _open_shared_backend(config: Config) -> AbstractAsyncContextManager[RpcBackend]:
     """Connect to the shared data directory of *config* for the duration of a block."""
     if _is_read_only(config):
         from huton.backend.remote.read_only import open_read_only

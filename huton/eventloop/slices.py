@@ -8,12 +8,13 @@ not release the GIL, and a computation that hangs silences its node like any oth
 
 from __future__ import annotations
 
+import time  # noqa: TID251  # as below
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 from queue import SimpleQueue
 from threading import Thread  # noqa: TID251  # never runs at the same time as the event loop
-from time import monotonic, thread_time  # noqa: TID251  # decides when a computation pauses, never its result
+from time import thread_time  # noqa: TID251  # decides when a computation pauses, never its result
 from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 
 import trio
@@ -67,8 +68,8 @@ class ThreadPacer:
 
     def check(self) -> None:
         self._on_check()
-        self.deadline = self.deadline or monotonic() + DIRECT_S
-        if monotonic() >= self.deadline:
+        self.deadline = self.deadline or time.monotonic() + DIRECT_S
+        if time.monotonic() >= self.deadline:
             raise Interrupted
 
     def start(self, work: Callable[[], T]) -> _ThreadComputation[T]:
@@ -125,7 +126,7 @@ class _ThreadComputation(Generic[T]):
 
     def _check(self) -> None:
         self._on_check()
-        if monotonic() >= self._deadline or thread_time() >= self._cpu_deadline:
+        if time.monotonic() >= self._deadline or thread_time() >= self._cpu_deadline:
             self._paused.put(None)
             self._wait_for_turn()
 
@@ -134,7 +135,7 @@ class _ThreadComputation(Generic[T]):
             self._resumed.get()
         if self._is_closed:
             raise Interrupted
-        self._deadline, self._cpu_deadline = monotonic() + SLICE_ELAPSED_S, thread_time() + SLICE_S
+        self._deadline, self._cpu_deadline = time.monotonic() + SLICE_ELAPSED_S, thread_time() + SLICE_S
 
 
 def try_directly(work: Callable[[], T]) -> T:

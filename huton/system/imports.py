@@ -18,10 +18,11 @@ from huton.system.signals import block_signals, unblock_signals
 
 __all__ = ["import_late", "import_soon"]
 
-QUIET_S: Final = 1.0
+QUIET_S: Final = 1.3
 """``import_soon`` begins once the program has imported nothing for this long.
 
 Python can fail or deadlock if two threads import one package, and servers fork right after they load an application.
+The value is not round, so that the imports do not coincide with the end of a typical ``sleep``.
 """
 
 WAIT_MAX_S: Final = 30.0

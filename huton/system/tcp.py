@@ -14,6 +14,7 @@ __all__ = [
     "enable_keepalive",
     "gethostname",
     "is_missing_address",
+    "no_sigpipe_flag",
     "receive_nowait",
     "send_nowait",
     "set_user_timeout",
@@ -47,6 +48,11 @@ else:
 
 class _HasOptions(Protocol):
     def setsockopt(self, level: int, option: int, value: int, /) -> None: ...
+
+
+def no_sigpipe_flag(connection: socket.socket) -> int:
+    """Return the flag with which ``send`` raises no SIGPIPE, or 0 if there is none, as with TLS."""
+    return getattr(socket, "MSG_NOSIGNAL", 0) if type(connection) is socket.socket else 0
 
 
 def set_user_timeout(connection: _HasOptions, milliseconds: int) -> None:

@@ -202,7 +202,8 @@ def test_a_bucket_can_be_pickled_before_the_start(path: Path) -> None:
 
 
 FORKS_AND_WRITES_AT_EXIT = """
-import atexit, os, sys, huton.sync
+import atexit, os, sys, warnings, huton.sync
+warnings.filterwarnings("ignore", ".* is multi-threaded")
 bucket = huton.sync.open(sys.argv[1]).bucket("b")
 if not os.fork():
     bucket.set("k", bucket.get("k") + b" child")
@@ -266,6 +267,18 @@ def test_annotations_and_attributes_need_no_earlier_import(unopened: Path) -> No
 
 def test_a_test_runner_does_not_change_the_imports(unopened: Path) -> None:
     assert "trio" not in run_script(f"import unittest{READER}", unopened, has_long_timeouts=False).split()
+
+
+@pytest.mark.slow
+def test_huton_keeps_no_clock_that_was_mocked_during_the_first_write(path: Path) -> None:
+    code = """
+import sys, time, unittest.mock, huton.sync
+with unittest.mock.patch("time.monotonic", wraps=time.monotonic) as fake, huton.sync.open(sys.argv[1]) as node:
+    node.bucket("b").set("k", b"")
+print([name for name, module in list(sys.modules.items()) if any(it is fake for it in vars(module).values())])
+"""
+
+    assert "huton" not in run_script(code, path)
 
 
 DURING_IMPORT = """
