@@ -46,10 +46,10 @@ BUSY_TIMEOUT: Final = re.compile(r"\bpragma\b.*\bbusy_timeout\b", re.IGNORECASE 
 def _connect(real: Callable[..., Any], thread: CooperativeThread, *args: Any, **kwargs: Any) -> Any:
     options = dict(zip(CONNECT_PARAMETERS, args, strict=False), **kwargs)
     factory = options.get("factory", sqlite3.Connection)
-    if options.get("database") in ("", ":memory:") or not isinstance(factory, type):
+    if (database := options.pop("database", "")) in ("", ":memory:") or not isinstance(factory, type):
         return real(*args, **kwargs)
     # The scheduler's thread must be able to roll back, so ``_Session`` checks the thread.
-    connection = real(**{**options, "factory": _mix(_Connection, factory), "check_same_thread": False})
+    connection = real(database, **{**options, "factory": _mix(_Connection, factory), "check_same_thread": False})
     connection._huton = _Session(connection, check_same_thread=options.get("check_same_thread", True))
     return connection
 
