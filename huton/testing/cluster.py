@@ -274,7 +274,7 @@ class Cluster(BaseCluster[Programs]):
     """A simulated cluster for async tests, provided by ``simulate``."""
 
     @overload
-    def bucket(self, name: str | bytes) -> Bucket | aio.Bucket: ...  # type: ignore[overload-overlap]  # no codec
+    def bucket(self, name: str | bytes) -> Bucket | aio.Bucket: ...
 
     @overload
     def bucket(
@@ -392,7 +392,7 @@ class SyncCluster(BaseCluster[SyncPrograms]):
     """A simulated cluster for synchronous tests, provided by ``simulate``, ``open_cluster`` and ``huton_cluster``."""
 
     @overload
-    def bucket(self, name: str | bytes) -> sync.Bucket: ...  # type: ignore[overload-overlap]  # no codec
+    def bucket(self, name: str | bytes) -> sync.Bucket: ...
 
     @overload
     def bucket(

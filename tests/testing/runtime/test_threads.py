@@ -7,6 +7,7 @@ import queue
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import anyio
 import anyio.from_thread
@@ -114,6 +115,27 @@ def test_threads_crash_with_their_member_and_end_with_the_run() -> None:
 
     threads[0].join(DEADLINE_S)
     assert (len(ticks), threads[0].is_alive()) == (3, False)
+
+
+def test_cancelled_task_gets_its_worker_when_the_run_ends() -> None:
+    seen = []
+
+    async def clean_up_stubbornly() -> None:
+        try:
+            await anyio.sleep_forever()
+        finally:
+            job = asyncio.get_running_loop().run_in_executor(None, int)
+            for _ in range(5_000):
+                with suppress(asyncio.CancelledError):
+                    await asyncio.sleep(0)
+                if job.done():
+                    break
+            seen.append(job.done())
+
+    with open_cluster(nodes=1) as cluster:
+        cluster.start_main(clean_up_stubbornly, loop="asyncio")
+        cluster.sleep(1)
+    assert seen == [True]
 
 
 def test_error_in_a_thread_fails_the_test() -> None:
