@@ -30,6 +30,8 @@ def count_later() -> None:
             system.STALL_COOLDOWN_NS, system.STALL_NS, system.INLINE_AVERAGE_NS_MAX = 0, 1 << 60, 1 << 60
         if slices := sys.modules.get("huton.eventloop.slices"):
             slices.DIRECT_S = 1e9
+        if disk := sys.modules.get("huton.node.disk"):  # A slow sample would also measure the free space again.
+            disk.FREE_SPACE_CACHE_NS = 1 << 60
         monitoring = sys.monitoring
         monitoring.use_tool_id(monitoring.PROFILER_ID, "cost")
         monitoring.register_callback(monitoring.PROFILER_ID, monitoring.events.INSTRUCTION, count)
