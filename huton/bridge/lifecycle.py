@@ -64,6 +64,10 @@ class NodeRunner:
         self._stop: trio.Event | None = None
         self._closed: trio.Event | None = None
 
+    @property
+    def is_closed(self) -> bool:
+        return self._closed is not None and self._closed.is_set()
+
     async def open(self) -> Node:
         """Open the node and return it. Raises the errors of ``open_node``."""
         self._stop, self._closed = trio.Event(), trio.Event()
@@ -110,7 +114,8 @@ class NodeRunner:
 
 def enter_loop(config: Config | ClientConfig) -> TrioLoop:
     """Import what the trio thread needs to open *config*, and call ``TrioLoop.enter``."""
-    if simulated_process.get() is None:
+    # The opener reports a *config* of the wrong type.
+    if simulated_process.get() is None and isinstance(config, Config | ClientConfig):
         import_late(*(CLIENT_MODULES if config.shared else EMBEDDED_MODULES))
         if isinstance(config, DirectoryConfig) and config.read_only:
             import_late(*READ_ONLY_MODULES)

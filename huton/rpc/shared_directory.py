@@ -2,6 +2,7 @@
 
     DIR/shared.socket   the socket of the owner: the process that runs the node
     DIR/shared.release  the socket on which a client that has closed asks the owner to exit if no client is left
+    DIR/shared.stopping with restore on start, the socket to which a program connects when it gets SIGTERM
     DIR/shared.handover the socket through which the node moves to other code or settings: see ``huton.rpc.handover``
     DIR/shared.new      locked by a successor, the process that takes over in a handover, while it starts
     DIR/shared.owner    locked while the owner is alive; contains its process id
@@ -53,6 +54,7 @@ __all__ = [
     "LOG_FILE",
     "RELEASE_FILE",
     "SOCKET_FILE",
+    "STOPPING_FILE",
     "Role",
     "SharedDirectory",
     "inspection_socket_location",
@@ -61,6 +63,7 @@ __all__ = [
 
 SOCKET_FILE: Final = "shared.socket"
 RELEASE_FILE: Final = "shared.release"
+STOPPING_FILE: Final = "shared.stopping"
 HANDOVER_FILE: Final = "shared.handover"
 SUCCESSOR_FILE: Final = "shared.new"
 OWNER_FILE: Final = SHARED_MARKER_FILE
