@@ -34,8 +34,6 @@ if TYPE_CHECKING:
 
 __all__ = ["huton_cluster", "huton_processes", "huton_tasks"]
 
-SIMULATION: Final = "_huton_task_simulation"
-
 _task_fixtures: Final[WeakKeyDictionary[object, set[str]]] = WeakKeyDictionary()
 """For each test, the names of ``huton_tasks`` and of the fixtures that depend on it."""
 
@@ -59,20 +57,21 @@ def huton_processes(tmp_path: Path) -> Iterator[Processes]:
 
 
 @pytest.fixture
-def huton_tasks(request: pytest.FixtureRequest, _huton_task_simulation: SimulatedTasks) -> SimulatedTasks:
+def huton_tasks(request: pytest.FixtureRequest) -> Iterator[SimulatedTasks]:
     """Runs the workers of ``huton.tasks`` on a clock that skips backoffs, sleeps, timeouts and schedules."""
-    if hasattr(request.instance, "setUp") or iscoroutinefunction(request.function):
-        pytest.fail("huton_tasks needs a plain pytest function, which may call asyncio.run", pytrace=False)
-    return _huton_task_simulation
-
-
-@pytest.fixture
-def _huton_task_simulation() -> Iterator[SimulatedTasks]:
-    """The value of ``huton_tasks``. It can be set up early, even if a project overrides that fixture."""
     from huton.testing.simulated_tasks import open_tasks
 
+    if hasattr(request.instance, "setUp") or iscoroutinefunction(request.function):
+        pytest.fail("huton_tasks needs a plain pytest function, which may call asyncio.run", pytrace=False)
     with open_tasks() as tasks:
         yield tasks
+
+
+@pytest.fixture(autouse=True)
+def _huton_tasks_first(request: pytest.FixtureRequest) -> None:
+    """Set up ``huton_tasks`` before a fixture starts a ``TestClient``, whose application needs the simulated node."""
+    if "huton_tasks" in request.fixturenames and "starlette.testclient" in sys.modules:
+        request.getfixturevalue("huton_tasks")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -122,9 +121,6 @@ def pytest_fixture_setup(
     """Set up and tear down the fixtures that depend on ``huton_tasks`` inside its simulation."""
     names = _task_fixtures.get(request.node, {"huton_tasks"})
     if names.isdisjoint(fixturedef.argnames):
-        may_start_app = fixturedef.scope == "function" and "starlette.testclient" in sys.modules
-        if may_start_app and fixturedef.argname != SIMULATION and SIMULATION in request.fixturenames:
-            request.getfixturevalue(SIMULATION)  # The application's lifespan needs the simulated node.
         yield
         return
     _task_fixtures[request.node] = names | {fixturedef.argname}
