@@ -450,6 +450,11 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "random-workflows": Check("python -m tests.tasks.random_workflows", nightly=Form(seeds(8), 10)),
     "trials": Check("python -m tests.trials", nightly=Form(str, 10), default="0"),
     "mistakes": Check("python -m tests.testing.mistakes", nightly=Form("", 40)),
+    "hypothesis-mistakes": Check(
+        "python -m tests.testing.mistakes",
+        nightly=Form(lambda number: ("given", "machine")[number % 2], 45),
+        default="simulate given runs machine",
+    ),
     "web-mistakes": Check("python -m tests.testing.web_mistakes", nightly=Form("", 20)),
     "benchmarks": Check("python -m huton.bench", nightly=Form(lambda number: BENCHMARKS[number % len(BENCHMARKS)], 20)),
     "coverage": Check(coverage),

@@ -185,7 +185,8 @@ class FaultPlan:
         self.aimed_faults.stop()
 
     def aim(self, fault: AimedFault) -> None:
-        """Let *fault* start at one of the calls that follow."""
+        """Let *fault* start at one of the calls that follow. It replaces a waiting fault, which could mask it."""
+        self.aimed_faults.stop()
         self.aimed_faults.arm([attrs.evolve(fault, id=f"test {next(self._fault_ids)}")])
 
     def inject_fault(

@@ -124,11 +124,10 @@ class ClusterMachine(RuleBasedStateMachine):
     def time_passes(self, seconds: Seconds) -> None:
         self.cluster.sleep(seconds)
 
-    @initialize(faults=st.tuples(FAULT_NUMBERS, FAULT_NUMBERS, FAULT_NUMBERS))
-    def first_faults(self, faults: tuple[int, ...]) -> None:
-        """Aim faults before any other rule runs, because many programs do their work only once."""
-        for fault in faults:
-            self.fault_at_a_call(fault)
+    @initialize(fault=FAULT_NUMBERS)
+    def first_fault(self, fault: int) -> None:
+        """Aim a fault before any other rule runs, because many programs do their work only once."""
+        self.fault_at_a_call(fault)
 
     @rule(fault=FAULT_NUMBERS)
     def fault_at_a_call(self, fault: int) -> None:

@@ -400,6 +400,8 @@ def find_failure(mistake: Mistake, which: Literal["wrong", "right"], seeds: Sequ
 
 # ------------------------------------------------------------------ the ways to write a test
 
+BUCKETS: Final = ("account", "accounts", "counter", "jobs", "notes", "prices", "seats", "sent")
+
 
 def with_simulate(mistake: Mistake, program: Program, options: settings) -> None:
     simulate(faults=mistake.faults)(as_test(mistake, program))()
@@ -420,25 +422,27 @@ def with_runs(mistake: Mistake, program: Program, options: settings) -> None:
 
 
 def with_machine(mistake: Mistake, program: Program, options: settings) -> None:
-    async def verdict(node: huton.Node, names: tuple[str, ...], seen: list[Any]) -> bool:
-        return await mistake.verdict(SimpleNamespace(bucket=node.bucket, names=names), seen)
+    async def check_and_reset(node: huton.Node, names: tuple[str, ...], seen: list[Any]) -> bool:
+        is_right = await retry(mistake.verdict, SimpleNamespace(bucket=node.bucket, names=names), seen)
+        for bucket in map(node.bucket, BUCKETS):
+            if keys := [entry.key for entry in await retry(bucket.scan)]:
+                await retry(bucket.delete, *keys)
+        return is_right
 
     class Machine(ClusterMachine):
         fault_kinds = mistake.faults
-        seen = None
+        rounds = 0
 
-        @precondition(lambda self: self.seen is None)
+        @precondition(lambda self: self.rounds < 6)
         @rule()
-        def start(self) -> None:
-            self.seen = []
-            self.cluster.start(program, self.seen)
-
-        def teardown(self) -> None:
-            if self.seen is not None:
-                self.cluster.finished(within=300)
-                self.cluster.heal()
-                if not self.cluster.start(verdict, self.cluster.names, self.seen, on="n1").wait()["n1"]:
-                    raise WrongResult(mistake.name)
+        def run_programs(self) -> None:
+            self.rounds += 1
+            seen: list[Any] = []
+            self.cluster.start(program, seen).wait(within=300)
+            self.cluster.heal()
+            self.cluster.sleep(2)  # A write with an unknown outcome must not arrive in the next round.
+            if not self.cluster.start(check_and_reset, self.cluster.names, seen, on="n1").wait()["n1"]:
+                raise WrongResult(mistake.name)
 
     run_state_machine_as_test(Machine, settings=options)
 

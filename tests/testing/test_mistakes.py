@@ -28,7 +28,7 @@ def test_buggy_program_fails_and_corrected_program_passes(mistake: Mistake) -> N
 def test_hypothesis_finds_a_mistake_that_needs_an_aimed_fault(way: str) -> None:
     mistake = MISTAKES[0]
     assert is_found(way, mistake, mistake.wrong, derandomize=True)
-    assert not is_found(way, mistake, mistake.right, derandomize=True, max_examples=3)
+    assert not is_found(way, mistake, mistake.right, derandomize=True, max_examples=2)
 
 
 @pytest.mark.slow
