@@ -160,7 +160,8 @@ class Sums(ClusterMachine):
 @pytest.mark.slow
 def test_cluster_machine_shrinks_failing_steps() -> None:
     few = settings(
-        max_examples=20,
+        max_examples=200,
+        report_multiple_bugs=False,
         stateful_step_count=5,
         database=None,
         derandomize=True,

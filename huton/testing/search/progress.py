@@ -20,6 +20,9 @@ __all__ = ["IneffectiveFaultsWarning", "SearchProgress", "progress_of_examples"]
 PROGRESS_INTERVAL_S: Final = 10.0
 """Real seconds between two progress lines."""
 
+EXAMPLE_RUNS_MIN: Final = 50
+"""A Hypothesis test with fewer runs does not warn, because its faults may have missed all calls by chance."""
+
 LINES_MAX: Final = 20
 """The summary names at most this many lines that got no fault."""
 
@@ -90,7 +93,8 @@ class SearchProgress:
             running_items[-1].user_properties.append((SUMMARY_PROPERTY, summary if self._has_faults else ""))
         elif self._has_faults:
             _show(f"{self._name}: {summary}")
-        if self._has_faults and not self._disturbed_runs and self._warns and self._runs:
+        is_significant = self._total is not None or self._runs >= EXAMPLE_RUNS_MIN
+        if self._has_faults and not self._disturbed_runs and self._warns and is_significant:
             warnings.warn(
                 f"{self._name} passed, but in none of its {self._runs} runs did a call fail, time out, get retried or "
                 "get interrupted, so its error handling is untested. Check that the test waits for its programs, and "

@@ -18,7 +18,13 @@ from huton.testing.strategies import runs
 
 pytestmark = pytest.mark.slow
 
-FIXED = settings(database=None, derandomize=True, deadline=None, phases=[Phase.explicit, Phase.generate, Phase.shrink])
+FIXED = settings(
+    report_multiple_bugs=False,
+    database=None,
+    derandomize=True,
+    deadline=None,
+    phases=[Phase.explicit, Phase.generate, Phase.shrink],
+)
 
 
 def charge(node, delay, reads_first):
@@ -98,7 +104,7 @@ def with_runs(run):
 
 
 def with_machine():
-    run_state_machine_as_test(Charges, settings=settings(FIXED, stateful_step_count=4))
+    run_state_machine_as_test(Charges, settings=settings(FIXED, max_examples=1_000, stateful_step_count=4))
 
 
 @pytest.mark.parametrize("test", [with_given, with_runs, with_machine])
