@@ -87,6 +87,12 @@ class InProcessBackend(ReplicaBackend, ABC):
         return 0 if driver is None else driver.replica.sessions.housekeeping_commands
 
     @property
+    def is_disputed(self) -> bool:
+        """Whether this member's state differs from another member's, and no majority confirms it."""
+        driver = self._core.driver
+        return driver is not None and driver.replica.comparison.is_disputed
+
+    @property
     def address(self) -> Address:
         return parse_address(self._core.me.address)
 
