@@ -24,6 +24,8 @@ from huton.api.node import Node
 from huton.backend.local import LocalBackend
 from huton.backend.monitoring.status import MemberReport
 from huton.backend.monitoring.status_builder import build_member_reports
+from huton.backend.remote.handlers import serve_inspection_socket
+from huton.backend.remote.read_only import READERS_SUFFIX
 from huton.backend.server_context import ServerContext
 from huton.base.settings_table import SETTINGS
 from huton.cli.client.closed_directory import READ_ONLY, SOCKET_SUFFIX, WRITABLE
@@ -150,7 +152,7 @@ class _Backend(LocalBackend):
 
 
 class _Server:
-    """Serves HTTP to all commands that use the directory."""
+    """Serves HTTP to all commands that use the directory, and RPC to read-only programs, which do not keep it open."""
 
     def __init__(self, backend: LocalBackend, path: Path, loan: int) -> None:
         self._backend, self._path, self._loan = backend, path, loan
@@ -182,6 +184,8 @@ class _Server:
                 with trio.move_on_after(READY_TIMEOUT_S):
                     await self._backend.wait_ready()
                 self._idle_since = trio.current_time()
+                if not self._is_read_only:  # Programs must not get the stale data of a stopped member.
+                    self._backend.core.start_soon(serve_inspection_socket, self._backend, context.admin, READERS_SUFFIX)
                 _report("")
                 while True:
                     requests.start_soon(self._serve, context, stream_from_socket(await accept_with_retry(listening)))

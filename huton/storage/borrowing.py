@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from huton.errors import StorageError
+from huton.errors import DirectoryLocked, StorageError
 from huton.storage.markers import FORMAT_FILE
 from huton.system.locks import lock_path, open_lock, try_lock, unlock
 
@@ -44,13 +44,16 @@ def borrow(path: Path) -> int | None:
     """Mark the data directory *path* as borrowed until the returned descriptor is closed. Return None if it is in use.
 
     Raises:
+        DirectoryLocked: a read-only program does not return the directory.
         OSError: a disk or permission error.
     """
     loan = open_lock(path, LOG_DIRECTORY)
     is_locked = try_lock(loan)
     if not is_locked and not _is_locked(path, LOG_DIRECTORY, shared=True):
         with _requesting(path):  # Read-only programs have the directory. Another command may get it first.
-            _wait_until(lambda: not _has_readers(path))
+            if not _wait_until(lambda: not _has_readers(path)):
+                os.close(loan)
+                raise _held_by_reader(path)
             is_locked = try_lock(loan)
     if is_locked and not is_wanted(path) and not _is_locked(path, "", shared=True):
         return loan
@@ -75,6 +78,13 @@ def _has_readers(path: Path) -> bool:
     return _is_locked(path, LOG_DIRECTORY, shared=False) and not _is_locked(path, LOG_DIRECTORY, shared=True)
 
 
+def _held_by_reader(path: Path) -> DirectoryLocked:
+    return DirectoryLocked(
+        f"{path} is open with read_only=True in a program that does not respond, as after Ctrl-Z or in a debugger: "
+        "resume or end that program"
+    )
+
+
 def adopt_loan(path: Path) -> None:
     """Declare that this process holds the descriptor from ``borrow``, so that it never waits for itself."""
     _borrowed_here.add(path)
@@ -95,13 +105,18 @@ def is_wanted(path: Path) -> bool:
 
 
 def lock_directory(path: Path, fd: int) -> bool:
-    """Try to lock the data directory *path*, which is open as *fd*. Wait only if it is borrowed."""
+    """Try to lock the data directory *path*, which is open as *fd*. Wait only if it is borrowed.
+
+    Raises:
+        DirectoryLocked: a read-only program does not return the directory.
+    """
     if try_lock(fd):
         return True
     if path in _borrowed_here or not (path / FORMAT_FILE).exists():
         return False
     with _requesting(path):
-        _wait_until(lambda: not _is_locked(path, LOG_DIRECTORY, shared=False))
+        if not _wait_until(lambda: not _is_locked(path, LOG_DIRECTORY, shared=False)) and _has_readers(path):
+            raise _held_by_reader(path)
         return try_lock(fd)
 
 
@@ -117,10 +132,13 @@ def _requesting(path: Path) -> Iterator[None]:
         os.close(request)
 
 
-def _wait_until(condition: Callable[[], bool]) -> None:
+def _wait_until(condition: Callable[[], bool]) -> bool:
     deadline = time.monotonic() + RETURN_TIMEOUT_S
-    while not condition() and time.monotonic() < deadline:
+    while not condition():
+        if time.monotonic() >= deadline:
+            return False
         time.sleep(POLL_INTERVAL_S)
+    return True
 
 
 def _is_locked(path: Path, name: str, *, shared: bool) -> bool:

@@ -17,7 +17,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple, cast
 
@@ -100,7 +100,11 @@ class LmdbEnvironment:
             self.lmdb.close()
             raise
         self._growing: GrowingMap | None = None
+        self._lock_fd: int | None = None
         if is_read_only:
+            # The lmdb package recognizes an open environment by this file's inode, so no new file may reuse that.
+            with suppress(OSError):
+                self._lock_fd = files.open_file(path / "lock.mdb", os.O_RDONLY)
             self._growing = ReadOnlyMap(self.lmdb, file, self._map_bytes_max)
             self.lmdb = cast("lmdb.Environment", self._growing)
         elif map_bytes < self._map_bytes_max or MAP_EXTENDS_FILE:
@@ -132,6 +136,8 @@ class LmdbEnvironment:
         if self.is_open:
             self.is_open = False
             os.close(self._fd)
+            if self._lock_fd is not None:
+                os.close(self._lock_fd)
 
     def pages(self, transaction: lmdb.Transaction[bytes]) -> PageFile | None:
         """Return the raw pages of the read *transaction*, or None if two later commits have replaced its meta page."""

@@ -11,12 +11,15 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 import trio
 
 import huton
+from huton.cli.client.closed_directory import DirectoryClient
+from huton.storage.borrowing import borrow, borrow_for_reading
+from huton.storage.directory import DataDirectory
 from tests.node.cluster import local_cluster
 from tests.support.closed_directories import write_and_close
 from tests.support.command import huton as run_huton
@@ -165,8 +168,39 @@ def test_an_unusable_directory_or_setting_is_refused(data):
 
 
 @pytest.mark.slow
-def test_a_node_that_is_not_shared_keeps_readers_out(data):
-    with writer(data, shared=False), pytest.raises(huton.DirectoryLocked, match="shared=True"):
+def test_readers_use_a_node_that_is_not_shared(data):
+    with reader(data) as early:
+        with writer(data, shared=False) as node, reader(data) as late:
+            node.bucket("b").set("tea", b"6")
+            assert early.bucket("b").get("tea") == late.bucket("b").get("tea") == b"6"
+            with pytest.raises(huton.ReadOnly):
+                late.bucket("b").delete("tea")
+        assert early.bucket("b").get("tea") == b"6"
+
+
+@pytest.mark.slow
+def test_readers_use_the_node_of_a_running_command(data):
+    with (
+        closing(DirectoryClient(data, timeout=DEADLINE_S)) as command,
+        command.open_http_socket(),
+        reader(data) as node,
+    ):
+        assert dict(node.bucket("b").items()) == {b"cake": b"3", b"tea": b"5"}
+        assert borrow_for_reading(data) is None
+
+
+def test_a_reader_that_does_not_respond_is_named_as_the_cause(data, monkeypatch):
+    monkeypatch.setattr("huton.storage.borrowing.RETURN_TIMEOUT_S", 0)
+    with ExitStack() as stack:
+        stack.callback(os.close, borrow_for_reading(data))
+        stack.enter_context(closing(DataDirectory(data, lambda: None, is_read_only=True)))
+        for take in (lambda: DataDirectory(data, lambda: None), lambda: borrow(data)):
+            with pytest.raises(huton.DirectoryLocked, match="resume or end"):
+                take()
+
+
+def test_an_unreachable_node_keeps_readers_out(data):
+    with closing(DataDirectory(data, lambda: None)), pytest.raises(huton.DirectoryLocked, match="shared=True"):
         huton.sync.open(data, read_only=True, request_timeout=0.1)
 
 
@@ -244,3 +278,14 @@ def test_a_read_only_mount_allows_reads_but_no_writes(data):
         assert "ReadOnly: this program has no write access" in output
         assert "no write access" in run("-m", "huton", "set", "tea", "9", "--bucket", "b", "--data-dir", data)
         assert node.bucket("b").get("tea") == b"5"
+
+
+@pytest.mark.slow
+def test_a_deleted_directory_does_not_keep_a_new_one_from_opening(data, original):
+    """The new files may get the inode numbers of the deleted ones."""
+    for number in range(5):
+        with reader(data):
+            shutil.rmtree(data)
+            data = shutil.copytree(original, data.with_name(str(number)))
+            with reader(data) as node:
+                assert node.bucket("b").count() == 2

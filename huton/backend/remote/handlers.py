@@ -382,7 +382,7 @@ log: Final = logging.getLogger("huton.node")
 _error_log: Final = ErrorLog(log)
 
 INSPECTION_CONNECTIONS_MAX: Final = 64
-"""The maximum number of concurrent connections to a node's inspection socket."""
+"""The maximum number of connections to a node's inspection socket, unless the limit for remote clients is higher."""
 
 READ_ONLY_METHODS: Final = ("report",)
 """The async node methods that change nothing, and whose results any client may see."""
@@ -470,8 +470,8 @@ def _build_welcome(core: NodeCore, admin: NodeAdmin) -> ClientWelcome:
     )
 
 
-async def serve_inspection_socket(backend: LocalBackend, admin: NodeAdmin) -> None:
-    """Serve the Unix socket that local tools use to inspect this node. Its path is derived from the data directory."""
+async def serve_inspection_socket(backend: LocalBackend, admin: NodeAdmin, suffix: str = "") -> None:
+    """Serve the Unix socket of local tools and readers. Its path is derived from the data directory and *suffix*."""
     try:
         directory, name = inspection_socket_location(backend.core.config.data_dir)
     except (OSError, HutonError) as error:
@@ -479,7 +479,9 @@ async def serve_inspection_socket(backend: LocalBackend, admin: NodeAdmin) -> No
             "cannot open the inspection socket; tools cannot inspect this node through its data directory: %s", error
         )
     else:
-        await serve_unix_socket(backend, admin, directory, name, INSPECTION_CONNECTIONS_MAX)
+        await serve_unix_socket(
+            backend, admin, directory, name + suffix, max(INSPECTION_CONNECTIONS_MAX, rpc_clients_max())
+        )
 
 
 async def serve_local_client(

@@ -26,12 +26,15 @@ from huton.node.system import stream_from_socket, system_clock
 from huton.rpc.blocking_client import BlockingClient
 from huton.rpc.client import SharedNodeClient
 from huton.rpc.mapped_reader import MappedReader
-from huton.rpc.shared_directory import SharedDirectory
+from huton.rpc.shared_directory import SharedDirectory, inspection_socket_location
 from huton.storage.borrowing import borrow_for_reading
 from huton.storage.markers import IDENTIFYING_FILE, DirectoryIdentity
 from huton.system.forks import register_at_fork
 
-__all__ = ["open_read_only"]
+__all__ = ["READERS_SUFFIX", "open_read_only"]
+
+READERS_SUFFIX: Final = "-readers"
+"""Distinguishes the socket on which the node of a ``huton`` command serves readers from the inspection socket."""
 
 CONNECT_RETRY_S: Final = 0.02
 
@@ -81,7 +84,9 @@ async def open_read_only(config: Config, make_admin: Callable[[LocalBackend], No
                     raise copy(ended.error)
                 if (loan := borrow_for_reading(directory.path)) is not None:
                     database.server = FileServer(config, loan, make_admin)
-            return None if database.server is None else database.server.connect()
+            if database.server is not None:
+                return database.server.connect()
+        return _connect_unshared(directory)
 
     async def dial() -> trio.abc.Stream:
         waited_s = 0.0
@@ -89,8 +94,8 @@ async def open_read_only(config: Config, make_admin: Callable[[LocalBackend], No
             waited_s += 0 if database.is_served else CONNECT_RETRY_S
             if waited_s >= config.request_timeout:
                 raise DirectoryLocked(
-                    f"{directory.path} is open in a node that this program cannot reach: that node must run with "
-                    "shared=True, and this user needs access to its socket"
+                    f"{directory.path} is open in a node that this program cannot reach: run both as the same user "
+                    "with the same TMPDIR, or use shared=True and give this user access to the node's socket"
                 )
             await trio.sleep(CONNECT_RETRY_S)
         return stream_from_socket(trio.socket.from_stdlib_socket(connection))
@@ -105,6 +110,15 @@ async def open_read_only(config: Config, make_admin: Callable[[LocalBackend], No
             identity.remember(keep_open=True)
             async with run_backend(client, blocking_client, reader) as backend:
                 yield backend
+
+
+def _connect_unshared(directory: SharedDirectory) -> socket | None:
+    """Connect to a node that this user runs with ``shared=False``, or through a ``huton`` command."""
+    try:
+        sockets, name = inspection_socket_location(directory.path)
+        return sockets.connect(name) or sockets.connect(name + READERS_SUFFIX)
+    except (OSError, StorageError):
+        return None
 
 
 @asynccontextmanager
