@@ -173,13 +173,18 @@ def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> AsyncNod
     process and changes no file, and writes raise ``ReadOnly``. So do the writes of any program that lacks write access
     to the directory.
 
+    If ``restore`` equals ``backup_url`` or ``backup_dir``, closing raises ``StorageError`` if the final backup fails.
+    ``huton.sync`` and ``huton.aio`` then also back up on SIGTERM, before they call the program's own handler. To leave
+    that signal alone, pass ``handle_sigterm=False``.
+
     If the directory is deleted, moved or replaced while it is open, the node stops, and calls raise ``StorageError``. A
     write in flight raises ``OutcomeUnknown``, and reads can return the old data for up to a second. Call
     ``open`` again to use what is at the path now. huton does not notice files that are overwritten in place.
 
     Args:
         path: the data directory.
-        settings: ``read_only``, and any other attributes of ``Config``. ``shared=False`` runs the node in this process.
+        settings: ``read_only``, ``handle_sigterm``, and any other attributes of ``Config``. ``shared=False`` runs the
+            node in this process.
 
     Raises:
         ConfigError: a setting is invalid; or the directory contains other files but no database; or its node has

@@ -548,9 +548,10 @@ WRITER_SETTINGS: Final = (
 
 
 class Settings(TypedDict, total=False):
-    """The keyword arguments of ``open``. Except for ``read_only``, each has the same meaning as in ``Config``."""
+    """The keyword arguments of ``open``. Except for the first two, each has the same meaning as in ``Config``."""
 
     read_only: bool
+    handle_sigterm: bool
     name: str | None
     bind: str | Address | None
     advertise: str | Address | None
@@ -605,11 +606,12 @@ class DirectoryConfig(Config):
 
     Attributes:
         given: the names of the settings that the caller passed.
-        read_only: see ``open``.
+        read_only, handle_sigterm: see ``open``.
     """
 
     given: tuple[str, ...] = attrs.field(converter=tuple[str, ...])
     read_only: bool = False
+    handle_sigterm: bool = True
 
     @property
     def listens(self) -> bool:
@@ -656,10 +658,11 @@ def make_directory_config(path: str | os.PathLike[str], settings: Mapping[str, o
     # Any: ``Config`` checks the types.
     given: dict[str, Any] = {setting: value for setting, value in settings.items() if value is not None}
     defaults: dict[str, Any] = {"name": DEFAULT_NAME, "bind": NO_ADDRESS, "shared": True}
-    defaults["read_only"] = read_only = given.pop("read_only", False)
-    if not isinstance(read_only, bool):
-        raise ConfigError(f"read_only: expected True or False, got {type(read_only).__name__}")
-    if read_only:
+    for setting, default in (("read_only", False), ("handle_sigterm", True)):
+        defaults[setting] = flag = given.pop(setting, default)
+        if not isinstance(flag, bool):
+            raise ConfigError(f"{setting}: expected True or False, got {type(flag).__name__}")
+    if defaults["read_only"]:
         given.pop("shared", None)
         if refused := [setting for setting in WRITER_SETTINGS if given.get(setting)]:
             raise ConfigError(f"{refused[0]}, read_only: a read-only program starts no node: set only one of them")
@@ -678,6 +681,13 @@ def make_directory_config(path: str | os.PathLike[str], settings: Mapping[str, o
         if getattr(config, setting) and not config.listens:
             raise ConfigError(f"{setting}: a node needs a port to be a member of a larger cluster: pass bind= too")
     return config
+
+
+def restores_on_start(config: Config) -> bool:
+    """Return whether the node restores the latest state of its own backups, so that its disk may not outlast it."""
+    if isinstance(config.restore, str):
+        return config.backup_url is not None and parse_object_url(config.restore) == parse_object_url(config.backup_url)
+    return config.restore is not None and config.restore.absolute() == config.backup_dir
 
 
 def check_secret(setting: str, secret: str | None) -> None:

@@ -25,7 +25,7 @@ from huton.errors import ConfigError, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.node.adoption import check_cluster_id, check_stored_cluster, open_storage
-from huton.node.backups.restore import check_restore, read_origin, save_origin
+from huton.node.backups.restore import check_restore, read_origin
 from huton.node.core import NodeCore
 from huton.node.credentials_file import CredentialsFile, warn_if_clients_can_join
 from huton.node.driver import wait_for_tick
@@ -87,10 +87,15 @@ async def open_embedded(
 
                 download = await fetch_restore(config, env, storage, restore_time_ms)
             elif isinstance(config.restore, Path) and storage.cluster_info is None:
-                await env.offload.run_sync(partial(save_origin, config.data_dir, config.restore))
+                from huton.node.backups.restore_source import record_file_origin
+
+                await record_file_origin(config.data_dir, config.restore, env)
+            origin = None
+            if config.restore or config.backup_dir or config.backup_url:
+                origin = await env.offload.run_sync(partial(read_origin, config.data_dir))
             is_fetched = download is not None or (must_fetch and isinstance(config.restore, Path))
             core_config = attrs.evolve(config, restore=download) if is_fetched else config
-            core = NodeCore(core_config, env, storage, address, keys)
+            core = NodeCore(core_config, env, storage, address, keys, origin=origin)
             core.credentials = None if credentials_file is None else credentials_file.credentials
             backend = LocalBackend(core)
             allow_pickling(backend, config)
@@ -104,9 +109,7 @@ async def open_embedded(
             if config.backup_dir or config.backup_url:
                 from huton.backend.node_backups import NodeBackups
 
-                backups = NodeBackups(
-                    backend, config, await env.offload.run_sync(partial(read_origin, config.data_dir))
-                )
+                backups = NodeBackups(backend, config, origin)
             prepare(core)
             async with backend.run(wrap_tls(core.tls, listeners), None if backups is None else backups.finish):
                 if is_on_disk:

@@ -34,7 +34,7 @@ from huton.config import (
     make_directory_config,
     parse_addresses,
 )
-from huton.errors import ConfigError, RequestError
+from huton.errors import ConfigError, RequestError, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.thread_guard import check_trio
 from huton.kv.limits import describe_value, to_builtin
@@ -45,6 +45,7 @@ from huton.system.signals import without_sigpipe
 
 if TYPE_CHECKING:
     from huton.backend.remote.backend import RpcBackend
+    from huton.node.core import NodeCore
 
 __all__ = ["connect", "make_client_config", "open", "open_node", "open_or_connect"]
 
@@ -85,13 +86,18 @@ async def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> As
     process and changes no file, and writes raise ``ReadOnly``. So do the writes of any program that lacks write access
     to the directory.
 
+    If ``restore`` equals ``backup_url`` or ``backup_dir``, closing raises ``StorageError`` if the final backup fails.
+    ``huton.sync`` and ``huton.aio`` then also back up on SIGTERM, before they call the program's own handler. To leave
+    that signal alone, pass ``handle_sigterm=False``.
+
     If the directory is deleted, moved or replaced while it is open, the node stops, and calls raise ``StorageError``. A
     write in flight raises ``OutcomeUnknown``, and reads can return the old data for up to a second. Call
     ``open`` again to use what is at the path now. huton does not notice files that are overwritten in place.
 
     Args:
         path: the data directory.
-        settings: ``read_only``, and any other attributes of ``Config``. ``shared=False`` runs the node in this process.
+        settings: ``read_only``, ``handle_sigterm``, and any other attributes of ``Config``. ``shared=False`` runs the
+            node in this process.
 
     Raises:
         ConfigError: a setting is invalid; or the directory contains other files but no database; or its node has
@@ -189,8 +195,13 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
         return
     from huton.api.embedded import open_embedded
 
-    async with _without_sigpipe(), open_embedded(config, env) as node:
-        yield node
+    cores: list[NodeCore] = []
+    try:
+        async with _without_sigpipe(), open_embedded(config, env, cores.append) as node:
+            yield node
+    finally:
+        if cores and (failure := cores[0].final_backup_error):
+            raise StorageError(failure)
 
 
 @asynccontextmanager

@@ -209,10 +209,10 @@ class Shipper:
             if is_due and not await self._try(SEGMENT, self._ship):
                 self._listing_due_at = self._host.now()
                 self._retry_at = self._host.now() + self._rules.interval_ns
-            await self._host.sleep(self._poll_ns)
+            await self._host.sleep(self._poll_ns // 10 if self._is_flushing else self._poll_ns)
 
     async def flush(self) -> bool:
-        """Make ``run`` ship at once from now on. Return whether the writes so far became restorable."""
+        """Make ``run`` ship at once until ``end_flush``. Return whether the writes so far became restorable."""
         self._errors.clear()
         if self.has_base:
             await self._try(SEGMENT, self._list)
@@ -222,6 +222,19 @@ class Shipper:
         while self._restorable < index and not self._errors:
             await self._host.sleep(self._poll_ns // 10)
         return self._restorable >= index
+
+    def end_flush(self) -> None:
+        self._is_flushing = False
+
+    async def maintain(self) -> None:
+        """After the last flush, store an overdue base and prune. A short-lived node has no other time for that."""
+        was_writing = self._is_writing_base
+        while self._is_writing_base:
+            await self._host.sleep(self._poll_ns // 10)
+        self.end_flush()
+        if self.has_base and not self._errors and (was_writing or self._is_base_due()):
+            self._is_writing_base = True
+            await self._renew_base()
 
     def _note_writes(self) -> None:
         writes = self._host.count_writes()

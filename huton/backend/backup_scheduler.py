@@ -10,8 +10,8 @@ A node that stops writes a *final backup* of the writes that no backup has yet.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterable, Awaitable, Callable
-from contextlib import aclosing, nullcontext, suppress
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
+from contextlib import aclosing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -105,6 +105,10 @@ class BackupScheduler:
         self._submitting = trio.Lock()
         self._running = trio.Lock()
         self._scope = trio.CancelScope()
+        self._pauses = 0
+        self._is_finished = False
+        # The current interval's backup, until the old ones are deleted.
+        self._unpruned: BackupFile | None = None
 
     async def run(self) -> None:
         """Run until cancelled, or until ``finish`` is called.
@@ -112,9 +116,22 @@ class BackupScheduler:
         Raises:
             ClosedResourceError: the node is closed.
         """
-        async with self._running:
-            with self._scope:
-                await self._run()
+        while not self._is_finished:
+            if self._pauses:
+                await self._sleep(self._poll_ns)
+                continue
+            with trio.CancelScope() as self._scope:
+                async with self._running:
+                    await self._run()
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Keep a schedule that ``flush`` interrupts during the block from starting again."""
+        self._pauses += 1
+        try:
+            yield
+        finally:
+            self._pauses -= 1
 
     @property
     def own_commands(self) -> int | None:
@@ -123,46 +140,77 @@ class BackupScheduler:
 
     async def finish(
         self, drain_writes: Callable[[], Awaitable[None]], ship_log: Callable[[], Awaitable[bool]] | None = None
-    ) -> None:
-        """End the schedule, and write the final backup. This cannot be cancelled, and only logs a failure.
+    ) -> str | None:
+        """End the schedule, and write the final backup. Log and return any failure. This cannot be cancelled.
 
         Args:
             drain_writes: makes the node refuse new writes, and waits for the pending ones.
-            ship_log: completes the continuous backup. If it returns True, no final backup is needed.
+            ship_log: see ``flush``.
         """
-        reason = f"it took longer than {FINAL_BACKUP_TIMEOUT_S:g} seconds"
-        with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S, shield=True):
+        self._is_finished = True
+        with trio.CancelScope(shield=True):
+            reason = await self.flush(ship_log, drain_writes)
+        if reason is None:
+            return None
+        failure = f"the final backup failed, so the last writes may be only in the data directory: {reason}"
+        log.error("%s", failure)
+        return failure
+
+    async def flush(
+        self, ship_log: Callable[[], Awaitable[bool]] | None, prepare: Callable[[], Awaitable[None]] | None = None
+    ) -> str | None:
+        """Back up the writes so far, while the schedule is paused or finished. Return the reason for a failure.
+
+        Args:
+            ship_log: completes the continuous backup. If it returns True, no other backup is needed.
+            prepare: a sole member calls this once the scheduler has no command in flight.
+        """
+        with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S):
             try:
                 status = self._backend.status()
                 is_alone = len(status.members) == 1
                 async with self._submitting if is_alone else nullcontext():
                     self._scope.cancel()
+                if is_alone and prepare is not None:
+                    await prepare()
                 async with self._running:
-                    if is_alone:
-                        await drain_writes()
                     # A follower leaves this to its leader, so that a rolling restart does not wait for each member.
                     if status.leader in (None, self._backend.name) and not (ship_log and await ship_log()):
                         await self._write_final()
             except Exception as error:
-                reason = self._describe(error)
-            else:
-                return
-        log.error("the final backup failed, so the last writes may be only in the data directory: %s", reason)
+                return self._describe(error)
+            return None
+        return f"it took longer than {FINAL_BACKUP_TIMEOUT_S:g} seconds"
+
+    async def prune_overdue(self) -> None:
+        """Delete the backups that the current interval's scheduled backup would have deleted, had it finished."""
+        if self._unpruned is not None:
+            try:
+                await self._target.prune(self._unpruned)
+            except OSError as error:
+                log.error("%s", self._describe(error, "cannot delete old backups: "))
 
     async def _write_final(self) -> None:
-        """Back up the local state. This needs no quorum, so the backup is neither claimed nor recorded.
-
-        It deletes no backup either: a node is often stopped in order to restore an earlier one.
-        """
+        """Back up the local state. This needs no quorum, so the backup is neither claimed nor recorded."""
         replica = self._backend.replica
         revision, last = replica.revision, read_schedule(replica.state()).last
         is_behind = revision <= (0 if last is None else last.revision)
         if is_behind or self._count_writes() == self._saved or await self._target.has(revision):
             return
+        self._check_undisputed()
         await self._target.remove_incomplete(self._backend.name)
+        writes, is_due = self._count_writes(), self._is_due(read_schedule(replica.state()))
         async with aclosing(self._backend.backup(local=True)) as blocks:
             file = await self._target.save(blocks, self._is_unchanged)
+        self._saved = writes
+        # Other final backups delete nothing, because a node is often stopped in order to restore an earlier one.
+        if is_due or self._unpruned is not None:
+            self._unpruned = file
         log.info("wrote the final backup %s: %d keys, %d bytes", self._target.path / file.name, file.keys, file.size)
+
+    def _check_undisputed(self) -> None:
+        if self._backend.is_disputed:
+            raise HutonError("the state of this member is disputed, so its backup could replace a correct one")
 
     def _count_writes(self) -> int:
         """Return a number that grows with each write, but not with this scheduler's commands or the expiry of keys."""
@@ -262,8 +310,10 @@ class BackupScheduler:
         async def confirm() -> bool:
             if not await self._submit(claim):
                 raise _TakenOver("another member has taken over")
+            self._check_undisputed()
             return await self._is_unchanged()
 
+        self._check_undisputed()
         await self._target.remove_incomplete()
         # A member may have crashed after it named its file, and before it recorded the backup.
         start = self._interval_start()
@@ -275,7 +325,7 @@ class BackupScheduler:
             writes = self._count_writes()
         async with aclosing(self._backend.backup(local=False)) as blocks:
             file = await self._target.save(blocks, confirm)
-        self._saved = writes
+        self._saved, self._unpruned = writes, file
         return file
 
     async def _record(self, schedule: ScheduleRecord, file: BackupFile, duration_ns: int) -> None:
@@ -293,6 +343,7 @@ class BackupScheduler:
         try:
             conflict = await self._target.find_conflict()
             await self._target.prune(newest)
+            self._unpruned = None
         except OSError as error:
             if conflict is None:
                 return self._describe(error, "cannot delete old backups: ")

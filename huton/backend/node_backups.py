@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Final
 
 import trio
@@ -12,7 +12,8 @@ from huton.archive.shipper import Shipper, ShippingRules
 from huton.backend.backup_scheduler import BackupScheduler, BackupTarget
 from huton.backend.local import LocalBackend
 from huton.base.object_url import archive_name, parse_object_url
-from huton.config import Config
+from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
+from huton.config import Config, restores_on_start
 from huton.node.backups.archive_host import NodeShipperHost
 from huton.node.backups.archive_store import open_store
 from huton.node.backups.directory import BackupDirectory
@@ -25,6 +26,11 @@ from huton.storage.interface import Storage
 __all__ = ["NodeBackups"]
 
 log: Final = logging.getLogger("huton.backup")
+
+STOPPING_S_MAX: Final = 600.0
+"""A program that still runs this long after SIGTERM is not stopping, and its node returns to normal."""
+
+STOPPING_POLL_S: Final = 0.01
 
 
 class NodeBackups:
@@ -41,6 +47,9 @@ class NodeBackups:
         self._scheduler: BackupScheduler | None = None
         if config.backup_log_interval is not None:
             backend.core.ship_log = self._ship_log
+        self._restores_on_start = restores_on_start(config)
+        if self._restores_on_start:
+            backend.core.prepare_for_kill = self.prepare_for_kill
 
     async def run(self) -> None:
         """Write the scheduled backups until the node stops."""
@@ -51,8 +60,61 @@ class NodeBackups:
     async def finish(self) -> None:
         """Back up the last writes, unless another process continues to run the node."""
         core = self._backend.core
-        if core.driver is not None and core.driver.is_open and not core.is_handing_over:
-            await self._get_scheduler().finish(core.driver.drain_writes, core.shipper.flush if core.shipper else None)
+        if core.driver is None or not core.driver.is_open or core.is_handing_over:
+            return
+        scheduler, is_alone = self._get_scheduler(), len(self._backend.status().members) == 1
+        with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S, shield=True):
+            failure = await scheduler.finish(core.driver.drain_writes, core.shipper.flush if core.shipper else None)
+            core.final_backup_error = failure if self._restores_on_start else None
+            if failure is None and is_alone:
+                await scheduler.prune_overdue()
+                if core.shipper is not None:
+                    await core.shipper.maintain()
+
+    async def prepare_for_kill(self, survived: trio.Event) -> str | None:
+        """Back up the writes so far, because the node may be killed at any moment. Return the reason for a failure.
+
+        With continuous backup, a sole member then acknowledges writes only once they are shipped, until *survived*.
+        """
+        core = self._backend.core
+        if core.driver is None or not core.guard.is_open:
+            return core.final_backup_error
+        send, receive = trio.open_memory_channel[str | None](1)
+        core.start_soon(self._ship_each_write, core.driver, send, survived)
+        async for reason in receive:
+            return reason
+        return core.final_backup_error  # The node has closed meanwhile.
+
+    async def _ship_each_write(
+        self, driver: ReplicaDriver, outcome: trio.MemorySendChannel[str | None], survived: trio.Event
+    ) -> None:
+        scheduler, shipper = self._get_scheduler(), self._backend.core.shipper
+        # The shipper cannot count writes while a command of the scheduler waits for its result.
+        with outcome, scheduler.paused(), ExitStack() as stack:
+            if shipper is None:
+                outcome.send_nowait(await scheduler.flush(None))
+                return
+
+            async def hold_results() -> None:
+                driver.holds += 1
+                stack.callback(end_hold)
+
+            def end_hold() -> None:
+                driver.holds -= 1
+
+            outcome.send_nowait(await scheduler.flush(shipper.flush, hold_results))
+            with trio.move_on_after(STOPPING_S_MAX):
+                while not survived.is_set() or not driver.is_open:
+                    await trio.sleep(STOPPING_POLL_S)
+                    if ids := list(driver.held_results):
+                        reason = await scheduler.flush(shipper.flush)
+                        driver.release_results(
+                            ids, reason and f"this node is stopping, and the write is in no backup: {reason}"
+                        )
+        # A cancellation skips this, and the closing driver then fails the held writes.
+        if not driver.holds:
+            driver.release_results(list(driver.held_results))
+            shipper.end_flush()
 
     def _get_scheduler(self) -> BackupScheduler:
         if self._scheduler is None:
@@ -65,7 +127,7 @@ class NodeBackups:
         config = self._config
         if config.backup_url:
             return BackupObjects(config, cluster_id, self._origin)
-        if config.backup_log_interval is not None or self._restored is not None:
+        if config.backup_log_interval is not None or self._restored is not None or self._restores_on_start:
             return MarkedDirectory(config, cluster_id, self._origin)
         return BackupDirectory(config, cluster_id)
 

@@ -24,11 +24,13 @@ from huton.api.node import Node
 from huton.api.open import open_or_connect
 from huton.api.unopened import Unopened
 from huton.backend.simulation_hook import simulated_process
+from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton.bridge import threads as from_threads
 from huton.bridge.forks import Attachment, NodeAttachment, NodeLoop
 from huton.bridge.lifecycle import NodeRunner, enter_loop
+from huton.bridge.sigterm import back_up_on_sigterm, forget_node
 from huton.bridge.trio_thread import run_in_task
-from huton.config import Config
+from huton.config import Config, DirectoryConfig, restores_on_start
 from huton.errors import ConfigError, HutonError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.rpc.client_config import ClientConfig
@@ -65,6 +67,10 @@ class BaseContext(Unopened, Generic[N]):
             raise InvalidRequest("this context manager is already entered: create a new one for each block")
 
     def _attach(self, node: Node, config: Config | ClientConfig, runner: NodeRunner) -> N:
+        if isinstance(config, Config) and restores_on_start(config) and simulated_process.get() is None:
+            runner.loop.final_backup_s = FINAL_BACKUP_TIMEOUT_S
+            if isinstance(config, DirectoryConfig) and config.handle_sigterm:
+                back_up_on_sigterm(node, config, runner)
         return self._adopt(node, NodeAttachment(node, config, runner))
 
     def _adopt(self, node: Node, attachment: Attachment) -> N:
@@ -160,6 +166,7 @@ def _close(runner: NodeRunner) -> None:
 
 def release_runner(runner: NodeRunner) -> None:
     """Unregister the node from the trio loop, and raise the error that stopped the node, if any."""
+    forget_node(runner)
     runner.release()
     if runner.failure is not None:
         raise runner.failure

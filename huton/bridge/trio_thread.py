@@ -181,6 +181,7 @@ class TrioLoop:
     Attributes:
         guard: checks whether the loop is still usable from the calling process.
         node_nursery: the nursery in which the nodes run.
+        final_backup_s: how much longer an exiting interpreter waits, for a node with restore on start.
         stopped_by_exit: the loop that huton's exit handler has stopped, if any.
     """
 
@@ -192,6 +193,7 @@ class TrioLoop:
         self.guard: ThreadGuard
         self.node_nursery: trio.Nursery
         self._call_nursery: trio.Nursery
+        self.final_backup_s = 0.0
         self._node_count = 0
         self._calls: CallQueue
         self._stop: trio.Event
@@ -234,7 +236,7 @@ class TrioLoop:
                 TrioLoop._current = None
         self._shut_down(self._stop.set)
         if self._thread.is_alive():  # An exit would stop it anywhere, even while it holds the lock of ``logging``.
-            exit_handlers.append(lambda: self._thread.join(EXIT_GRACE_S))
+            exit_handlers.append(lambda: self._thread.join(EXIT_GRACE_S + self.final_backup_s))
 
     def new_waiter(self) -> ThreadWaiter:
         """Return a lock on which a thread can wait until its call into the trio thread has finished."""
@@ -350,6 +352,7 @@ class TrioLoop:
         loop, cls._current = cls._current, None
         if loop is not None:
             loop._shut_down(loop.node_nursery.cancel_scope.cancel)
+            loop._thread.join(loop.final_backup_s)
             cls.stopped_by_exit = loop
 
     @classmethod

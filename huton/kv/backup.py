@@ -66,6 +66,7 @@ __all__ = [
     "SizeLimitRecord",
     "backup_blocks",
     "count_keys_in",
+    "empty_backup",
     "iter_backup_records",
     "restored_records",
 ]
@@ -133,6 +134,13 @@ def backup_blocks(
         block, checksum = _encode_blocks(checksum, pending)
         yield block
     yield _encode_block(checksum, END_BLOCK, (count,))[0]
+
+
+def empty_backup(written_ns: int) -> bytes:
+    """Return a backup without data, of no cluster."""
+    return b"".join(
+        backup_blocks(_EmptyState(), revision=0, cluster_time=0, cluster_id=bytes(16), written_ns=written_ns)
+    )
 
 
 def _needs_tagged_records(state: StateReader, cluster_time: int) -> bool:

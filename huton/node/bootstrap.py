@@ -43,7 +43,7 @@ from huton.config import Config
 from huton.errors import StorageError, WrongCluster
 from huton.eventloop.env import Env
 from huton.eventloop.wakeup import Wakeup
-from huton.node.backups.restore import restored_state
+from huton.node.backups.restore import Origin, restored_state
 from huton.node.logs.errors import ErrorLog
 from huton.raft.types import Configuration, Member, MemberRole, NodeId
 from huton.storage.interface import ClusterInfo, Storage
@@ -110,6 +110,7 @@ class BootstrapDriver:
         set_refusal: refuses all requests with the given reason; None accepts them again.
         take_over: whether the operator has declared this data directory authoritative; see ``BootstrapResponder``.
         restore_path: the backup from which to bootstrap a single-node cluster, if any.
+        origin: says at which revision that cluster starts.
 
     Attributes:
         protocol: a ``BootstrapResponder`` as soon as the node belongs to a cluster.
@@ -131,6 +132,7 @@ class BootstrapDriver:
         set_refusal: Callable[[str | None], None],
         take_over: bool,
         restore_path: Path | None = None,
+        origin: Origin | None = None,
     ) -> None:
         self.protocol = protocol
         self.seen_nodes: dict[str, Member] = {}
@@ -145,6 +147,7 @@ class BootstrapDriver:
         self._set_refusal = set_refusal
         self._take_over = take_over
         self._restore_path = restore_path
+        self._origin = origin
         if restore_path is not None and storage.cluster_info is not None:
             log.warning(
                 "the backup %r is not restored, because the data directory already belongs to a cluster: "
@@ -315,7 +318,7 @@ class BootstrapDriver:
                 "agreed to form a cluster with other nodes. Restore into a new data directory, or start this "
                 "node with its previous options to finish forming that cluster"
             )
-        return restored_state(path)
+        return restored_state(path, self._origin)
 
     async def _save(self, write: Callable[[], None]) -> None:
         try:

@@ -14,6 +14,7 @@ from huton.errors import NoRoom, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.ticker import sleep_aligned
 from huton.kv.leases import may_have_leases
+from huton.node.backups.restore import Origin
 from huton.replica import Replica
 from huton.replica.clock_record import changed_record, restore_clock
 from huton.storage.interface import ClockRecord, Storage
@@ -27,17 +28,20 @@ CHECK_INTERVAL_NS: Final = 1_000_000_000
 
 
 class ClockStore:
-    """Restores the clock of *replica* from *storage*, and stores its changes."""
+    """Restores the clock of *replica* from *storage*, or else from the backup *origin*, and stores its changes."""
 
-    def __init__(self, env: Env, storage: Storage, replica: Replica) -> None:
+    def __init__(self, env: Env, storage: Storage, replica: Replica, origin: Origin | None) -> None:
         self._env: Final = env
         self._storage: Final = storage
         self._replica: Final = replica
         self._lock: Final = Lock()
         self._stored: ClockRecord | None = None
         self._retry_at = 0
-        if storage.clock:
-            record = msgspec.msgpack.decode(storage.clock, type=ClockRecord)
+        record = msgspec.msgpack.decode(storage.clock, type=ClockRecord) if storage.clock else None
+        if record is None and origin and origin.written_ns is not None and origin.first_revision == replica.revision:
+            # A restored log begins in term 1, and its cluster time 0 is the moment of the backup.
+            record = ClockRecord(term=1, steady_since=(0, 0), offset=0, wall_offset=-origin.written_ns, boot_id=b"")
+        if record is not None:
             # Here and below, the clocks are read in the order in which a pause between them loses time.
             restore_clock(replica.raft, record, env.clock.utc(), env.clock.now(), env.boot_id)
 

@@ -25,6 +25,7 @@ from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.node.admin import AdminRequests, MembershipAdmin
+from huton.node.backups.restore import Origin
 from huton.node.bootstrap import BootstrapDriver, bootstrap_protocol_for
 from huton.node.clock_store import ClockStore, StateAt
 from huton.node.cross_thread import CrossThreadReader, GuardedStorage
@@ -101,11 +102,21 @@ class NodeCore:
         is_handing_over: whether the node closes only so that another process can open it at once.
         ship_log: runs beside each replica, and ends before its storage is closed. Set it before ``run``.
         shipper: the continuous backup that ``ship_log`` runs, if any.
+        prepare_for_kill: with restore on start, the method of ``NodeBackups``.
+        final_backup_error: with restore on start, why the backups may lack the last writes of the closed node.
     """
 
     def __init__(
-        self, config: Config, env: Env, storage: Storage, address: Address, keys: ClusterKeys | None = None
+        self,
+        config: Config,
+        env: Env,
+        storage: Storage,
+        address: Address,
+        keys: ClusterKeys | None = None,
+        *,
+        origin: Origin | None = None,
     ) -> None:
+        self._origin = origin
         self.config: Final = config
         self.keys: Final = keys
         self.tls: Final = config.tls if keys is None else keys.tls
@@ -122,6 +133,8 @@ class NodeCore:
         self.is_handing_over = False
         self.ship_log: Callable[[ReplicaDriver, Storage], Awaitable[None]] | None = None
         self.shipper: Shipper | None = None
+        self.prepare_for_kill: Callable[[trio.Event], Awaitable[str | None]] | None = None
+        self.final_backup_error: str | None = None
         self._holds_data_version = False
         self._storage_lock = trio.Lock()
         # Whether a removal has replaced the storage that the caller opened.
@@ -195,6 +208,7 @@ class NodeCore:
             set_refusal=self._set_bootstrap_refusal,
             take_over=config.take_over,
             restore_path=None if isinstance(config.restore, str) or self._required_id else config.restore,
+            origin=self._origin,
         )
         self._peer_callbacks.bootstrap = self._bootstrap
         self._peer_callbacks.handshake_policy = HandshakePolicy(
@@ -511,7 +525,7 @@ class NodeCore:
         """Recover the replica from disk and start it. The cluster info must already be durable."""
         replica = await recover_replica(self.config, self.env, self.me.id, self._storage)
         replica.comparison.resume_dispute(self._storage.dispute)
-        clock_store = self._clock_store = ClockStore(self.env, self._storage, replica)
+        clock_store = self._clock_store = ClockStore(self.env, self._storage, replica, self._origin)
         storage = cast("Storage", GuardedStorage(self._storage, self.guard, self.check_directory, clock_store.save))
         driver: ReplicaDriver = ReplicaDriver(
             self.env,

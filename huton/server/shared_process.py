@@ -27,7 +27,7 @@ from huton.api.embedded import open_embedded
 from huton.api.node import Node, serve_shared_stream
 from huton.backend.remote.local_clients import peek_data_version
 from huton.base.text import EscapingFormatter
-from huton.config import Config
+from huton.config import Config, restores_on_start
 from huton.errors import AddressUnavailable, ConfigError, DirectoryLocked, HutonError, RemoteError, StorageError
 from huton.eventloop.ticker import TICK_NS
 from huton.node.closed_state import leave_closed_state, wait_until_settled
@@ -38,7 +38,15 @@ from huton.raft.types import DATA_VERSION
 from huton.rpc.deployments import DataVersionHold
 from huton.rpc.legacy import find_legacy_group
 from huton.rpc.shared_config import decode_settings, describe_deployment
-from huton.rpc.shared_directory import HANDOVER_FILE, LOG_FILE, RELEASE_FILE, SOCKET_FILE, Role, SharedDirectory
+from huton.rpc.shared_directory import (
+    HANDOVER_FILE,
+    LOG_FILE,
+    RELEASE_FILE,
+    SOCKET_FILE,
+    STOPPING_FILE,
+    Role,
+    SharedDirectory,
+)
 from huton.server.process_tuning import exit_at_once, tune_interpreter
 from huton.server.shared_handover import AttachedPrograms, Predecessor, Successor, wait_for_handover
 from huton.server.shared_watchdog import Heartbeat, Watchdog, load_timeout
@@ -65,6 +73,9 @@ DRAIN_TIMEOUT_S: Final = 0.5
 """How long a process that was asked to exit keeps handling the last requests of clients that have disconnected."""
 
 DRAIN_POLL_S: Final = 0.002
+
+KILL_DELAY_S_MAX: Final = 1.0
+"""How soon after the exit of its first process a container kills the others."""
 
 RETRY_DELAY_S: Final = 0.05
 """The delay between attempts to open the node while the process that previously owned its directory is exiting."""
@@ -124,6 +135,8 @@ class _SharedNodeProcess:
         self._standby_lock: int | None = None
         self._standby: subprocess.Popen[bytes] | ForkedProcess | None = None
         self._sockets: list[Listener] = []
+        # The clients that wait for this process to exit.
+        self._releases: list[socket.socket] = []
         self._predecessor: Predecessor | None = None
         self._successor: Successor | None = None
         self._programs = AttachedPrograms(self._deployment, self._start_handover)
@@ -209,6 +222,7 @@ class _SharedNodeProcess:
                     await self._run_node(nursery)
                 while self._successor is not None and not await self._hand_over(self._successor):
                     await self._run_node(nursery)
+                self._report_final_backup()
             except Exception as error:
                 await self._report_failure(error)
             finally:
@@ -223,6 +237,8 @@ class _SharedNodeProcess:
         nursery.start_soon(self._accept_releases, releases)
         nursery.start_soon(self._accept, clients)
         nursery.start_soon(self._monitor)
+        if restores_on_start(self._config):
+            nursery.start_soon(self._accept_stopping, for_trio(self._directory.listen(STOPPING_FILE)))
 
     async def _run_node(self, nursery: trio.Nursery) -> None:
         """Open the node, and close it for a shutdown or a handover."""
@@ -416,12 +432,35 @@ class _SharedNodeProcess:
                 if self._has_live_client() or self._successor is not None:
                     continue
                 # The client waits for the end of this connection, which now comes when this process exits.
-                request.detach()
+                self._releases.append(socket.socket(fileno=request.detach()))
                 self._shutdown.set()
                 # Few tools can copy a directory that contains a socket.
-                for name in reversed(SOCKETS):
+                for name in (*reversed(SOCKETS), STOPPING_FILE):
                     with suppress(OSError):
                         remove_file(self._directory.path / name)
+
+    def _report_final_backup(self) -> None:
+        if self._core is not None and (failure := self._core.final_backup_error):
+            for request in self._releases:
+                with suppress(OSError):
+                    request.send(failure.encode())
+
+    async def _accept_stopping(self, listening: trio.socket.SocketType) -> None:
+        async with trio.open_nursery() as nursery:
+            while True:
+                nursery.start_soon(self._serve_stopping, await accept_with_retry(listening))
+
+    async def _serve_stopping(self, program: trio.socket.SocketType) -> None:
+        """Prepare to be killed when *program* exits. The reply is a line with the reason for a failure, if any."""
+        survived = trio.Event()
+        with program, suppress(OSError):
+            await self._startup_done.wait()
+            if self._node is not None and self._core is not None and self._core.prepare_for_kill is not None:
+                reason = await self._core.prepare_for_kill(survived)
+                await program.send(f"{reason or ''}\n".encode())
+                await program.recv(1)
+        await trio.sleep(KILL_DELAY_S_MAX)
+        survived.set()
 
     def _has_live_client(self) -> bool:
         """Return whether any client is still connected. A closed connection never counts, even with unread data."""

@@ -127,7 +127,23 @@ def test_one_configuration_starts_empty_and_later_restores(s3: Prefix, shared: b
     assert has_the_data("second", shared=shared, **s3.automatic)
     wait_until(lambda: not list(Path("second").rglob("*.backup")))
     s3.proxy.fault = lambda _: True
-    assert has_the_data("second", shared=shared, **s3.automatic)
+    with pytest.raises(huton.StorageError, match=r"final backup failed.*403"):  # noqa: SIM117
+        with open_node("second", shared=shared, **s3.automatic) as db:
+            value = db.bucket("b").get("k")
+            db.bucket("b").set("other", b"")
+    assert value == LARGE
+
+
+def test_restore_on_start_needs_no_conditional_writes(
+    s3: Prefix, backup: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(object_store, "RETRIES_MAX", 0)
+    s3.objects.put(OLD_NAME, backup)
+    refusals, s3.proxy.status = [True], 501
+    s3.proxy.fault = lambda request: request.startswith("PUT") and OWNER in request and refusals and refusals.pop()
+
+    assert has_the_data("data", **s3.automatic)
+    assert (refusals, OWNER in s3.names()) == ([], True)
 
 
 @pytest.mark.long

@@ -52,7 +52,7 @@ class MemoryStore:
         yield self.objects[self._folder + name]
 
     async def delete(self, name: str) -> None:
-        del self.objects[self._folder + name]
+        self.objects.pop(self._folder + name, None)
 
     async def read_for_update(self, name: str) -> tuple[None, str]:
         return None, "create"

@@ -14,8 +14,8 @@ from huton.backend.remote.backend import RpcBackend
 from huton.backend.remote.connection import RpcConnection
 from huton.backend.remote.deployment import offer_deployment
 from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
-from huton.config import Config, DirectoryConfig
-from huton.errors import HutonError, NoLeader
+from huton.config import Config, DirectoryConfig, restores_on_start
+from huton.errors import HutonError, NoLeader, StorageError
 from huton.eventloop.thread_guard import DirectoryGone, check_trio
 from huton.node.system import stream_from_socket, system_clock, system_network
 from huton.rpc.blocking_client import BlockingClient
@@ -99,13 +99,25 @@ async def release_directory(config: Config) -> None:
     """Ask the background process that serves a shared data directory to exit, and wait until it has exited.
 
     If other clients still use that process, return at once.
+
+    Raises:
+        StorageError: *config* has restore on start, and the final backup failed.
     """
     seconds = RELEASE_TIMEOUT_S + (FINAL_BACKUP_TIMEOUT_S if config.backup_dir or config.backup_url else 0)
-    with trio.move_on_after(seconds, shield=True), suppress(HutonError, OSError):
+    reply = b""
+    with trio.move_on_after(seconds, shield=True) as waiting, suppress(HutonError, OSError):
         connection = SharedDirectory(config.data_dir).connect(RELEASE_FILE)
         if connection is not None:
             with trio.socket.from_stdlib_socket(connection) as request:
-                await request.recv(1)
+                while part := await request.recv(1024):
+                    reply += part
+    failure = reply.decode(errors="replace")
+    if waiting.cancelled_caught and restores_on_start(config) and not failure:
+        failure = f"the final backup has not finished within {seconds:g} seconds: see {config.data_dir / LOG_FILE}"
+    if failure:
+        log.error("%s", failure)  # At the interpreter's exit, no caller receives the error.
+        if restores_on_start(config):
+            raise StorageError(failure)
 
 
 @asynccontextmanager

@@ -56,6 +56,8 @@ TEMPORARY_REPLY: Final = re.compile(
     r"replied (408|429|5(?!01))|\((RequestTime|ExpiredToken|OperationAborted|NoSuchUpload)"
 )
 
+NOT_IMPLEMENTED_REPLY: Final = re.compile(r"replied 501|\(NotImplemented\)")
+
 PART_BYTES: Final = 5 << 20
 PARTS_MAX: Final = 10_000
 """S3's limits for an upload: the smallest size of a part, and the largest number of parts."""
@@ -183,12 +185,19 @@ class ObjectStore:
             return None, "create"
 
     async def update(self, name: str, content: bytes, condition: obstore.PutMode) -> bool:
-        """Write an object unless it has changed since ``read_for_update``. Return whether it now has *content*."""
+        """Write an object unless it has changed since ``read_for_update``. Return whether it now has *content*.
+
+        A server without conditional writes stores the object in any case.
+        """
         try:
             await self._run(lambda store: store.put(self.url.prefix + name, content, mode=condition))
         except FileExistsError:
             # A repeated request conflicts with its own first attempt.
             return (await self.read_for_update(name))[0] == content
+        except OSError as error:
+            if not NOT_IMPLEMENTED_REPLY.search(error.strerror or ""):
+                raise
+            await self._run(lambda store: store.put(self.url.prefix + name, content))
         return True
 
     async def _run(self, operation: Callable[[obstore.store.ObjectStore], T], parts: int = 0) -> T:

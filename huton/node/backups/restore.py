@@ -13,12 +13,16 @@ from typing import BinaryIO, Final
 import msgspec
 
 from huton.base.text import open_decompressed
-from huton.bootstrap.force_new_cluster import REVISION_BUMP, initial_state_records
+from huton.bootstrap.force_new_cluster import REVISION_BUMP
 from huton.config import Config
 from huton.errors import BackupUnavailable, ConfigError, StorageError
-from huton.kv.backup import BackupReader
+from huton.kv.backup import BackupReader, restored_records
+from huton.kv.queues.backup import RESTORE_ID_GAP
+from huton.kv.queues.state import LAST_JOB_ID_KEY
 from huton.node.backups.lineage import ListedBackup
 from huton.node.backups.object_store import is_temporary, require_obstore
+from huton.raft.types import DATA_VERSION
+from huton.replica.revisions import revision_record
 from huton.storage.directory import is_data_directory
 from huton.system.files import is_stream, open_file, open_from_start
 from huton.system.fsync import sync_directory, sync_file
@@ -26,7 +30,9 @@ from huton.system.fsync import sync_directory, sync_file
 __all__ = [
     "Origin",
     "check_restore",
+    "make_origin",
     "observe_restores",
+    "read_header",
     "read_origin",
     "restore_error",
     "restored_state",
@@ -50,32 +56,40 @@ class Origin(msgspec.Struct, frozen=True):
         cluster, revision: as in the backup's generated name.
         first_revision: the revision at which the restored cluster starts.
         latest_of: the prefix whose latest backup this was, or "" if the operator chose the backup.
+        written_ns: the wall-clock time of the backup if the node restored it on start, and otherwise None.
     """
 
     cluster: str
     revision: int
     first_revision: int
     latest_of: str
+    written_ns: int | None = None
 
 
-def save_origin(data_dir: Path, backup: Path, listed: ListedBackup | None = None, latest_of: str = "") -> None:
-    """Record that the new *data_dir* is about to restore *backup*, unless that is a pipe, which can be read only once.
+def read_header(backup: Path) -> BackupReader:
+    """Return a closed reader of the file *backup*. Raises ``ConfigError`` if the file is corrupt or unreadable."""
+    with _open_backup(backup, None) as source:
+        return BackupReader(source)
+
+
+def make_origin(header: BackupReader, listed: ListedBackup | None, highest: int, latest_of: str = "") -> Origin:
+    """Return the origin of a cluster that the operator restores from the backup with *header*.
 
     Args:
         listed: what the backup's generated name says. Lineage relates names, so that overrides the header.
+        highest: the highest number that the objects beside the backup show.
+    """
+    cluster, revision = (listed.cluster, listed.revision) if listed else (header.cluster_id.hex()[:8], header.revision)
+    return Origin(cluster, revision, max(header.revision, highest) + REVISION_BUMP, latest_of)
+
+
+def save_origin(data_dir: Path, origin: Origin | None) -> None:
+    """Record what the new *data_dir* is about to restore. A pipe can be read only once, and has no *origin*.
 
     Raises:
-        ConfigError: the backup is corrupt or unreadable.
         StorageError: the disk failed.
     """
-    content = b""
-    if not is_stream(backup):
-        with _open_backup(backup, None) as source:
-            header = BackupReader(source)
-        cluster, revision = header.cluster_id.hex()[:8], header.revision
-        if listed is not None:
-            cluster, revision = listed.cluster, listed.revision
-        content = msgspec.json.encode(Origin(cluster, revision, header.revision + REVISION_BUMP, latest_of))
+    content = b"" if origin is None else msgspec.json.encode(origin)
     try:
         with open(data_dir / ORIGIN_FILE, "wb", opener=open_file) as file:
             file.write(content)
@@ -125,7 +139,7 @@ def check_restore(config: Config) -> bool:
     return False
 
 
-def restored_state(path: Path) -> Iterator[tuple[bytes, bytes]]:
+def restored_state(path: Path, origin: Origin | None) -> Iterator[tuple[bytes, bytes]]:
     """Read the backup at *path*, and yield the records that make up the restored cluster's initial state.
 
     Raises:
@@ -133,7 +147,16 @@ def restored_state(path: Path) -> Iterator[tuple[bytes, bytes]]:
     """
     with _open_backup(path, "restore") as file:
         backup = BackupReader(file)
-        yield from initial_state_records(backup.records(), backup.revision)
+        first_revision = last_job_id = origin.first_revision if origin else backup.revision + REVISION_BUMP
+        # A start has claimed its job ids, and needs no gap.
+        unused_gap = RESTORE_ID_GAP if origin and origin.written_ns is not None else 0
+        yield revision_record(first_revision)
+        for key, value in restored_records(backup.records(), DATA_VERSION):
+            if key == LAST_JOB_ID_KEY:
+                last_job_id = max(last_job_id, int.from_bytes(value, "big") - unused_gap)
+            else:
+                yield key, value
+        yield LAST_JOB_ID_KEY, last_job_id.to_bytes(8, "big")
     log.info("restored %s, a backup of cluster %s at revision %d", path, backup.cluster_id.hex(), backup.revision)
 
 

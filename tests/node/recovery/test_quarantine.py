@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -183,6 +184,22 @@ async def test_dispute_survives_a_restart_until_an_operator_ends_it(
 
         await until((tmp_path / "n2" / "quarantine").exists, "the old state")
         await until(lambda: not markers(tmp_path), "the end of the dispute")
+
+
+async def test_disputed_members_write_no_backups(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (target := tmp_path / "backups").mkdir()
+    async with local_cluster(tmp_path / "data", backup_dir=target, backup_interval=1) as cluster:
+        node = await plant(cluster, "n1")
+        await cluster.stop("n3")
+        await write(node, 1)
+        await node.bucket("a").increment("n")
+        await until(lambda: len(markers(cluster.directory)) == 2, "the markers")
+        caplog.clear()
+        await until(lambda: re.search("backup failed.*disputed", caplog.text), "a refused backup")
+        before = set(target.glob("*.backup"))
+        await write(node, 1)
+
+    assert set(target.glob("*.backup")) <= before
 
 
 async def test_marker_without_rivals_ends_with_a_scan_or_a_recovery(tmp_path: Path) -> None:
