@@ -15,6 +15,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
+from huton.system.local_time import LocalTimeFormatter
+
 if TYPE_CHECKING:
     from importlib.resources.abc import Traversable
 
@@ -179,7 +181,7 @@ def escape_controls(text: str, *, keep: str = "") -> str:
     )
 
 
-class EscapingFormatter(logging.Formatter):
+class EscapingFormatter(LocalTimeFormatter):
     """Escapes control characters in log records, including tracebacks, as ``escape_controls`` does."""
 
     def format(self, record: logging.LogRecord) -> str:

@@ -13,7 +13,7 @@ from functools import partial
 from http.client import IncompleteRead
 from io import BufferedRandom
 from pathlib import Path
-from tempfile import TemporaryFile
+from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Any, BinaryIO
 
 import click
@@ -57,30 +57,39 @@ a hidden .FILE.* behind. The node aborts a backup if nothing is read for its
 
 \b
 A URL that ends in .backup or .gz names one object. Any other URL is a prefix: a new
-backup gets a generated name there, and --verify checks the latest one. Such a backup
-counts towards the agents' --backup-keep.
+backup gets a generated name there, and counts towards the agents' --backup-keep.
+For a prefix or a directory, --verify checks what 'huton restore' would read. It
+replays a continuous backup in TMPDIR, which needs space for twice the data.
 
 \b
 Exit code 2: the backup is corrupt, or the file cannot be written.
 Exit code 3: the agent or the object storage did not respond, or the transfer was
 interrupted.""",
 )
-@click.argument("file", type=BackupType())
+@click.argument("file", type=BackupType(directory=True))
 @click.option("--verify", is_flag=True, help="Check that FILE is a complete backup; needs no agent.")
 @click.option("--local", is_flag=True, help="Back up the agent's local copy, which may be stale; needs no quorum.")
 @json_option
 @client_options
 def backup(client: NodeClient, *, file: Path | str, verify: bool, local: bool, as_json: bool) -> None:
     """Back up the cluster's data to FILE, which may be a URL in object storage; '-' is standard output."""
-    if isinstance(file, str):
+    is_directory = isinstance(file, Path) and str(file) != "-" and os.path.isdir(file)  # noqa: PTH112  # hides errors
+    if is_directory and not verify:
+        raise click.UsageError(f"expected a file, but {escape_controls(str(file))} is a directory")
+    if isinstance(file, str) or is_directory:
         from huton.node.backups.object_store import is_temporary  # slow to import
 
-        url = parse_object_url(file)
-        if ARCHIVE_NAME.fullmatch(url.name):
-            raise click.UsageError("the URL names a continuous backup: check it with 'huton restore'")
+        url = parse_object_url(file) if isinstance(file, str) else file
+        if ARCHIVE_NAME.fullmatch(url.name) and not verify:
+            raise click.UsageError(
+                "the URL names a continuous backup: expected a prefix, or a name that ends in .backup"
+            )
         try:
             with TemporaryFile() as copy:
-                summary = _verify_object(url, copy) if verify else _upload(client, local, url, copy)
+                if verify or isinstance(url, Path):
+                    summary = _verify_selected(file, copy)
+                else:
+                    summary = _upload(client, local, url, copy)
         except (OSError, ConfigError, StorageError) as error:
             reason = getattr(error, "strerror", None) or error
             code = EXIT_UNAVAILABLE if isinstance(error, OSError) and is_temporary(error) else EXIT_USAGE
@@ -134,26 +143,44 @@ def _upload(client: NodeClient, local: bool, url: ObjectUrl, copy: BinaryIO) -> 
     return summary | {"url": str(url / name)}
 
 
-def _verify_object(url: ObjectUrl, copy: BufferedRandom) -> dict[str, Any]:
-    """Download the backup that *url* selects to the empty file *copy*, verify it, and return its summary."""
+def _verify_selected(source: Path | str, copy: BufferedRandom) -> dict[str, Any]:
+    """Verify what a restore of the URL or directory *source* would read, and return its summary.
+
+    Args:
+        copy: an empty file for the download.
+    """
     import trio  # slow to import
 
+    from huton.config import Config
+    from huton.node.backups.archive_store import open_store
     from huton.node.backups.lineage import select_backup
-    from huton.node.backups.object_store import ObjectStore
+    from huton.node.backups.objects import staging_directory
+    from huton.node.backups.restore_source import list_choices, replay_to_file
+    from huton.node.system import system_env
 
     async def download() -> None:
         async with aclosing(store.download(name)) as parts:
             async for part in parts:
                 copy.write(part)
 
-    store = ObjectStore(url)
-    name = url.name or select_backup(trio.run(store.names), url.before).name
+    async def replay(config: Config) -> Path:
+        return await replay_to_file(config, system_env(config), store.folder(name), None)
+
+    store, name = open_store(source)
+    before = parse_object_url(source).before if isinstance(source, str) else None
+    name = name or select_backup(trio.run(list_choices, store, "", before)[0], before).name
+    location = str(store.url / name)
+    if ARCHIVE_NAME.fullmatch(name):
+        with TemporaryDirectory() as scratch:
+            config = Config(name="verify", data_dir=Path(scratch))
+            staging_directory(config).path.mkdir()
+            return _verify_and_summarize(trio.run(replay, config), location) | {"url": location}
     trio.run(download)
     copy.seek(0)
     try:
-        return _summarize(open_decompressed(copy)) | {"url": str(url / name)}
+        return _summarize(open_decompressed(copy)) | {"url": location}
     except StorageError as error:
-        exit_with_error(EXIT_USAGE, f"{url / name}: {error}")
+        exit_with_error(EXIT_USAGE, escape_controls(f"{location}: {error}"))
 
 
 def _is_stdout(file: Path) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from pathlib import Path
 from typing import Final
@@ -11,7 +12,7 @@ import click
 from huton.base.cli_output import exit_with_error
 from huton.base.object_url import ARCHIVE_NAME, BACKUP_SUFFIXES, archive_name, parse_object_url, parse_time
 from huton.base.text import clean_setting, escape_controls, open_decompressed
-from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType, PathType, env_option
+from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType, PathType, env_option, parse_duration
 from huton.cli.output import format_table, json_option, print_json, print_result, print_warning
 from huton.cli.progress import show_file_progress
 from huton.cli.setting_options import read_settings, setting_options
@@ -33,7 +34,7 @@ def _parse_moment(_context: click.Context, _parameter: click.Parameter, text: st
     if text is None:
         return None
     try:
-        seconds = parse_time(clean_setting(text), "2026-01-31T04:00:00Z or 2026-01-31T05:00+01:00")
+        seconds = _parse_seconds(clean_setting(text))
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
     if seconds > time.time() + CLOCK_SKEW_S_MAX:
@@ -41,6 +42,16 @@ def _parse_moment(_context: click.Context, _parameter: click.Parameter, text: st
     if seconds < 0:
         raise click.BadParameter("expected a time after 1970")
     return round(seconds * 10**6) // 1000
+
+
+def _parse_seconds(text: str) -> float:
+    if re.fullmatch(r"[0-9]{9,10}(\.[0-9]+)?", text):  # Eight digits are a date.
+        return float(text)
+    if text.endswith(" ago") and (age := parse_duration(text.removesuffix(" ago"))) is not None:
+        return time.time() - age
+    return parse_time(
+        text.removesuffix(" UTC"), "2026-01-31T04:00:00Z, 2026-01-31T05:00+01:00, 1769832000 or '10m ago'"
+    )
 
 
 @click.command(
@@ -74,7 +85,7 @@ Exit code 3: the storage is unavailable; try again later.""",
     "--at",
     metavar="TIME",
     callback=_parse_moment,
-    help="Restore this moment from a continuous backup. Without an offset, TIME is in UTC.",
+    help="Restore this moment from a continuous backup: a time (UTC without an offset), Unix seconds or '10m ago'.",
 )
 @click.option("--list", "list_only", is_flag=True, help="Only list the backups and the times that can be restored.")
 @setting_options(NODE_SETTINGS)

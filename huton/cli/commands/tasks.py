@@ -580,4 +580,4 @@ def _format_age(timestamp: float) -> str:
 
 
 def _format_time(timestamp: float | None) -> str:
-    return "" if timestamp is None else time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(timestamp))
+    return "" if timestamp is None else time.strftime("%Y-%m-%d %H:%M:%S%z", time.localtime(timestamp))

@@ -128,6 +128,9 @@ def _load(target: str, loop: Literal["asyncio", "trio"], log_level: str) -> Regi
 
 
 def _configure_logging(level: str) -> None:
+    from huton.system.local_time import LocalTimeFormatter
     from huton.tasks.command import LOG_FORMAT
 
-    logging.basicConfig(level=level.upper(), format=LOG_FORMAT)
+    handler = logging.StreamHandler()
+    handler.setFormatter(LocalTimeFormatter(LOG_FORMAT))
+    logging.basicConfig(level=level.upper(), handlers=[handler])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import re
 import shutil
 import time
@@ -19,7 +20,9 @@ from click.testing import CliRunner, Result
 
 import huton
 from huton.archive import replay
-from huton.cli.commands.restore import restore
+from huton.base.text import EscapingFormatter
+from huton.cli.commands.backup import backup
+from huton.cli.commands.restore import _parse_seconds, restore
 from huton.server.http.diagnostics import _diagnose_backups
 from tests.node.cluster import local_cluster
 from tests.support.agents import make_agents, stop_on_exit
@@ -110,6 +113,7 @@ def test_a_bad_segment_is_an_error_that_names_the_last_good_time(damage: str) ->
         ship(db, b"bad")
         *_, previous, path = archived("segments/*")
         ship(db, b"last")
+    assert CliRunner().invoke(backup, ["--verify", "backups"]).output.startswith("1 key at revision")
     content = path.read_bytes()
     flipped = content[:-5] + bytes([content[-5] ^ 1]) + content[-4:]
     path.write_bytes({"truncated": content[:-1], "flipped": flipped}.get(damage, previous.read_bytes()))
@@ -117,6 +121,20 @@ def test_a_bad_segment_is_an_error_that_names_the_last_good_time(damage: str) ->
         path.unlink()
 
     assert restored("backups", "--at", last_good_time("backups")) == b"good"
+    result = CliRunner().invoke(backup, ["--verify", "backups"])
+    assert (result.exit_code, "last good time" in result.output) == (2, True)
+
+
+def test_at_accepts_the_times_that_huton_prints(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setenv("TZ", "WEST5")
+        time.tzset()
+        logged = EscapingFormatter("%(asctime)s").format(logging.makeLogRecord({"created": 1769832000}))
+    time.tzset()
+    texts = [logged, "2026-01-31 04:00:00 UTC", "2026-01-31 05:00:00+0100", "20260131T040000Z", "1769832000.0"]
+
+    assert set(map(_parse_seconds, [*texts, "2026-01-31 04:00"])) == {1769832000}
+    assert time.time() - 600 <= _parse_seconds("10m ago") <= time.time() - 600
 
 
 def test_a_damaged_base_is_replaced_by_the_previous_one() -> None:

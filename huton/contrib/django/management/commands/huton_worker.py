@@ -17,6 +17,7 @@ from django.core.management.base import BaseCommand, CommandError
 
 import huton
 from huton.contrib.django.task_backend.checks import BACKEND, version_problem
+from huton.system.local_time import LocalTimeFormatter
 from huton.tasks.command import LOG_FORMAT, WorkerCommand
 
 if TYPE_CHECKING:
@@ -88,7 +89,7 @@ class Command(BaseCommand):
 
 def _configure_logging(handler: logging.Handler, verbosity: int) -> None:
     """Log to *handler*, at the level of *verbosity*, unless the site's ``LOGGING`` says otherwise."""
-    handler.setFormatter(logging.Formatter(LOG_FORMAT))
+    handler.setFormatter(LocalTimeFormatter(LOG_FORMAT))
     if not log.hasHandlers():
         log.addHandler(handler)
     log.setLevel(log.level or (logging.INFO if verbosity else logging.WARNING))
