@@ -59,6 +59,7 @@ async def fetch_restore(config: Config, env: Env, storage: Storage, time_ms: int
             log.warning("%s is not restored, because the data directory already belongs to a cluster", source)
         return None
     path = listed = None
+    names: list[str] = []
     try:
         condition = (await own.read_for_update(OWNER))[1] if own else None
         if name and not ARCHIVE_NAME.fullmatch(name):

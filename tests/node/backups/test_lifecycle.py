@@ -276,3 +276,27 @@ def test_simultaneous_claims_do_not_overlap(tmp_path):
         assert (len(set(floors)), len(list(model.backups.iterdir()))) == (4, 1)
 
     run(Lifecycle(tmp_path, 0), [claim_at_once])
+
+
+@pytest.mark.parametrize("seed", [0, 2])
+def test_idle_time_before_a_stop_counts(tmp_path, seed):
+    async def idle_and_replace(model):
+        await trio.sleep(15)
+        await model.stop()
+        model.disk = model.new_disk()
+        await model.start()
+
+    model = Lifecycle(tmp_path, seed)
+    model.settings["backup_interval"] = 86_400
+    run(model, [Lifecycle.start, Lifecycle.wait, Lifecycle.write, idle_and_replace])
+
+
+def test_paused_time_stays_paused(tmp_path):
+    async def stay_down(model):
+        await trio.sleep(100)
+        model.deadlines = {key: deadline + 100 for key, deadline in model.deadlines.items()}
+        model.disk = model.new_disk()
+
+    model = Lifecycle(tmp_path, 0)
+    model.settings["pause_time_while_down"] = True
+    run(model, [Lifecycle.write, Lifecycle.stop, stay_down, Lifecycle.start])
