@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 
@@ -69,6 +70,23 @@ def logged(kind):
         logging.getLogger("app").warning("carrying on")
 
 
+def printed(kind):
+    try:
+        fail(kind)
+    except Exception:
+        traceback.print_exc()
+
+
+async def own_handler(kind):
+    asyncio.get_running_loop().set_exception_handler(lambda *_: None)
+    await loop_callback(kind)
+
+
+async def submitted(kind):
+    asyncio.run_coroutine_threadsafe(afail(kind), asyncio.get_running_loop())
+    await asyncio.sleep(1)
+
+
 def mapped(kind):
     with ThreadPoolExecutor() as pool, suppress(kind):
         results = pool.map(fail, [kind, kind])
@@ -82,17 +100,34 @@ async def awaited(kind):
             await each
 
 
-UNRECEIVED = (forgotten_task, forgotten_executor_job, loop_callback, forgotten_future, future_callback)
+UNRECEIVED = (forgotten_task, forgotten_executor_job, loop_callback, forgotten_future, future_callback, submitted)
 
 
 @pytest.mark.parametrize("kind", [AssertionError, KeyError, huton.Overloaded])
-@pytest.mark.parametrize("main", [*UNRECEIVED, gathered, logged, mapped, awaited])
+@pytest.mark.parametrize("main", [*UNRECEIVED, gathered, logged, printed, own_handler, mapped, awaited])
 def test_error_fails_the_test_unless_it_is_handled(main, kind):
     fails = {AssertionError: main is not awaited, KeyError: main in UNRECEIVED}.get(kind)
     factory = logging.getLogRecordFactory()
     with failing(kind) if fails else nullcontext(), open_cluster(nodes=1) as cluster:
         cluster.start_main(main, kind, loop="asyncio").wait()
     assert logging.getLogRecordFactory() is factory
+
+
+def test_submitted_coroutine_returns_raises_and_can_be_cancelled():
+    async def main():
+        loop = asyncio.get_running_loop()
+        coroutines = asyncio.sleep(1, "done"), afail(KeyError), asyncio.sleep(50)
+        done, failed, slow = [asyncio.run_coroutine_threadsafe(each, loop) for each in coroutines]
+        assert await asyncio.to_thread(done.result) == "done"
+        with failing(KeyError):
+            failed.result()
+        tasks = len(asyncio.all_tasks())
+        assert slow.cancel()
+        await asyncio.sleep(1)
+        assert len(asyncio.all_tasks()) == tasks - 1
+
+    with open_cluster(nodes=1) as cluster:
+        cluster.start_main(main, loop="asyncio").wait()
 
 
 @pytest.mark.parametrize("kind", [AssertionError, KeyError])

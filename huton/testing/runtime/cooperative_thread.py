@@ -46,9 +46,6 @@ STUCK_POLL_S: Final = 0.25
 IDLE_CPU_S: Final = 0.0005
 """A thread that uses less CPU time than this between two polls counts as idle."""
 
-DEBUGGER_FILES: Final = ("bdb.py", "pydevd.py")
-"""A thread that waits in one of these files is at a breakpoint."""
-
 BUSY_CLOCK_READS: Final = 200_000
 """After a program has read the clock this often without waiting, each 100 further reads take a millisecond."""
 
@@ -100,6 +97,17 @@ def unsimulated() -> Iterator[None]:
         current.thread = thread
 
 
+def _is_debugger_attached() -> bool:
+    """Return whether a debugger monitors this process or traces its new threads. Coverage.py is not a debugger.
+
+    ``sys.gettrace`` would also report Hypothesis, which traces the calling thread after a failure.
+    """
+    if sys.version_info >= (3, 12) and sys.monitoring.get_tool(sys.monitoring.DEBUGGER_ID) is not None:
+        return True
+    coverage = getattr(sys.modules.get("coverage"), "Coverage", None)
+    return threading.gettrace() is not None and (coverage is None or coverage.current() is None)
+
+
 class CooperativeThread:
     """One thread of a simulated process.
 
@@ -117,6 +125,7 @@ class CooperativeThread:
             Only user code is barred from using sockets, subprocesses and so on.
         is_sync: whether it has no event loop. Such a thread is terminated by raising ``Killed``.
         is_blocked: whether it is waiting for another thread, in ``block``.
+        has_breakpoint: whether it has started a debugger, whose trace function other threads cannot see.
         trio_parent: the thread whose trio event loop started this thread as a worker, if any.
     """
 
@@ -129,6 +138,7 @@ class CooperativeThread:
         self.in_user_code = False
         self.is_sync = False
         self.is_blocked = False
+        self.has_breakpoint = False
         self.trio_parent: CooperativeThread | None = None
         self.error: BaseException | None = None
         self._body = body
@@ -182,11 +192,10 @@ class CooperativeThread:
         waited_s = idle_s = cpu_s = 0.0
         where = ""
         while not self._yield_lock.acquire(timeout=STUCK_POLL_S):
-            is_idle = self._cpu_seconds() - cpu_s < IDLE_CPU_S
-            stack = traceback.extract_stack(self.frame)
-            if any(entry.filename.endswith(DEBUGGER_FILES) for entry in stack):
+            if self.has_breakpoint or _is_debugger_attached():
                 continue
-            before, where = where, "".join(traceback.format_list(stack[-6:]))
+            is_idle = self._cpu_seconds() - cpu_s < IDLE_CPU_S
+            before, where = where, "".join(traceback.format_stack(self.frame, limit=6))
             waited_s += STUCK_POLL_S
             idle_s = idle_s + STUCK_POLL_S if is_idle and self.in_user_code and where == before else 0
             if idle_s >= (STUCK_POLL_S if where in _blocked_at else BLOCKED_TIMEOUT_S):

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import Any
 
 from huton.backend.simulation_hook import ErrorWatcher, simulated_process
 
-__all__ = ["WatchedFuture", "WatchedLoop"]
+__all__ = ["WatchedFuture", "WatchedLoop", "watch_submission"]
 
 
 def _own_watcher() -> ErrorWatcher | None:
@@ -72,6 +72,27 @@ class WatchedFuture(_Watched, concurrent.futures.Future[Any]):
         return super().cancel()
 
 
+def watch_submission(
+    submit: Callable[..., concurrent.futures.Future[Any]], thread: object, /, *args: Any, **kwargs: Any
+) -> WatchedFuture:
+    """Call *submit*, and return a watched future that mirrors the future which it returns."""
+    source, watched = submit(*args, **kwargs), WatchedFuture()
+
+    def copy_outcome(_: object) -> None:
+        if source.cancelled():
+            watched.cancel()
+        if not watched.set_running_or_notify_cancel():
+            return
+        if (error := source.exception()) is not None:
+            watched.set_exception(error)
+        else:
+            watched.set_result(source.result())
+
+    watched.add_done_callback(lambda _: source.cancel())
+    source.add_done_callback(copy_outcome)
+    return watched
+
+
 class _AsyncioFuture(_Watched, asyncio.Future[Any]):
     def __await__(self) -> Generator[Any, None, Any]:
         self._receive(is_raised=True)  # asyncio calls ``result`` only if it has to wait.
@@ -100,6 +121,13 @@ class WatchedLoop(asyncio.SelectorEventLoop):
 
     def create_future(self) -> asyncio.Future[Any]:
         return _AsyncioFuture(loop=self)
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """A program's own handler receives the errors of callbacks, but must not hide their assertions."""
+        error = context.get("exception")
+        if "handle" in context and isinstance(error, AssertionError) and self._watcher is not None:
+            self._watcher.on_dropped(error)
+        super().call_exception_handler(context)
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         if (error := context.get("exception")) is not None and self._watcher is not None:

@@ -7,6 +7,7 @@ threads that do not belong to a simulated program, the replacements call the ori
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import pkgutil
 import random
@@ -14,6 +15,7 @@ import signal
 import sys
 import tempfile
 import time
+import traceback
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial, wraps
@@ -25,6 +27,7 @@ import trio
 from huton.bridge.trio_thread import TrioLoop
 from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated, current, unsimulated
 from huton.testing.runtime.file_locks import FILE_LOCK_FUNCTIONS
+from huton.testing.runtime.futures import watch_submission
 from huton.testing.runtime.loops import VirtualTimeLoop, run_nested_trio, trio_scheduler_rng
 from huton.testing.runtime.private_modules import PrivateLoader
 from huton.testing.runtime.stored_functions import StoredFunctions
@@ -47,6 +50,8 @@ BLOCKED_AUDIT_EVENTS: Final = {
 }
 """The operations that simulated programs may not use, keyed by the name of their Python audit event."""
 
+DEBUGGER_AUDIT_EVENTS: Final = frozenset(["builtins.breakpoint", "pdb.Pdb"])
+
 rng: Final = random.Random(0)
 """Replaces the operating system's randomness for simulated programs. Each run reseeds it."""
 
@@ -67,7 +72,7 @@ def _is_importing_shared_module() -> bool:
 
 
 def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
-    """Raise ``NotSimulated`` if a simulated program triggers one of ``BLOCKED_AUDIT_EVENTS``."""
+    """Raise ``NotSimulated`` if a simulated program triggers one of ``BLOCKED_AUDIT_EVENTS``. Note breakpoints."""
     if event in BLOCKED_AUDIT_EVENTS:
         thread = current.thread
         if thread is not None and thread.in_user_code and not _is_importing_shared_module():
@@ -75,6 +80,8 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
                 f"{thread.name} uses {BLOCKED_AUDIT_EVENTS[event]} ({event}), which the simulation does not "
                 "support: replace it with a stub, or test with real processes"
             )
+    elif event in DEBUGGER_AUDIT_EVENTS and current.thread is not None:
+        current.thread.has_breakpoint = True
 
 
 @cache
@@ -140,6 +147,12 @@ _RANDOM_FUNCTIONS: Final = [
 ]
 
 
+def _print_exc(real: Callable[..., None], thread: CooperativeThread, /, *args: Any, **kwargs: Any) -> None:
+    """Treat a printed error like a logged one. The simulation checks each new log record for a failed assertion."""
+    logging.makeLogRecord({})
+    real(*args, **kwargs)
+
+
 def _set_signal_handler(thread: CooperativeThread, number: int, handler: Any) -> Any:
     """Replace ``signal.signal``: ignore handlers that user code sets, because simulated programs get no signals.
 
@@ -174,6 +187,8 @@ _VIRTUAL_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     **FILE_LOCK_FUNCTIONS,
     trio.run: partial(run_nested_trio, trio.run),
     asyncio.new_event_loop: VirtualTimeLoop,
+    asyncio.run_coroutine_threadsafe: partial(watch_submission, asyncio.run_coroutine_threadsafe),
+    traceback.print_exc: partial(_print_exc, traceback.print_exc),
     trio.open_signal_receiver: _open_empty_signal_receiver,
 }
 

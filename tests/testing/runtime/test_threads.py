@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import pdb  # noqa: T100  # tested here
 import queue
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -214,3 +216,24 @@ def test_real_blocking_call_fails_with_its_line(monkeypatch) -> None:
     older = threading.Lock()
     with older, pytest.raises(StuckProgram, match=r"older\.acquire.*\s+Create locks"):
         run(lambda node: older.acquire())
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.parametrize("debugger", ["breakpoint", "pdb", "attached"])
+def test_program_may_wait_in_a_debugger(monkeypatch, debugger) -> None:
+    monkeypatch.setattr(cooperative_thread, "BLOCKED_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(sys, "breakpointhook", lambda: None)
+    if debugger == "attached":
+        monkeypatch.setattr(threading, "gettrace", lambda: lambda *_: None)
+        monkeypatch.delitem(sys.modules, "coverage", raising=False)
+    start = {"breakpoint": breakpoint, "pdb": pdb.Pdb, "attached": lambda: None}[debugger]
+    older, results = threading.Lock(), []
+
+    def program(node) -> None:
+        start()
+        results.append(older.acquire(timeout=1.5))
+
+    with older:
+        run(program)
+    assert results == [False]
