@@ -15,23 +15,14 @@ from typing import Any, Final, Literal, overload
 from huton.base.durations import Seconds, to_seconds
 from huton.errors import InvalidRequest
 from huton.testing.faults import parse_fault_kinds
+from huton.testing.search.example_seeds import SEEDS_DEFAULT, seeds_of_example
 from huton.testing.search.failure_report import explain_failure
 from huton.testing.search.progress import SearchProgress, progress_of_examples
 from huton.testing.search.rerun import write_outcome
 from huton.testing.search.seed_search import FailedRun, SeedSearch
-from huton.testing.search.under_hypothesis import (
-    disable_deadline,
-    draw_seeds,
-    hypothesis_context,
-    is_searching,
-    use_context,
-)
+from huton.testing.search.under_hypothesis import disable_deadline, hypothesis_context, is_searching, use_context
 
 __all__ = ["simulate"]
-
-SEEDS_DEFAULT: Final = 100
-
-SEEDS_PER_EXAMPLE_DEFAULT: Final = 3
 
 SEED_VARIABLE: Final = "HUTON_SEED"
 """The environment variable that selects a single run: ``SEED``, or ``SEED:ID,ID`` to inject only those faults."""
@@ -106,8 +97,10 @@ def simulate(
 
     Args:
         test: the test, if ``@simulate`` is used without parentheses.
-        seeds: the number of seeds, or the seeds themselves; 100 by default. Under ``@given``, Hypothesis draws this
-            number of seeds for each example, 3 by default. A list or range gives every example the same seeds.
+        seeds: the number of seeds, or the seeds themselves; 100 by default. Under ``@given``, each example gets this
+            number of seeds. An integer argument named ``seed`` selects them, and the default is then 3. Without one,
+            they depend on the example's numbers, strings and bytes, also inside built-in containers. A list or range
+            gives every example the same seeds.
         faults: the kinds of fault to inject, separated by spaces or commas. See ``huton.testing.FAULTS``; "all"
             selects every kind.
         lasting: the length of the period in which faults may begin, in virtual seconds. By default, faults are aimed
@@ -120,7 +113,6 @@ def simulate(
         InvalidRequest: an argument is invalid, or the decorated object is not a test with a ``cluster`` parameter.
     """
     chosen = _check_seeds(SEEDS_DEFAULT if seeds is None else seeds)
-    per_example = SEEDS_PER_EXAMPLE_DEFAULT if seeds is None else seeds
     lasting, limit = None if lasting is None else to_seconds(lasting), to_seconds(limit)
     _check("faults", faults, isinstance(faults, str), 'a string such as "crash partition"')
     _check("lasting", lasting, lasting is None or (_is_number(lasting) and 0 <= lasting < inf), "a number of seconds")
@@ -145,10 +137,11 @@ def simulate(
         def run(*args: Any, **kwargs: Any) -> None:
             __tracebackhide__ = True
             # Wrong arguments raise TypeError here, before any run. ``mock.patch`` supplies some arguments itself.
-            (visible.bind_partial if hasattr(test, "patchings") else visible.bind)(*args, **kwargs)
+            bound = (visible.bind_partial if hasattr(test, "patchings") else visible.bind)(*args, **kwargs)
             search = SeedSearch(_bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit)
-            drawn = draw_seeds(per_example) if isinstance(per_example, int) else None
-            failure = _find_failure(search, drawn or chosen)
+            arguments = {**dict(zip(visible.parameters, bound.args, strict=False)), **bound.kwargs}
+            of_example = seeds_of_example(arguments, seeds) if seeds is None or isinstance(seeds, int) else None
+            failure = _find_failure(search, of_example or chosen)
             if failure is not None:
                 raise failure.error.with_traceback(_strip_internal_frames(failure.error.__traceback__))
 

@@ -35,7 +35,6 @@ from huton.testing.faults import parse_fault_kinds
 from huton.testing.search.failure_report import explain_example, new_example_log
 from huton.testing.search.progress import progress_of_examples
 from huton.testing.search.seed_search import FailedRun
-from huton.testing.search.under_hypothesis import SEED_COUNT, draw_seeds
 
 __all__ = ["ClusterMachine"]
 
@@ -50,7 +49,7 @@ SECONDS = st.sampled_from((0.1, 2.0, 12.0))
 The first is shorter than an election, the second is longer than an election, and the third is longer than a lock's TTL.
 """
 
-FAULT_NUMBERS = st.sampled_from(range(SEED_COUNT))
+FAULT_NUMBERS = st.sampled_from(range(4_096))
 """Each number but 0 stands for a fault, and for the line at which it is aimed."""
 
 
@@ -67,8 +66,7 @@ class ClusterMachine(RuleBasedStateMachine):
 
     Attributes:
         nodes: the number of members.
-        seed: seeds all randomness that the steps do not determine. Hypothesis draws it, unless a subclass sets it. To
-            repeat the printed steps outside Hypothesis, set it to the seed in the report.
+        seed: seeds all randomness that the steps do not determine.
         fault_kinds: the kinds of fault that the built-in rules inject, like ``faults`` of ``simulate``.
         cluster: the simulated cluster.
     """
@@ -80,11 +78,9 @@ class ClusterMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        has_seed = any("seed" in vars(each) for each in (self, *type(self).__mro__) if each is not ClusterMachine)
-        seeds = None if has_seed else draw_seeds(1)
         self._parsed_fault_kinds = parse_fault_kinds(self.fault_kinds)
         self._exit_stack = ExitStack()
-        cluster = drive_cluster(seeds[0] if seeds else self.seed, nodes=self.nodes, event_log=new_example_log())
+        cluster = drive_cluster(self.seed, nodes=self.nodes, event_log=new_example_log())
         self.cluster = cluster.__enter__()
         self._exit_stack.push(self._report_run)
         self._exit_stack.push(cluster)

@@ -409,9 +409,9 @@ def with_simulate(mistake: Mistake, program: Program, options: settings) -> None
 
 def with_given(mistake: Mistake, program: Program, options: settings) -> None:
     @options
-    @given(unused=st.integers())
+    @given(seed=st.integers())
     @simulate(faults=mistake.faults)
-    async def test(cluster: Cluster, unused: int) -> None:
+    async def test(cluster: Cluster, seed: int) -> None:
         await as_test(mistake, program)(cluster)
 
     test()

@@ -98,9 +98,9 @@ def test_unread_failure(huton_tasks):
 
 
 @settings(max_examples=2, deadline=None, database=None)
-@given(number=st.integers())
+@given(seed=st.integers())
 @simulate(faults="crash", nodes=1)
-def test_examples(cluster, number):
+def test_examples(cluster, seed):
     cluster.start(lambda node: node.bucket("a").get("b")).wait()
 """
 

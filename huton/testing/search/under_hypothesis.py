@@ -8,12 +8,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Final
+from typing import Any
 
-__all__ = ["SEED_COUNT", "disable_deadline", "draw_seeds", "hypothesis_context", "is_searching", "use_context"]
-
-SEED_COUNT: Final = 4_096
-"""The number of seeds, or ranges of seeds, from which Hypothesis chooses. A larger number takes longer to shrink."""
+__all__ = ["disable_deadline", "hypothesis_context", "is_searching", "use_context"]
 
 
 def _context_variable() -> Any:
@@ -28,18 +25,6 @@ def hypothesis_context() -> Any:
 def use_context(context: Any) -> AbstractContextManager[object]:
     """Make *context* current in the calling thread, so that ``assume`` and ``note`` work in it."""
     return nullcontext() if context is None else _context_variable().with_value(context)
-
-
-def draw_seeds(count: int) -> range | None:
-    """Let Hypothesis choose *count* consecutive seeds as a part of its example, which it can then shrink and replay.
-
-    Return None outside Hypothesis, and in an explicit ``@example``, which cannot draw.
-    """
-    data = getattr(hypothesis_context(), "data", None)
-    if data is None or 0 in (getattr(data, "max_choices", None), getattr(data, "max_length", None)):
-        return None
-    first = 1 + count * data.draw(sys.modules["hypothesis.strategies"].sampled_from(range(SEED_COUNT)))
-    return range(first, first + count)
 
 
 def is_searching() -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 import pytest
-from hypothesis import Phase, example, given, settings
+from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import precondition, rule, run_state_machine_as_test
 
@@ -58,20 +58,28 @@ def test_summary_names_the_line_after_an_explicit_window(request):
     assert request.node.user_properties.pop()[1].endswith(f"; no fault reached test_coverage.py:{line}")
 
 
-@pytest.mark.parametrize("seeds", [2, [1, 2]])
-def test_hypothesis_draws_a_number_of_seeds_and_keeps_a_list(seeds):
+def seeds_for(seeds, **arguments):
+    """Return the seeds that the example with these *arguments* gets."""
     used = []
+    test = simulate(seeds=seeds, nodes=1)(lambda cluster, **_: used.append(cluster._simulation.seed))
+    FIXED(given(**{name: st.just(value) for name, value in arguments.items()})(test))()
+    return used
 
-    @settings(FIXED, max_examples=5)
-    @given(st.integers())
-    @example(7)
-    @simulate(seeds=seeds, nodes=1)
-    def test(cluster, number):
-        used.append(cluster._simulation.seed)
 
-    test()
-    assert used[:2] == [1, 2]
-    assert len(set(used)) > 4 if seeds == 2 else set(used) == {1, 2}
+def test_seed_argument_alone_selects_the_seeds():
+    assert seeds_for(None, seed=0, amount=5) == [1, 2, 3]
+    assert seeds_for(2, seed=3, amount=6) == [7, 8]
+    assert seeds_for([9, 4], seed=3) == [9, 4]
+
+
+def test_other_inputs_select_different_seeds():
+    values = [1, 2, "a", b"a", 0.5, [1, 2], [2, 1], {1}, {"a": [1]}, {"a": [2]}]
+    assert len({seeds_for(1, value=value)[0] for value in values}) == len(values)
+
+
+def test_seeds_do_not_depend_on_fixtures_addresses_or_the_order_of_a_set(tmp_path):
+    first, second = [object(), {0, 8}], [object(), {8, 0}]
+    assert seeds_for(1, value=first, tmp_path="a") == seeds_for(1, value=second, tmp_path="b")
 
 
 class Charges(ClusterMachine):
@@ -91,9 +99,9 @@ class Charges(ClusterMachine):
 
 
 @FIXED
-@given(st.integers(0, 3))
+@given(delay=st.integers(0, 3), seed=st.integers(0, 99))
 @simulate(faults="crash", nodes=1)
-def with_given(cluster, delay):
+def with_given(cluster, delay, seed):
     charge_once(cluster, delay)
 
 
