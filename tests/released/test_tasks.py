@@ -233,12 +233,30 @@ def test_released_group_long_keys_and_parts_are_usable(directory: Path, sample: 
             assert report(2027) == b"new report of 2027"
 
 
+KEEP_OPEN = f"""
+import sys, huton.sync
+with huton.sync.open(sys.argv[1], request_timeout={DEADLINE_S}):
+    print(flush=True)
+    sys.stdin.read()
+"""
+
+
+@pytest.fixture
+def old(tmp_path: Path) -> Iterator[tuple[str, ...]]:
+    """Return the Python of 0.4.0. One of its programs stays attached, so that the directory keeps its data version."""
+    python = released_python("6e0c706b", tmp_path / "released")
+    command = [*python, "-c", KEEP_OPEN, str(tmp_path / "data")]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        assert program.stdout.readline()
+        yield python
+
+
 TAKE_TURN = f"""
 import sys, time
 from datetime import date
 from huton.tasks import TaskFailed, Tasks
 
-tasks = Tasks(sys.argv[1], shared=False, timeout={DEADLINE_S}, request_timeout={DEADLINE_S})
+tasks = Tasks(sys.argv[1], timeout={DEADLINE_S}, request_timeout={DEADLINE_S})
 price = tasks.task(lambda item: len(item), name="price", lease={DEADLINE_S})
 refuse = tasks.task(lambda: 1 / 0, name="refuse", tries=1, lease={DEADLINE_S})
 
@@ -269,8 +287,8 @@ print(run.info().result)
 
 
 @pytest.mark.parametrize("first", ["old", "new"])
-def test_old_and_new_workers_take_turns_with_one_run(tmp_path: Path, first: str) -> None:
-    pythons = [released_python("6e0c706b", tmp_path / "released"), (sys.executable,)][:: 1 if first == "old" else -1]
+def test_old_and_new_workers_take_turns_with_one_run(tmp_path: Path, old: tuple[str, ...], first: str) -> None:
+    pythons = [old, (sys.executable,)][:: 1 if first == "old" else -1]
 
     for turn in range(4):
         command = [*pythons[turn % 2], "-c", TAKE_TURN, str(tmp_path / "data"), str(turn)]
@@ -284,7 +302,7 @@ SHARE_A_LIMIT = """
 import sys
 from huton.tasks import Tasks
 
-tasks = Tasks(sys.argv[1], shared=False)
+tasks = Tasks(sys.argv[1])
 
 @tasks.task(tries=1, **({"limit": 1} if hasattr(tasks, "pause") else {}))
 def work(name: str) -> None:
@@ -304,8 +322,8 @@ else:
 
 
 @pytest.mark.long
-def test_a_limit_holds_while_an_old_worker_serves_its_queue(tmp_path: Path) -> None:
-    old, outputs = released_python("6e0c706b", tmp_path / "released"), []
+def test_a_limit_holds_while_an_old_worker_serves_its_queue(tmp_path: Path, old: tuple[str, ...]) -> None:
+    outputs = []
 
     for python, part in [((sys.executable,), "enqueue"), (old, "old"), ((sys.executable,), "new")]:
         command = [*python, "-c", SHARE_A_LIMIT, str(tmp_path / "data"), part]
