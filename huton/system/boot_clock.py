@@ -10,7 +10,7 @@ from pathlib import Path
 from time import process_time
 from typing import Final
 
-__all__ = ["boot_clock_ns", "process_time", "read_boot_id", "steady_clock_s"]
+__all__ = ["boot_clock_ns", "process_time", "read_boot_id", "steady_clock_s", "thread_cpu_clock"]
 
 # A partial is faster than a function, and each write reads the clock ten times.
 if sys.platform == "win32":
@@ -28,6 +28,23 @@ else:
     steady_clock_s: Final[Callable[[], float]] = partial(
         time.clock_gettime, getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)
     )
+
+
+def thread_cpu_clock() -> Callable[[], float]:
+    """Return a function with which any thread can read the caller's CPU time, or else that of the whole process."""
+    if sys.platform != "linux":
+        return process_time
+    import threading
+
+    clock = time.pthread_getcpuclockid(threading.get_ident())
+
+    def read() -> float:
+        try:
+            return time.clock_gettime(clock)
+        except OSError:  # The thread has ended.
+            return process_time()
+
+    return read
 
 
 def read_boot_id() -> bytes:

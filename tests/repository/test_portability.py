@@ -14,13 +14,13 @@ import pytest
 
 from tests.repository.test_conventions import MODULES, PACKAGE, offences_in, position
 
-EXEMPT: Final = ("system", "bench", "testing/real_nodes")
-"""The benchmarks and the simulation of real nodes do not run on Windows."""
+EXEMPT: Final = ("system", "bench", "testing/real_nodes", "testing/runtime/file_locks.py")
+"""The benchmarks and the simulation of real nodes do not run on Windows. The last module replaces ``fcntl``."""
 
 PORTABLE_NAMES: Final = {
     **dict.fromkeys(("fcntl", "grp", "msvcrt", "pty", "pwd", "resource", "select", "termios", "_winapi"), ""),
     "mmap": "mmap|ACCESS_READ|PAGESIZE",
-    "os": "PathLike|path|pathsep|sep|devnull|environ|fs(path|encode|decode)|getpid|urandom|cpu_count|strerror|_exit"
+    "os": "PathLike|path|pathsep|sep|curdir|devnull|environ|fs(path|encode|decode)|getpid|urandom|cpu_count|strerror|_exit"
     "|access|[RWX]_OK|f?stat|stat_result|listdir|scandir|walk|times|f?truncate|close|dup2?|fdopen|isatty|pipe|read|write"
     "|O_(RDONLY|WRONLY|RDWR|CREAT|EXCL|TRUNC|APPEND)",
     "signal": "(?!SIG|ITIMER|pthread|alarm|[gs]etitimer|pause|sig(?!nal)).*|SIG(INT|TERM|_DFL|_IGN)",

@@ -11,13 +11,14 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
 from types import FrameType
 from typing import Final, NoReturn, Protocol
 
 from huton.base.public import public
 from huton.errors import HutonError
+from huton.system.boot_clock import thread_cpu_clock
 
 __all__ = [
     "NEVER",
@@ -148,7 +149,7 @@ class CooperativeThread:
         self._shutdown_waits = 0
         self._clock_reads = 0
         self._os_thread: threading.Thread | None = None
-        self._cpu_clock: int | None = None
+        self._cpu_seconds: Callable[[], float] = time.process_time
         self._is_killed = False
         with unsimulated():
             self._resume_lock = threading.Lock()
@@ -211,13 +212,6 @@ class CooperativeThread:
                 )
             cpu_s = self._cpu_seconds()
 
-    def _cpu_seconds(self) -> float:
-        """Return the CPU time of this thread, or of the whole process where the system does not tell them apart."""
-        if self._cpu_clock is not None and sys.platform == "linux":
-            with suppress(OSError):  # The thread has just ended.
-                return time.clock_gettime(self._cpu_clock)
-        return time.process_time()
-
     def _abandon(self, problem: str) -> NoReturn:
         """Give up on this thread, because a running thread cannot be stopped."""
         self.done = True
@@ -257,8 +251,7 @@ class CooperativeThread:
 
     def _run(self) -> None:
         current.thread = self
-        if sys.platform == "linux":
-            self._cpu_clock = time.pthread_getcpuclockid(threading.get_ident())
+        self._cpu_seconds = thread_cpu_clock()
         self._resume_lock.acquire()
         try:
             self._body(self)
