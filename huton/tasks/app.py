@@ -167,7 +167,7 @@ class Tasks:
     def on_stop(self, hook: F) -> F:
         """Like ``on_start``, when that process stops taking tasks. The last hook comes first. Errors are logged.
 
-        A killed process calls no hook.
+        ``huton worker`` gives the hooks at least until 20 s after its grace period. A killed process calls no hook.
         """
         check_hook("on_stop", hook)
         self._connection.hooks.on_stop.append(hook)
@@ -179,6 +179,11 @@ class Tasks:
         Its ``yield`` raises the error of the try. The hook can replace that error, but cannot suppress it. A workflow's
         wait ends the ``yield`` without an error. An async generator surrounds only async tasks. The hook also surrounds
         each replay and the hooks of ``on_failure``. Its own error fails the try.
+
+        After the time limit, the ``yield`` raises ``TaskTimeout`` once the function has ended, unless its process is
+        killed. In a plain workflow, a step with a time limit has its own thread. The hook also surrounds that, so that
+        the step has its thread-local state. To do something once per try, such as taking a lock, check that
+        ``run.step`` is None.
         """
         check_hook("around", hook, "run")
         self._connection.hooks.around.append(hook)

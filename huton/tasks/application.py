@@ -82,6 +82,9 @@ class Application(ABC):
 
     blocks = False
 
+    inherits_context = False
+    """Whether the threads of a worker copy its context variables. Django's hold clients that threads cannot share."""
+
     def __init__(self, connection: Connection, log: logging.Logger, library: AsyncRuntime = ASYNCIO) -> None:
         self.connection: Final = connection
         self.log: Final = log

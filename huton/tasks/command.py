@@ -26,7 +26,7 @@ from huton.tasks.loops import adopt_running_loop, handles_signals
 from huton.tasks.options import check_integer, to_seconds
 from huton.tasks.processes import ProcessPool, flush_output
 from huton.tasks.reloader import restart_on_changes
-from huton.tasks.runtimes import current_runtime
+from huton.tasks.runtimes import BLOCKING, current_runtime, start_thread
 from huton.tasks.supervisor import POLL_S
 from huton.tasks.worker import Worker
 
@@ -102,8 +102,8 @@ class WorkerCommand:
                 if self.pool == "threads":
                     worker.run(stop)
                 elif self.pool == "processes":
-                    with closing(ProcessPool(application, load, self.max_jobs)) as pool:
-                        worker.runs_tasks = False
+                    with closing(ProcessPool(application, load, self.max_jobs, self.grace + CLEANUP_S)) as pool:
+                        worker.runs_tasks, worker.kill_functions = False, pool.stop
                         pool.start(stop)
                         worker.run(stop, pool.call)
                 elif self.loop == "trio":
@@ -124,11 +124,15 @@ class WorkerCommand:
         """End the process of a *worker* that has begun to stop, if it does not exit by itself."""
         if not self.owns_process:
             return
+        deadline = time.monotonic() + self.grace + CLEANUP_S
         if not worker.released.wait(self.grace + CLEANUP_S):
             log.error("the worker is still running %g s after its grace period, and exits now", CLEANUP_S)
             _exit(1)
         if self.pool == "async":
+            worker.finished.wait(max(0, deadline - time.monotonic()))
             time.sleep(CANCELLATION_S)
+            releasing = start_thread(partial(worker.supervisor.release_runs, is_exiting=True))
+            BLOCKING.event_of(releasing).wait(CANCELLATION_S)
             _exit(1 if worker.failure else 0)
 
 

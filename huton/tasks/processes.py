@@ -5,9 +5,10 @@ A child is a new interpreter, because forking is unsafe in a process with thread
     parent                          child
     the application's loader        None when it is ready, or the reason why it cannot start
     a ``Delivery``                  the time limit when the function starts, and infinity when it ends; an ``Outcome``
+    None, to stop the child         None when its hooks have ended
 
 Before the outcome, a child can send the ``Proposal`` that ends its job. The parent commits that together with those of
-other children, takes the next jobs beside it, and replies.
+other children, takes the next jobs beside it, and replies. A child sends ``HAS_STRAY`` if a thread outlives the try.
 """
 
 from __future__ import annotations
@@ -44,7 +45,9 @@ RESTART_DELAY_S: Final = 2.0
 """The pause after a child has failed to start."""
 
 EXIT_S: Final = 5.0
-"""How long an idle child may take to exit, for example to run its ``atexit`` functions."""
+"""How long an idle child may take to exit after its hooks, for example to run its ``atexit`` functions."""
+
+HAS_STRAY: Final = "stray"
 
 CHILD_CODE: Final = f"import sys; sys.path[:] = sys.argv[2:]; import {__name__} as it; it._serve(int(sys.argv[1]))"
 
@@ -56,12 +59,16 @@ class ProcessPool:
 
     Args:
         load: a picklable function that returns the child's own *application*.
+        hooks_s: how long the hooks of a stopping child may take.
     """
 
-    def __init__(self, application: Application, load: Callable[[], Application], max_jobs: int | None) -> None:
+    def __init__(
+        self, application: Application, load: Callable[[], Application], max_jobs: int | None, hooks_s: float
+    ) -> None:
         self._application: Final = application
         self._load: Final = load
         self._max_jobs: Final = max_jobs
+        self._hooks_s: Final = hooks_s
         self._lock: Final = threading.Lock()
         self._idle: Final[list[_Child]] = []
         self._children: Final[set[_Child]] = set()
@@ -78,7 +85,7 @@ class ProcessPool:
             self._idle.append(self._start_child(check))
 
     def call(self, job: huton.sync.Job[bytes]) -> Outcome:
-        """Run *job* in a child. Kill the child at the time limit, or if the lease ends."""
+        """Run *job* in a child. Kill the child at the time limit, if the lease ends, or if a step outlives the try."""
         try:
             child = self._idle_child() or self._start_child(job.check)
         except (huton.LeaseLost, huton.Closed):
@@ -96,22 +103,39 @@ class ProcessPool:
                 return Outcome("release")
             is_lost = isinstance(error, huton.LeaseLost)
             return abandon(self._application, delivery, None if is_lost else error.with_traceback(None))
-        if child.jobs == self._max_jobs:
+        if child.has_stray:
+            self._application.log.warning("killing the process %d, in which a step still runs", child.process.pid)
+            self._remove(child)
+            abandon(self._application, delivery, None)
+        elif child.jobs == self._max_jobs:
+            child.stop()
+            child.wait_for_hooks(time.monotonic() + self._hooks_s)
             self._remove(child, EXIT_S)
         else:
             self._idle.append(child)
         return outcome
 
-    def close(self) -> None:
-        """Kill the busy children, and let the others exit."""
+    def stop(self) -> None:
+        """Kill the busy children, and tell the others to exit."""
         with self._lock:
             self._is_closed, children = True, list(self._children)
             for child in self._idle:
-                child.pipe.close()
+                child.stop()
             self._idle.clear()
+        for child in children:
+            if not child.is_stopping:
+                child.process.end()
+
+    def close(self) -> None:
+        """Call ``stop``, and wait for the children."""
+        self.stop()
+        children = [child for child in list(self._children) if child.is_stopping]
+        deadline = time.monotonic() + self._hooks_s
+        for child in children:
+            child.wait_for_hooks(deadline)
         deadline = time.monotonic() + EXIT_S
-        for child in sorted(children, key=lambda each: each.pipe.closed):
-            child.process.end(max(0, deadline - time.monotonic()) if child.pipe.closed else 0)
+        for child in children:
+            self._remove(child, max(0, deadline - time.monotonic()))
 
     def _idle_child(self) -> _Child | None:
         while True:
@@ -138,7 +162,8 @@ class ProcessPool:
         return child
 
     def _remove(self, child: _Child, timeout: float = 0) -> None:
-        child.pipe.close()
+        with self._lock:
+            child.pipe.close()
         child.process.end(timeout)
         self._children.discard(child)
 
@@ -148,6 +173,7 @@ class _Child:
 
     def __init__(self) -> None:
         self.jobs = 0
+        self.has_stray = self.is_stopping = False
         self.pipe, other_end = Pipe()
         with other_end:
             arguments = [*["-O"] * sys.flags.optimize, "-c", CHILD_CODE, str(other_end.fileno()), *sys.path]
@@ -164,6 +190,9 @@ class _Child:
         self._send(delivery)
         timeout = inf
         while not isinstance(message := self._receive(timeout, check), Outcome):
+            if message == HAS_STRAY:
+                self.has_stray = True
+                continue
             if not isinstance(message, Proposal):
                 timeout = message
                 continue
@@ -175,6 +204,16 @@ class _Child:
             if message.is_committed:
                 check = _ignore_end_of_lease
         return message
+
+    def stop(self) -> None:
+        self.is_stopping = True
+        self._send(None)
+
+    def wait_for_hooks(self, deadline: float) -> None:
+        with suppress(OSError, ValueError):  # Another thread has waited too, and has closed the pipe.
+            while self.process.poll() is None and time.monotonic() < deadline:
+                if self.pipe.poll(POLL_S):
+                    return
 
     def _send(self, message: object) -> None:
         with suppress(OSError), without_sigpipe():  # ``_receive`` reports how the child has ended.
@@ -204,7 +243,7 @@ def _ignore_end_of_lease() -> None:
 
 
 def _serve(handle: int) -> None:
-    """Run the jobs that arrive on the pipe *handle*, until the parent closes it."""
+    """Run the jobs that arrive on the pipe *handle*, until the parent stops this child."""
     end_with_parent()
     _ignore_stop_signals()
     pipe = inherit_connection(handle)
@@ -232,12 +271,18 @@ def _serve(handle: int) -> None:
         while True:
             flush_output()
             pipe.send(outcome)
-            delivery = pipe.recv()
+            if (delivery := pipe.recv()) is None:
+                stack.close()
+                pipe.send(None)
+                return
             try:
                 outcome = execute(application, supervisor, delivery)
             except Exception as error:
                 application.log.exception("cannot run the job %d", delivery.token.id)
                 outcome = Outcome("retry", repr(error))
+            if not supervisor.wait_for_functions():
+                pipe.send(HAS_STRAY)
+            supervisor.release_runs()
 
 
 def _ignore_stop_signals() -> None:

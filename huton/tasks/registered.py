@@ -32,6 +32,8 @@ __all__ = ["RegisteredTasks"]
 class RegisteredTasks(Application):
     """Serves the *tasks* with these names. See ``Application`` for the methods."""
 
+    inherits_context = True
+
     def __init__(
         self, connection: Connection, tasks: Mapping[str, Task[..., Any]], library: AsyncRuntime = ASYNCIO
     ) -> None:

@@ -20,7 +20,7 @@ import msgspec
 import huton
 import huton.sync
 from huton.api.queues.slots import parse_slots
-from huton.runs.records import Call, schedule_key
+from huton.runs.records import Call, busy_key, schedule_key
 from huton.runs.store import RunStore
 from huton.tasks.application import SCHEDULED, Application, Delivery, Outcome, Schedule
 from huton.tasks.attempt import Attempt
@@ -194,7 +194,7 @@ async def try_scheduled(application: Application, delivery: Delivery, runtime: R
             return "the job of another queue has handled it", False
         previous = store.state(record.run) if record.run else None
         is_unfinished = previous is not None and not previous.is_finished
-        if is_unfinished and not schedule.overlap:
+        if not schedule.overlap and (is_unfinished or store.get(busy_key(record.run)) != [None]):
             record.write(store, name)
             return "its previous run has not finished", False
         added = enqueue(store)

@@ -1,7 +1,8 @@
 """``Supervisor``: calls the functions of a worker's tasks, and stops them at their time limit or when they are lost.
 
 Python cannot stop a thread. A function that outlives its try is a *stray*. The run's record ``busy`` delays its next
-try in every worker, and the supervisor renews that record until the stray has ended.
+try in every worker, keeps its slot of a limit, and holds back a schedule without overlap. The supervisor renews that
+record until the stray has ended.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from huton.tasks.loops import Loop, Running, shared_loop, start_alone
 from huton.tasks.runtimes import BLOCKING, WAIT_MIN_S, AsyncRuntime, Runtime, start_thread
 from huton.tasks.unwinding import restore_trace
 
-__all__ = ["POLL_S", "STRAYS_MIN", "Function", "Supervisor", "has_lost_lease"]
+__all__ = ["HANDOVER_S", "POLL_S", "STRAYS_MIN", "Function", "Supervisor", "has_lost_lease"]
 
 POLL_S: Final = 0.2
 """How often a waiting thread checks for events that cannot wake it, such as a lost lease or another thread's signal."""
@@ -38,6 +39,9 @@ CANCELLATION_S: Final = 1.0
 
 MONITOR_S: Final = 0.3
 """How often strays are checked. This is less than a third of the shortest lease."""
+
+HANDOVER_S: Final = 10.0
+"""How long a worker that has released a job has to report whether its function is still running."""
 
 STRAYS_MIN: Final = 16
 """A worker gives up once it has more strays than this, and than its concurrency."""
@@ -133,11 +137,20 @@ class Supervisor:
             else:
                 self._forget(watched)
 
+    def wait_for_functions(self) -> bool:
+        """Give the remaining functions the time to notice a cancellation. Return whether all have ended."""
+        deadline = time.monotonic() + POLL_S + CANCELLATION_S
+        while any(map(self.is_running, list(self._watched))):
+            if time.monotonic() >= deadline:
+                return False
+            time.sleep(POLL_S / 10)
+        return True
+
     def release_runs(self, *, is_exiting: bool = False) -> None:
         """Let the runs of the strays that have ended continue, or of all if the process is about to exit."""
         for watched in list(self._watched.values()):
             attempt = watched.attempt
-            if watched.is_dismissed and (is_exiting or not attempt.is_active):
+            if is_exiting or (watched.is_dismissed and not attempt.is_active):
                 with suppress(huton.HutonError):  # The record then expires.
                     watched.node.transact(partial(_clear_busy, attempt))
                 self._forget(watched)
@@ -226,7 +239,8 @@ class Supervisor:
         holder = watched.loop and watched.loop.holder
         if holder and holder[0] is attempt and now - holder[1] > (state.timeout or inf) + BLOCKED_MAX_S:
             self._give_up(f"{attempt} still blocks the event loop {BLOCKED_MAX_S:g} s after its time limit")
-        if (watched.is_dismissed or has_lost_lease(attempt)) and now - watched.renewed_at > state.lease / 4:
+        is_due = now - watched.renewed_at > min(state.lease, HANDOVER_S) / 4
+        if is_due and (watched.is_dismissed or has_lost_lease(attempt)):
             watched.renewed_at = now
             with suppress(huton.HutonError):
                 watched.node.bucket(attempt.connection.bucket).expire(busy_key(attempt.id), state.lease)

@@ -24,13 +24,10 @@ from huton.tasks.execution import abandon, aexecute, execute, settle
 from huton.tasks.loops import Loop
 from huton.tasks.options import Seconds
 from huton.tasks.runtimes import ASYNCIO, BLOCKING, TRIO, Runtime, complete, start_thread
-from huton.tasks.supervisor import POLL_S, STRAYS_MIN, Supervisor
+from huton.tasks.supervisor import HANDOVER_S, POLL_S, STRAYS_MIN, Supervisor
 from huton.tasks.upkeep import upkeep
 
 __all__ = ["Worker", "awork", "work"]
-
-RELEASE_S: Final = 10.0
-"""How long a stopping worker tries to mark its unfinished runs as ready."""
 
 PAUSE_CHECK_S: Final = 1.0
 """How often a worker reads whether a paused queue has been resumed."""
@@ -58,8 +55,10 @@ class Worker:
     Attributes:
         taken: how many jobs this worker has taken.
         released: set if it has stopped, and has released unfinished jobs. Their functions may still be running.
+        finished: set once it has stopped, and has called its hooks.
         failure: why the worker has given up, if it has. It then stops, and raises ``TaskError``.
         runs_tasks: False if other processes do.
+        kill_functions: called after the grace period, to end the functions in those processes.
         on_failure: called once it has given up, in a thread that may block.
     """
 
@@ -68,8 +67,10 @@ class Worker:
     ) -> None:
         self.taken = 0
         self.released: Final = threading.Event()
+        self.finished: Final = threading.Event()
         self.failure = ""
         self.runs_tasks = True
+        self.kill_functions: Callable[[], object] = lambda: None
         self.on_failure: Callable[[], object] = lambda: None
         strays_max = max(STRAYS_MIN, concurrency) if type(concurrency) is int else 0  # ``Queue.work`` checks it.
         self.supervisor: Final = Supervisor(application.library, strays_max=strays_max, give_up=self._give_up)
@@ -90,12 +91,14 @@ class Worker:
     def run(self, stop: threading.Event, call: Callable[[huton.sync.Job[bytes]], Outcome] | None = None) -> None:
         """Hold each job in a thread until *stop* is set. That thread runs the job, or passes it to *call*."""
 
+        def call_here(job: huton.sync.Job[bytes]) -> Outcome:
+            return execute(self._application, self.supervisor, Delivery.of(job), job.check)
+
         def handle(job: huton.sync.Job[bytes]) -> None:
             delivery, is_interrupted = self._begin(job), False
             try:
-                outcome = (
-                    execute(self._application, self.supervisor, delivery, job.check) if call is None else call(job)
-                )
+                own_context = context.copy() if self._application.inherits_context else copy_context()
+                outcome = own_context.run(call or call_here, job)
                 is_interrupted = outcome.action == "release" and stop.is_set()
             finally:
                 self._end(delivery, is_interrupted)
@@ -104,6 +107,7 @@ class Worker:
                 complete(self._sit_out_pause(BLOCKING, job.queue, stop))
 
         with self._serving(lambda: stop.set()), self._surroundings():  # *stop* is not checked yet
+            context = copy_context()
             try:
                 while True:
                     before = self.taken
@@ -170,7 +174,8 @@ class Worker:
 
     async def _serve_in_tasks(self, handle: Callable[[huton.aio.Job[bytes]], Awaitable[None]], stop: Any) -> None:
         node, stack = await self._connection.node_for(ASYNCIO), ExitStack()
-        enter = partial(stack.enter_context, self._surroundings())
+        context = copy_context()  # The tasks see what the hooks set in it.
+        enter = partial(context.run, stack.enter_context, self._surroundings())
         entering = asyncio.create_task(ASYNCIO.offload(enter))
         try:
             await asyncio.shield(entering)
@@ -178,7 +183,8 @@ class Worker:
                 before = self.taken
                 async with asyncio.TaskGroup() as group:
                     for name in await self._names_to_serve(ASYNCIO):
-                        group.create_task(node.queue(name).work(handle, stop=stop, **self._options))
+                        serving = node.queue(name).work(handle, stop=stop, **self._options)
+                        group.create_task(serving, context=context.copy())
                 if stop.is_set() or self._is_drained(before):
                     return
         except ExceptionGroup as errors:
@@ -188,11 +194,11 @@ class Worker:
                 await asyncio.wait([entering])  # Otherwise the schedules could start after the stack has closed.
                 await ASYNCIO.offload(self._release_unfinished)
             finally:
-                await ASYNCIO.offload(stack.close)
+                await ASYNCIO.offload(partial(context.run, stack.close))
 
     async def run_on_trio(self, stop: Any) -> None:
         """Like ``run_on_asyncio``. Threads hold the jobs, because the node belongs to ``huton.sync``."""
-        stop_threads, is_cancelled, context = threading.Event(), threading.Event(), copy_context()
+        stop_threads, is_cancelled = threading.Event(), threading.Event()
 
         def call(job: huton.sync.Job[bytes]) -> Outcome:
             def check() -> None:
@@ -200,7 +206,7 @@ class Worker:
                     raise huton.LeaseLost("the worker was cancelled")
                 job.check()
 
-            outcome = context.copy().run(execute, self._application, self.supervisor, Delivery.of(job), check)
+            outcome = execute(self._application, self.supervisor, Delivery.of(job), check)
             if outcome.action == "release":
                 stop_threads.wait(POLL_S)  # A cancellation can reach the function before ``forward_stop``.
             return outcome
@@ -236,8 +242,11 @@ class Worker:
     def _surroundings(self) -> Iterator[None]:
         """Call the application's hooks, and look after the queues. Entering and leaving block the thread."""
         lifespan = self._application.lifespan(self.supervisor) if self.runs_tasks else nullcontext()
-        with lifespan, self._upkeep():
-            yield
+        try:
+            with lifespan, self._upkeep():
+                yield
+        finally:
+            self.finished.set()
 
     async def _names_to_serve(self, runtime: Runtime) -> list[str]:
         """Return the full names of the queues. A burst skips those that are paused."""
@@ -287,8 +296,11 @@ class Worker:
         """Mark the runs of the jobs that ``Queue.work`` has released as ready."""
         if deliveries := list(self._running):
             self._application.log.warning("unfinished jobs that will run again: %d", len(deliveries))
-            releasing = start_thread(lambda: [abandon(self._application, each, None) for each in deliveries])
-            BLOCKING.event_of(releasing).wait(RELEASE_S)
+            self.kill_functions()
+            self.supervisor.wait_for_functions()
+            release = partial(abandon, self._application, error=None, supervisor=self.supervisor)
+            releasing = start_thread(lambda: [release(each) for each in deliveries])
+            BLOCKING.event_of(releasing).wait(HANDOVER_S)
             self.released.set()
         self.supervisor.release_runs()
 

@@ -10,6 +10,7 @@ import pytest
 import trio
 
 import huton
+from huton.runs.records import busy_key
 from huton.tasks import Tasks
 from tests.support.waiting import DEADLINE_S, asleep_at_least, sleep_at_least, wait_until
 
@@ -70,6 +71,7 @@ def test_a_run_that_outlasts_the_grace_period_is_ready_with_all_its_tries(tasks,
     work(runtime, tasks, stop=stop, grace=0)
     status = run.info().status
     may_return.set()
+    wait_until(lambda: tasks.node.bucket(tasks.bucket).get(busy_key(run.id)) is None)
     work(runtime, tasks, burst=True)
 
     assert (status, run.info().status, run.info().errors) == ("ready", "successful", [])

@@ -1,0 +1,189 @@
+"""Two promises, for every pool, runtime and kind of time limit.
+
+1. A try is over when its function has ended. Neither its run, its limit nor its schedule starts another one before.
+2. A function sees the worker's context and what the hooks have set, and the hooks see how the try has ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import runpy
+import threading
+import time
+from contextlib import closing, suppress
+from contextvars import ContextVar
+
+import pytest
+import trio
+
+from huton.tasks import StepFailed
+from huton.tasks.runtimes import current_runtime
+from tests.support.waiting import DEADLINE_S, wait_until
+from tests.tasks.pool_suite import Command
+from tests.tasks.simulated import WORKERS, simulated, start_async, start_worker, start_worker_on
+
+pytestmark = pytest.mark.slow
+
+region = ContextVar("region", default=None)
+
+
+def start_in_region(tasks, worker):
+    """Start a worker without a grace period, and return a function that stops it."""
+    stop = {"threads": threading, "asyncio": asyncio, "trio": trio}[worker].Event()
+    portals = [lambda function: function()]
+
+    def work():
+        region.set("eu")
+        tasks.work(stop=stop, grace=0)
+
+    async def awork():
+        region.set("eu")
+        portals.append(current_runtime().portal())
+        await tasks.awork(stop=stop, grace=0)
+        await current_runtime().sleep(100)  # The end of a program also ends its threads.
+
+    if worker == "threads":
+        threading.Thread(target=work, daemon=True).start()
+    else:
+        start_async(awork, worker)
+    return lambda: portals[-1](stop.set)
+
+
+@pytest.mark.parametrize("worker", WORKERS)
+@pytest.mark.parametrize("ending", ["timeout", "step timeout", "cancel", "stop"])
+@pytest.mark.parametrize("successor", ["retry", "limit", "schedule"])
+@simulated
+def test_nothing_follows_a_try_until_its_function_has_ended(tasks, worker, ending, successor):
+    starts, ids = [], []
+    options = {"retry": {"tries": 2}, "limit": {"limit": 1}, "schedule": {"every": 1, "overlap": False}}[successor]
+
+    def act():
+        starts.append(time.monotonic())
+        time.sleep(6 if len(starts) == 1 else 0)
+
+    @tasks.workflow(**{"tries": 1, **options}, backoff=0, lease=3, timeout=1 if ending == "timeout" else None)
+    def flow(context):
+        ids.append(context.id)
+        context.using(timeout=1 if ending == "step timeout" else None).step(f"act {len(ids)}", act)
+
+    for _ in range({"retry": 1, "limit": 2, "schedule": 0}[successor]):
+        flow.enqueue()
+    stop = start_in_region(tasks, worker)
+    while not starts:
+        time.sleep(0.1)
+    start_worker(tasks)
+    time.sleep(0.5)
+    if ending == "stop":
+        stop()
+    elif ending == "cancel":
+        tasks.run(ids[0]).cancel()
+        if successor == "retry":
+            tasks.run(ids[0]).retry()
+    time.sleep(7.5)
+
+    assert 6 <= starts[1] - starts[0] < 8
+
+
+@pytest.mark.parametrize("worker", WORKERS)
+@pytest.mark.parametrize(("timeout", "step_timeout"), [(None, None), (9, None), (None, 9)])
+@simulated
+def test_a_step_sees_what_the_worker_the_hooks_and_the_workflow_have_set(tasks, worker, timeout, step_timeout):
+    local, client, phase, steps = threading.local(), ContextVar("client"), ContextVar("phase"), []
+    tasks.on_start(lambda: client.set("open"))
+
+    @tasks.around
+    def select_tenant(run):
+        steps.append(run.step)
+        local.tenant = "acme"
+        phase.set("hook")
+        with suppress(ZeroDivisionError):
+            yield
+
+    @tasks.workflow(tries=1, timeout=timeout)
+    def flow(context):
+        phase.set("workflow")
+        step = context.using(timeout=step_timeout).step
+        with pytest.raises(StepFailed, match="ZeroDivisionError"):
+            step("fail", lambda: 1 / 0)
+        return step("read", lambda: [region.get(), client.get(), local.tenant, phase.get()])
+
+    start_in_region(tasks, worker)
+
+    assert flow.enqueue().result(5) == ["eu", "open", "acme", "workflow"]
+    assert steps == ([None, "fail", "read"] if step_timeout else [None])
+
+
+@pytest.mark.parametrize("worker", WORKERS)
+@pytest.mark.parametrize("kind", ["returns", "unwinds", "async"])
+@simulated
+def test_a_hook_sees_that_a_try_has_timed_out(tasks, worker, kind):
+    errors = []
+
+    @tasks.around
+    def record(_run):
+        try:
+            yield
+        except Exception as error:
+            errors.append(type(error).__name__)
+
+    def plain():
+        time.sleep(2)
+        if kind == "unwinds":
+            tasks.progress(1)
+
+    async def hang():
+        await current_runtime().sleep(100)
+
+    run = tasks.task(hang if kind == "async" else plain, timeout=1, tries=1).enqueue()
+    start_worker_on(tasks, worker)
+    time.sleep(3)
+
+    assert (errors, run.info().status) == (["TaskTimeout"], "failed")
+
+
+JOBS = """
+import pathlib, time
+from huton.tasks import Tasks
+from huton.tasks.processes import EXIT_S
+from tests.support.waiting import DEADLINE_S
+
+here = pathlib.Path(__file__).parent
+tasks = Tasks(here / "data", request_timeout=DEADLINE_S)
+
+def hang_once():
+    if not (here / "began").exists():
+        (here / "began").touch()
+        time.sleep(10 * DEADLINE_S)
+
+@tasks.workflow(backoff=0, lease=2 * DEADLINE_S)
+def flow(context, timeout):
+    context.using(timeout=timeout).step("hang", hang_once)
+
+@tasks.on_stop
+def flush():
+    if not (here / "flushed").exists():
+        time.sleep(EXIT_S + 1)
+        (here / "flushed").touch()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.real_time
+@pytest.mark.parametrize("pool", ["threads", "async", "async --loop trio", "processes"])
+def test_the_end_of_a_process_frees_its_run_and_awaits_the_hooks(pool, tmp_path, monkeypatch):
+    (tmp_path / "jobs.py").write_text(JOBS)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    jobs = runpy.run_path(str(tmp_path / "jobs.py"), run_name="jobs")
+    grace = DEADLINE_S if pool == "processes" else 0
+    command = Command("huton", "worker", "jobs:tasks", "--grace", str(grace), "--pool", *pool.split())
+
+    with jobs["tasks"].node, closing(command):
+        run, worker = jobs["flow"].enqueue(1 if pool == "processes" else None), command.start()
+        wait_until((tmp_path / "began").exists)
+        if pool == "processes":  # It kills the child of the hung step.
+            run.result(DEADLINE_S)
+        worker.terminate()
+
+        assert (worker.wait(DEADLINE_S), (tmp_path / "flushed").exists()) == (0, True)
+        jobs["tasks"].work(burst=True)
+        assert run.info().status == "successful"
