@@ -108,7 +108,8 @@ def call_step(attempt: Attempt, function: Callable[[], Any]) -> Any:
     Like any other step, it has the context variables of the workflow, and its error reaches the workflow unchanged.
     """
     assert attempt.run is not None
-    run, call = attrs.evolve(attempt.run, step=running_step.get()), partial(copy_context().run, function)
+    run = attrs.evolve(attempt.run, step=running_step.get())
+    call: Callable[[], Any] = partial(copy_context().run, function)
     for hook in reversed(attempt.connection.hooks.around):
         if not inspect.isasyncgenfunction(hook):
             call = partial(_call_step_within, hook, run, call)

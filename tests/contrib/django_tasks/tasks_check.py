@@ -35,7 +35,7 @@ from huton.backend.transactions import groups
 from huton.contrib.django import HutonTaskBackend, get_node
 from huton.contrib.django.task_backend.options import parse_task_options
 from huton.contrib.django.task_backend.worker import WorkerLost
-from huton.runs.records import State, keys_of
+from huton.runs.records import State, busy_key, keys_of
 from huton.tasks import TaskCancelled, Tasks, TaskTimeout
 from tests.contrib.django.servers import ROOT, User, node_pid, wait_until_serving
 from tests.repository.test_docs import blocks_of, open_shell, run_block
@@ -728,7 +728,11 @@ def test_a_try_that_is_refunded_after_the_next_take_is_no_error(shop, monkeypatc
     get_node().queue(options.queue_name("default")).take().retry(0)
     monkeypatch.setattr(huton.sync.Queue, "get", lambda *_: SimpleNamespace(attempts=1))
 
-    assert (run(result).status, result.errors) == ("SUCCESSFUL", [])
+    assert run(result).errors == []
+    get_node().bucket(options.bucket).delete(busy_key(result.id))  # The first worker's function has ended.
+
+    wait_until(lambda: run(result).status == "SUCCESSFUL")
+    assert result.errors == []
 
 
 def test_a_commit_without_a_reply_counts_as_finished(shop, monkeypatch, caplog):
