@@ -20,9 +20,9 @@ EXEMPT: Final = ("system", "bench", "testing/real_nodes", "testing/runtime/file_
 PORTABLE_NAMES: Final = {
     **dict.fromkeys(("fcntl", "grp", "msvcrt", "pty", "pwd", "resource", "select", "termios", "_winapi"), ""),
     "mmap": "mmap|ACCESS_READ|PAGESIZE",
-    "os": "PathLike|path|pathsep|sep|curdir|devnull|environ|fs(path|encode|decode)|getpid|urandom|cpu_count|strerror|_exit"
+    "os": "PathLike|path|pathsep|sep|devnull|environ|fs(path|encode|decode)|getpid|urandom|cpu_count|strerror|_exit"
     "|access|[RWX]_OK|f?stat|stat_result|listdir|scandir|walk|times|f?truncate|close|dup2?|fdopen|isatty|pipe|read|write"
-    "|O_(RDONLY|WRONLY|RDWR|CREAT|EXCL|TRUNC|APPEND)",
+    "|curdir|O_(RDONLY|WRONLY|RDWR|CREAT|EXCL|TRUNC|APPEND)",
     "signal": "(?!SIG|ITIMER|pthread|alarm|[gs]etitimer|pause|sig(?!nal)).*|SIG(INT|TERM|_DFL|_IGN)",
     "socket": "(?![A-Z]+_|sendmsg|recvmsg|.*_fds).*|AF_(INET6?|UNSPEC)|SOCK_(STREAM|DGRAM)|SHUT_.*|IPPROTO_TCP"
     "|TCP_NODELAY|SOL_SOCKET|SO_REUSEADDR|MSG_PEEK",
