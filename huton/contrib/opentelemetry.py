@@ -28,9 +28,6 @@ def instrument(tasks: Tasks, tracer_provider: trace.TracerProvider | None = None
 
     @tasks.around
     def extract(run: CurrentRun) -> Iterator[None]:
-        if run.step is not None:  # The step has the context of its try.
-            yield
-            return
         attributes = {**_describe(run.task), "messaging.message.id": run.id, "huton.attempt": run.attempt}
         token = context.attach(propagate.extract(run.headers))
         try:

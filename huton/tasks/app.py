@@ -181,9 +181,8 @@ class Tasks:
         each replay and the hooks of ``on_failure``. Its own error fails the try.
 
         After the time limit, the ``yield`` raises ``TaskTimeout`` once the function has ended, unless its process is
-        killed. In a plain workflow, a step with a time limit has its own thread. The hook also surrounds that, so that
-        the step has its thread-local state. To do something once per try, such as taking a lock, check that
-        ``run.step`` is None.
+        killed. In a plain workflow, a step with a time limit has its own thread. It sees the context variables that the
+        hook has set, but not its thread-local state.
         """
         check_hook("around", hook, "run")
         self._connection.hooks.around.append(hook)

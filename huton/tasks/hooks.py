@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import asynccontextmanager, contextmanager, suppress
-from contextvars import copy_context
 from functools import partial
 from typing import Any, Final
 
@@ -15,16 +13,16 @@ import trio
 
 import huton
 from huton.runs.records import Call, evolve
-from huton.tasks.attempt import Attempt, CurrentRun, current_attempt, leaves, log, running_step
+from huton.tasks.attempt import Attempt, current_attempt, leaves, log
 from huton.tasks.connection import Hooks
 from huton.tasks.errors import TaskTimeout
 from huton.tasks.functions import is_async as is_async_function
 from huton.tasks.loops import shared_loop
-from huton.tasks.runtimes import TRIO, call_into, current_runtime
+from huton.tasks.runtimes import TRIO, current_runtime
 from huton.tasks.supervisor import Supervisor
 from huton.tasks.unwinding import Suspended
 
-__all__ = ["FailedRun", "call_step", "check_hook", "failure_task", "lifespan", "with_headers", "wrap"]
+__all__ = ["FailedRun", "check_hook", "failure_task", "lifespan", "with_headers", "wrap"]
 
 HEADERS_CHARACTERS_MAX: Final = 16_384
 
@@ -100,32 +98,6 @@ def wrap(
         elif not inspect.isasyncgenfunction(hook):
             call = partial(_call_within, hook, attempt, call)
     return call
-
-
-def call_step(attempt: Attempt, function: Callable[[], Any]) -> Any:
-    """Call a step's *function* in its own thread, within the plain hooks, which may set thread-local state.
-
-    Like any other step, it has the context variables of the workflow, and its error reaches the workflow unchanged.
-    """
-    assert attempt.run is not None
-    run = attrs.evolve(attempt.run, step=running_step.get())
-    call: Callable[[], Any] = partial(copy_context().run, function)
-    for hook in reversed(attempt.connection.hooks.around):
-        if not inspect.isasyncgenfunction(hook):
-            call = partial(_call_step_within, hook, run, call)
-    return call()
-
-
-def _call_step_within(hook: Callable[..., Any], run: CurrentRun, call: Callable[[], Any]) -> Any:
-    outcome = Future[Any]()
-    try:
-        with contextmanager(hook)(run):
-            call_into(outcome, call)
-            outcome.result()
-    except Exception:
-        if not outcome.done() or outcome.exception() is None:  # Only the hook has failed.
-            raise
-    return outcome.result()
 
 
 def _call_within(hook: Callable[..., Any], attempt: Attempt, call: Callable[[], Any]) -> Any:

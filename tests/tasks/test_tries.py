@@ -88,13 +88,13 @@ def test_nothing_follows_a_try_until_its_function_has_ended(tasks, worker, endin
 @pytest.mark.parametrize(("timeout", "step_timeout"), [(None, None), (9, None), (None, 9)])
 @simulated
 def test_a_step_sees_what_the_worker_the_hooks_and_the_workflow_have_set(tasks, worker, timeout, step_timeout):
-    local, client, phase, steps = threading.local(), ContextVar("client"), ContextVar("phase"), []
+    tenant, client, phase, tries = ContextVar("tenant"), ContextVar("client"), ContextVar("phase"), []
     tasks.on_start(lambda: client.set("open"))
 
     @tasks.around
     def select_tenant(run):
-        steps.append(run.step)
-        local.tenant = "acme"
+        tries.append(run.attempt)
+        tenant.set("acme")
         phase.set("hook")
         with suppress(ZeroDivisionError):
             yield
@@ -105,12 +105,12 @@ def test_a_step_sees_what_the_worker_the_hooks_and_the_workflow_have_set(tasks, 
         step = context.using(timeout=step_timeout).step
         with pytest.raises(StepFailed, match="ZeroDivisionError"):
             step("fail", lambda: 1 / 0)
-        return step("read", lambda: [region.get(), client.get(), local.tenant, phase.get()])
+        return step("read", lambda: [region.get(), client.get(), tenant.get(), phase.get()])
 
     start_in_region(tasks, worker)
 
     assert flow.enqueue().result(5) == ["eu", "open", "acme", "workflow"]
-    assert steps == ([None, "fail", "read"] if step_timeout else [None])
+    assert tries == [1], "a hook that takes a lock must not be entered again"
 
 
 @pytest.mark.parametrize("worker", WORKERS)
