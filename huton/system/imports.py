@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import queue  # noqa: F401  # it binds ``time.monotonic``, which may be mocked during a late import
 import signal
 import sys
 import threading

@@ -270,7 +270,7 @@ def test_a_test_runner_does_not_change_the_imports(unopened: Path) -> None:
 
 
 @pytest.mark.slow
-def test_huton_keeps_no_clock_that_was_mocked_during_the_first_write(path: Path) -> None:
+def test_no_module_keeps_a_clock_that_was_mocked_during_the_first_write(path: Path) -> None:
     code = """
 import sys, time, unittest.mock, huton.sync
 with unittest.mock.patch("time.monotonic", wraps=time.monotonic) as fake, huton.sync.open(sys.argv[1]) as node:
@@ -278,7 +278,7 @@ with unittest.mock.patch("time.monotonic", wraps=time.monotonic) as fake, huton.
 print([name for name, module in list(sys.modules.items()) if any(it is fake for it in vars(module).values())])
 """
 
-    assert "huton" not in run_script(code, path)
+    assert run_script(code, path).replace(", '__mp_main__'", "") == "['__main__']\n"
 
 
 DURING_IMPORT = """
