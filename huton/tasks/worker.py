@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import decimal
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -97,7 +98,7 @@ class Worker:
         def handle(job: huton.sync.Job[bytes]) -> None:
             delivery, is_interrupted = self._begin(job), False
             try:
-                own_context = context.copy() if self._application.inherits_context else copy_context()
+                own_context = _inherit(context) if self._application.inherits_context else copy_context()
                 outcome = own_context.run(call or call_here, job)
                 is_interrupted = outcome.action == "release" and stop.is_set()
             finally:
@@ -309,3 +310,13 @@ def _join(threads: Sequence[threading.Thread]) -> None:
     for thread in threads:
         while thread.is_alive():
             thread.join(POLL_S)
+
+
+def _inherit(worker: Context) -> Context:
+    """Return a copy of the context *worker* that keeps this thread's variables, such as the lease of its job."""
+    context = worker.copy()
+    for variable, value in copy_context().items():
+        context.run(variable.set, value)
+    # Programs change the precision and the rounding in place, and expect that to affect only their thread.
+    context.run(lambda: decimal.setcontext(decimal.getcontext().copy()))
+    return context

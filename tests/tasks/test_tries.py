@@ -7,16 +7,18 @@
 from __future__ import annotations
 
 import asyncio
+import decimal
 import runpy
 import threading
 import time
 from contextlib import closing, suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 
 import pytest
 import trio
 
-from huton.tasks import StepFailed
+import huton
+from huton.tasks import StepFailed, Tasks
 from huton.tasks.runtimes import current_runtime
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.tasks.pool_suite import Command
@@ -111,6 +113,30 @@ def test_a_step_sees_what_the_worker_the_hooks_and_the_workflow_have_set(tasks, 
 
     assert flow.enqueue().result(5) == ["eu", "open", "acme", "workflow"]
     assert tries == [1], "a hook that takes a lock must not be entered again"
+
+
+@pytest.mark.real_time
+def test_a_task_keeps_its_lease_and_its_own_decimal_context(tmp_path):
+    with huton.sync.open(tmp_path, shared=False, map_size_bytes=16 << 20, request_timeout=DEADLINE_S) as db:
+        tasks, queue, value = Tasks(db), db.queue("full"), bytes(5_000)
+
+        def fill():
+            with suppress(huton.StorageFull):
+                while True:
+                    queue.put_many([value] * 10)
+
+        @tasks.task(tries=1)
+        def forward():
+            decimal.getcontext().prec = 2
+            Context().run(fill)  # without the lease
+            with suppress(huton.StorageFull):
+                return len([queue.put(value) for _ in range(20)])
+
+        run = forward.enqueue()
+        with decimal.localcontext(prec=9) as arithmetic:
+            tasks.work(burst=True)
+
+        assert (run.result(DEADLINE_S), arithmetic.prec) == (20, 9)
 
 
 @pytest.mark.parametrize("worker", WORKERS)
