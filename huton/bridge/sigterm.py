@@ -7,14 +7,16 @@ without running exit handlers, so the node gets no chance to write its final bac
 from __future__ import annotations
 
 import logging
+import os
 import signal
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from socket import socket
 from types import FrameType
 from typing import TYPE_CHECKING, Final, cast
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import trio
 
@@ -37,8 +39,13 @@ log: Final = logging.getLogger("huton.backup")
 
 REPLY_TIMEOUT_S: float = FINAL_BACKUP_TIMEOUT_S + 1
 
+WAKE_TIMEOUT_S: Final = 1.0
+LOG_TIMEOUT_S: Final = 0.2
+
 _nodes: Final[WeakKeyDictionary[NodeRunner, Callable[[NodeRunner], str | None]]] = WeakKeyDictionary()
 """For each node, the function that backs it up and returns the reason for a failure."""
+
+_embedded: Final[WeakSet[NodeRunner]] = WeakSet()
 
 _connections: Final[list[socket]] = []
 """A shared node treats this program as stopping until its connection ends, at the program's exit."""
@@ -47,6 +54,8 @@ _connections: Final[list[socket]] = []
 def back_up_on_sigterm(node: Node, config: Config, runner: NodeRunner) -> None:
     """Back up *node* before the current handler of SIGTERM runs. Only the main thread can install a handler."""
     _nodes[runner] = partial(_back_up_shared, config) if config.shared else partial(_back_up_embedded, node)
+    if not config.shared:
+        _embedded.add(runner)
     previous = signal.getsignal(signal.SIGTERM)
     # Python cannot call a handler that a host program has installed in C.
     can_chain = not IS_WINDOWS and previous is not None and previous is not signal.SIG_IGN
@@ -65,17 +74,60 @@ class _Handler:
         self.previous: Final = signal.getsignal(signal.SIGTERM)
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
+        # A later handler that calls this one would not have called the default action.
+        is_fatal = not callable(self.previous) and signal.getsignal(number) is self
+        # The interrupted code may be waking the loop. Until it continues, no worker thread can deliver its result.
+        is_blocking = bool(_embedded) and _outlasts(_wake_loops, WAKE_TIMEOUT_S)
+        if is_blocking and is_fatal:
+            threading.Thread(target=_repeat_signal, args=(number,), daemon=True).start()
+            return
         try:
-            for reference in _nodes.keyrefs():
-                if (runner := reference()) is not None and not runner.is_closed:
-                    _back_up(runner)
+            if is_blocking:
+                threading.Thread(target=_back_up_all, daemon=True).start()
+            else:
+                _back_up_all()
         finally:
             if callable(self.previous):
                 self.previous(number, frame)
-            # A later handler that calls this one would not have called the default action.
-            elif signal.getsignal(number) is self:
+            elif is_fatal:
                 signal.signal(number, signal.SIG_DFL)
                 signal.raise_signal(number)
+
+
+def _outlasts(function: Callable[[], None], seconds: float) -> bool:
+    """Call *function* in a thread, and return whether it is still running after *seconds*."""
+    done = threading.Event()
+
+    def call() -> None:
+        function()
+        done.set()
+
+    try:
+        threading.Thread(target=call, daemon=True).start()
+    except RuntimeError:  # An exiting interpreter starts no thread.
+        return False
+    return not done.wait(seconds)
+
+
+def _open_runners() -> list[NodeRunner]:
+    return [runner for each in _nodes.keyrefs() if (runner := each()) is not None and not runner.is_closed]
+
+
+def _wake_loops() -> None:
+    for runner in _open_runners():
+        if runner in _embedded:
+            with suppress(trio.RunFinishedError):
+                runner.loop.token.run_sync_soon(lambda: None)
+
+
+def _repeat_signal(number: int) -> None:
+    _wake_loops()
+    os.kill(os.getpid(), number)
+
+
+def _back_up_all() -> None:
+    for runner in _open_runners():
+        _back_up(runner)
 
 
 def _back_up(runner: NodeRunner) -> None:
@@ -92,7 +144,29 @@ def _back_up(runner: NodeRunner) -> None:
 def _back_up_embedded(node: Node, runner: NodeRunner) -> str | None:
     prepare = cast("LocalBackend", node._backend).core.prepare_for_kill
     assert prepare is not None, "the node has restore on start"
-    return run_in_task(runner.loop, lambda: prepare(trio.Event()), REPLY_TIMEOUT_S, REPLY_TIMEOUT_S)
+    with _deferring_log():
+        return run_in_task(runner.loop, lambda: prepare(trio.Event()), REPLY_TIMEOUT_S, REPLY_TIMEOUT_S)
+
+
+@contextmanager
+def _deferring_log() -> Iterator[None]:
+    """Log the backup's messages after the block, because the interrupted code may hold the lock of a log handler."""
+    records: list[logging.LogRecord] = []
+
+    def defer(record: logging.LogRecord) -> bool:
+        records.append(record)
+        return False
+
+    def emit() -> None:
+        for record in records:
+            log.handle(record)
+
+    log.addFilter(defer)
+    try:
+        yield
+    finally:
+        log.removeFilter(defer)
+        _outlasts(emit, LOG_TIMEOUT_S)
 
 
 def _back_up_shared(config: Config, _runner: NodeRunner) -> str | None:

@@ -191,6 +191,7 @@ class TrioLoop:
 
     def __init__(self) -> None:
         self.guard: ThreadGuard
+        self.token: trio.lowlevel.TrioToken
         self.node_nursery: trio.Nursery
         self._call_nursery: trio.Nursery
         self.final_backup_s = 0.0
@@ -312,7 +313,8 @@ class TrioLoop:
 
     async def _run(self) -> None:
         self.guard = ThreadGuard()
-        self._calls = CallQueue(trio.lowlevel.current_trio_token().run_sync_soon)
+        self.token = trio.lowlevel.current_trio_token()
+        self._calls = CallQueue(self.token.run_sync_soon)
         self._stop = trio.Event()
         # The node nursery exits first, so that closing nodes can complete the calls that still wait for them.
         async with trio.open_nursery() as self._call_nursery, trio.open_nursery() as self.node_nursery:

@@ -43,6 +43,47 @@ def test_backups_have_each_acknowledged_write(tmp_path, mode, code, source, orde
         assert (result.returncode, db.bucket("b").get("orders")) == (code, orders)
 
 
+LOCKING_PROGRAM = f"""
+import logging, signal, sys, time, huton, huton.bridge.sigterm
+huton.bridge.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
+
+class Interrupted:
+    def __str__(self):
+        signal.raise_signal(signal.SIGTERM)
+        return ""
+
+def interrupt_wakeup(frame, *_):
+    if frame.f_code.co_name == "wakeup_thread_and_signal_safe":
+        sys.setprofile(None)
+        signal.raise_signal(signal.SIGTERM)
+
+settings = dict(backup_interval=30 * 86_400, shared=False, request_timeout={DEADLINE_S})
+db = huton.sync.open("data", restore="backups", backup_dir="backups", **settings)
+while db.metrics().backups.file is None:
+    time.sleep(0.01)
+db.bucket("b").increment("orders")
+logging.basicConfig()
+logging.getLogger("huton.backup").setLevel("INFO")
+if sys.argv[1] == "logging":
+    logging.warning(Interrupted())
+else:
+    sys.setprofile(interrupt_wakeup)
+    while sys.getprofile():
+        db.metrics()
+time.sleep({DEADLINE_S})
+"""
+
+
+@pytest.mark.parametrize("lock", ["logging", "trio"])
+def test_signal_may_interrupt_the_holder_of_a_lock(tmp_path, lock):
+    (backups := tmp_path / "backups").mkdir()
+    command = [sys.executable, "-c", LOCKING_PROGRAM, lock]
+    result = subprocess.run(command, cwd=tmp_path, timeout=2 * DEADLINE_S, capture_output=True, text=True)
+
+    assert "did not respond" not in result.stderr
+    assert (result.returncode, len(list(backups.glob("*.backup")))) == (-signal.SIGTERM, 2)
+
+
 @pytest.mark.parametrize(
     ("change", "is_handled"), [({}, True), ({"handle_sigterm": False}, False), ({"restore": None}, False)]
 )
