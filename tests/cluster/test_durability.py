@@ -66,6 +66,7 @@ def write_to_all(children: Sequence[Agent], markers: Sequence[str]) -> None:
         ) as client:
             for marker in markers[number :: len(children)]:
                 client.set(b"key/%d" % number, marker.encode())
+            client.ping()  # Otherwise strace could detach before it has logged the end of the last reply.
 
     with ThreadPoolExecutor() as threads:
         list(threads.map(write_some, range(len(children))))
