@@ -620,7 +620,7 @@ define("hosts", "One application in real servers and tools.", f"-e . uv {groups(
 })
 define("windows", "Python for Windows: under Wine, or natively.", f"-e . uv {groups('quick')}", {
     "pytest": Check(
-        f"pytest {WINDOWS}", gate=Form("-m 'not long'", 0.2), release=Form("-m long", 2), default="",
+        f"pytest {WINDOWS}", gate=Form("-m 'not long'", 0.8), release=Form("-m long", 2), default="",
     ),
 })
 define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('tests')}", {
