@@ -7,7 +7,6 @@ without running exit handlers, so the node gets no chance to write its final bac
 from __future__ import annotations
 
 import logging
-import os
 import signal
 import threading
 from collections.abc import Callable, Iterator
@@ -26,6 +25,7 @@ from huton.errors import HutonError
 from huton.rpc.shared_directory import STOPPING_FILE, SharedDirectory
 from huton.system import IS_WINDOWS
 from huton.system.forks import register_at_fork
+from huton.system.signals import request_own_stop
 
 if TYPE_CHECKING:
     from huton.api.node import Node
@@ -79,7 +79,7 @@ class _Handler:
         # The interrupted code may be waking the loop. Until it continues, no worker thread can deliver its result.
         is_blocking = bool(_embedded) and _outlasts(_wake_loops, WAKE_TIMEOUT_S)
         if is_blocking and is_fatal:
-            threading.Thread(target=_repeat_signal, args=(number,), daemon=True).start()
+            threading.Thread(target=_repeat_signal, daemon=True).start()
             return
         try:
             if is_blocking:
@@ -120,9 +120,9 @@ def _wake_loops() -> None:
                 runner.loop.token.run_sync_soon(lambda: None)
 
 
-def _repeat_signal(number: int) -> None:
+def _repeat_signal() -> None:
     _wake_loops()
-    os.kill(os.getpid(), number)
+    request_own_stop()
 
 
 def _back_up_all() -> None:
