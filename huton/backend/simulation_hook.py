@@ -19,7 +19,7 @@ class ErrorWatcher(Protocol):
     """Follows the errors that pass through the futures, jobs and tasks of one simulated process."""
 
     def on_stored(self, error: BaseException) -> None:
-        """A future holds *error* for whoever asks for its result."""
+        """Record that a future has failed with *error*."""
 
     def on_received(self, error: BaseException, *, is_raised: bool) -> None:
         """A future has raised *error* in its caller, or else returned it as a value."""

@@ -1,6 +1,6 @@
 """Find the errors that end no program, but must fail a simulated test.
 
-These are assertions that a worker retries or that code only logs, and errors in futures that nobody reads. A retry or a
+These are assertions that a worker retries or that code only logs, and unretrieved errors of futures. A retry or a
 reader may still come, so they are judged when the run ends.
 """
 

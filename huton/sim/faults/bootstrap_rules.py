@@ -1,4 +1,4 @@
-"""Check that a bootstrapping node ignores damaged messages, and those of strangers."""
+"""Check that a bootstrapping node ignores damaged messages, and those of unknown nodes."""
 
 from __future__ import annotations
 

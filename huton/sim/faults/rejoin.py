@@ -32,7 +32,7 @@ REJOINS: Final = 4
 
 OWN_CLUSTER: Final = b"1" * 16
 OTHER_CLUSTER: Final = b"2" * 16
-STRANGER: Final = Member(Identity("stranger", bytes(16)).node_id, "stranger:7420")
+FOREIGN_MEMBER: Final = Member(Identity("stranger", bytes(16)).node_id, "stranger:7420")
 
 
 def run_discovery(world: BaseWorld, fault: Fault) -> bool:
@@ -71,9 +71,9 @@ class RejoinRun(DiscoveryRun):
             if self._draw() < 0.8:
                 # Only the peers can tell two clusters apart that expect the same name.
                 expected = Identity("other", bytes(16)).node_id if self.is_hidden else former
-                calls.append(DialedAs(expected, STRANGER, OTHER_CLUSTER))
+                calls.append(DialedAs(expected, FOREIGN_MEMBER, OTHER_CLUSTER))
             for call in calls:
-                start_ns = 0 if call.member == STRANGER else first_call_ns
+                start_ns = 0 if call.member == FOREIGN_MEMBER else first_call_ns
                 self._call_later(start_ns + self._draw_ns(BACKOFF_MAX_NS), partial(self._redial, node, call))
 
     def _redial(self, node: BootstrapNode, call: DialedAs) -> None:
