@@ -22,7 +22,7 @@ from typing import Final
 
 from huton.statemachine import FIRST_KEY, STATE_KEY_BYTES_MAX
 from huton.storage.interface import LiveState, PinnedState
-from huton.storage.sorted_keys import SortedKeys
+from huton.storage.sorted_keys import KeyChange, SortedKeys, merge_changes
 
 __all__ = ["ENTRY_OVERHEAD_BYTES", "Overlay", "OverlayTransaction"]
 
@@ -34,8 +34,6 @@ CACHED_KEYS_MAX: int = 1024
 
 CHUNK_READS: Final = 512
 """The number of reads by transactions between two calls of ``Overlay.between_chunks``: about 2 ms of applying."""
-
-KeyChange = tuple[bytes, "bytes | None"]
 
 
 class _Missing:
@@ -187,9 +185,9 @@ class Overlay:
             return base
         merged: Iterator[KeyChange] = base
         if sealed is not None:
-            merged = _merge(sealed, merged, reverse)
+            merged = merge_changes(sealed, merged, reverse)
         if active is not None:
-            merged = _merge(active, merged, reverse)
+            merged = merge_changes(active, merged, reverse)
         return self._checked_values(merged, self._commits)
 
     def _checked_values(self, merged: Iterator[KeyChange], commits: int) -> Iterator[tuple[bytes, bytes]]:
@@ -320,7 +318,7 @@ class OverlayTransaction:
         )
         if not local:
             return below
-        return _skip_deletions(_merge(iter(local), below, reverse))
+        return _skip_deletions(merge_changes(iter(local), below, reverse))
 
     def put(self, key: bytes, value: bytes) -> None:
         # Inline the check, so that a valid key costs no function call.
@@ -376,7 +374,7 @@ class _PinnedOverlay:
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         merged: Iterator[KeyChange] = self._base.scan(max(start, FIRST_KEY), stop, reverse=reverse)
         for generation, undo_log in reversed(self._layers):
-            merged = _merge(_scan_pinned(generation, undo_log, start, stop, reverse), merged, reverse)
+            merged = merge_changes(_scan_pinned(generation, undo_log, start, stop, reverse), merged, reverse)
         return _skip_deletions(merged)
 
     def close(self) -> None:
@@ -418,19 +416,3 @@ def _check_key(key: bytes) -> None:
         raise ValueError(f"expected a key of 1 to {STATE_KEY_BYTES_MAX} bytes, got {len(key)}")
     if key < FIRST_KEY:
         raise ValueError(f"a key must not begin with byte 0, got {key!r}")
-
-
-def _merge(upper: Iterator[KeyChange], lower: Iterator[KeyChange], reverse: bool) -> Iterator[KeyChange]:
-    """Merge two iterators in key order (descending if *reverse*). If both have a key, *upper* wins."""
-    low = next(lower, None)
-    for high in upper:
-        key = high[0]
-        while low is not None and (low[0] > key if reverse else low[0] < key):
-            yield low
-            low = next(lower, None)
-        if low is not None and low[0] == key:
-            low = next(lower, None)
-        yield high
-    if low is not None:
-        yield low
-        yield from lower

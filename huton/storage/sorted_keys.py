@@ -1,4 +1,4 @@
-"""A large sorted set of keys that supports insertion during iteration."""
+"""A large sorted set of keys that supports insertion during iteration, and the merge of sorted changes."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ from bisect import bisect_left, insort
 from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["CHUNK_KEYS_MAX", "SortedKeys"]
+__all__ = ["CHUNK_KEYS_MAX", "KeyChange", "SortedKeys", "merge_changes"]
+
+KeyChange = tuple[bytes, "bytes | None"]
 
 CHUNK_KEYS_MAX: int = 1024
 """The maximum number of keys per chunk. An insertion shifts only the keys in one chunk."""
@@ -112,3 +114,19 @@ class SortedKeys:
                 return
             assert stop is None or part[-1] < stop, "the scan must make progress"
             stop = part[-1]
+
+
+def merge_changes(upper: Iterator[KeyChange], lower: Iterator[KeyChange], reverse: bool) -> Iterator[KeyChange]:
+    """Merge two iterators in key order (descending if *reverse*). If both have a key, *upper* wins."""
+    low = next(lower, None)
+    for high in upper:
+        key = high[0]
+        while low is not None and (low[0] > key if reverse else low[0] < key):
+            yield low
+            low = next(lower, None)
+        if low is not None and low[0] == key:
+            low = next(lower, None)
+        yield high
+    if low is not None:
+        yield low
+        yield from lower
