@@ -7,7 +7,7 @@ the state at a single point in time and returns everything at once, so a remote 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from functools import reduce
 from math import inf
 from operator import or_
@@ -52,6 +52,7 @@ from huton.statemachine import StateReader
 
 __all__ = [
     "COLLECTIONS_RPC_VERSION",
+    "DIRECT_RECORDS_MAX",
     "QUERY_BYTES_MAX",
     "BucketsQuery",
     "CallQuery",
@@ -90,6 +91,9 @@ COLLECTIONS_RPC_VERSION: Final = 3
 
 QUERY_BYTES_MAX: int = 128 << 20
 """The maximum total size of the keys and values in a remote client's result. A single key may exceed it."""
+
+DIRECT_RECORDS_MAX: Final = 128
+"""The most records that a query reads in its caller's process. The node evaluates larger queries, in slices."""
 
 PAGE_KEYS: int = 1_000
 """The most keys in a ``Page``. A remote client's scan also reads this many keys between checks of the result size."""
@@ -131,6 +135,7 @@ class ReadContext(msgspec.Struct, frozen=True):
         is_remote: whether the result goes to a remote client, so that ``QUERY_BYTES_MAX`` applies.
         strings_only: whether the client is too old to know collections. Its scans then skip them. A read of such a key
             by name, or by a transaction's scan, raises ``WrongType``.
+        page_keys: a lower limit than ``PAGE_KEYS``, for a reader to which a further page costs little.
     """
 
     state: StateReader
@@ -140,6 +145,7 @@ class ReadContext(msgspec.Struct, frozen=True):
     values_bytes_max: float = inf
     is_remote: bool = False
     strings_only: bool = False
+    page_keys: float = inf
 
 
 class Query(msgspec.Struct, Generic[R], frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -152,6 +158,13 @@ class Query(msgspec.Struct, Generic[R], frozen=True, array_like=True, forbid_unk
 
     since: ClassVar[int] = 1
     single_key: ClassVar[bool] = False
+
+    def direct_shape(self) -> Hashable | None:
+        """Return None unless the query needs only the state and the time, and may fit in ``DIRECT_RECORDS_MAX``.
+
+        The caller's process can evaluate such a query. Queries with equal shapes probably read about equally much.
+        """
+        return None
 
     def evaluate(self, context: ReadContext) -> R:
         """Read the result from *context*.
@@ -179,6 +192,9 @@ class ValueQuery(Query[bytes | None], frozen=True, tag=1):
     bucket: BucketName
     key: Key
 
+    def direct_shape(self) -> Hashable | None:
+        return ValueQuery
+
     def evaluate(self, context: ReadContext) -> bytes | None:
         return get_value(context.state, self.bucket, self.key)
 
@@ -188,6 +204,9 @@ class EntriesQuery(Query[list[KeyValue | None]], frozen=True, tag=2):
 
     bucket: BucketName
     keys: Keys
+
+    def direct_shape(self) -> Hashable | None:
+        return (EntriesQuery, self.bucket, len(self.keys)) if len(self.keys) <= DIRECT_RECORDS_MAX else None
 
     def evaluate(self, context: ReadContext) -> list[KeyValue | None]:
         entries: list[KeyValue | None] = []
@@ -232,6 +251,11 @@ class ScanQuery(Query[list[KeyValue]], frozen=True, tag=3):
     stop: RangeBound | None
     limit: Annotated[int, msgspec.Meta(ge=0)] | None
     reverse: bool
+
+    def direct_shape(self) -> Hashable | None:
+        if self.limit is not None and self.limit > DIRECT_RECORDS_MAX:
+            return None
+        return ScanQuery, self.bucket, len(self.prefix), self.start is None, self.stop is None, self.limit
 
     def evaluate(self, context: ReadContext) -> list[KeyValue]:
         if not context.is_remote:
@@ -278,6 +302,9 @@ class CountQuery(Query[int], frozen=True, tag=4):
 
     bucket: BucketName
 
+    def direct_shape(self) -> Hashable | None:
+        return CountQuery
+
     def evaluate(self, context: ReadContext) -> int:
         return count_keys(context.state, self.bucket)
 
@@ -290,6 +317,9 @@ class TtlQuery(Query[float | None], frozen=True, tag=5):
 
     bucket: BucketName
     key: Key
+
+    def direct_shape(self) -> Hashable | None:
+        return TtlQuery
 
     def evaluate(self, context: ReadContext) -> float | None:
         expiry = get_expiry(context.state, self.bucket, self.key)
@@ -326,6 +356,11 @@ class TransactionQuery(Query[_TransactionRead], frozen=True, tag=7):
 
     conditions: Annotated[tuple[Condition, ...], AtMostKeysMax] = ()
     query: EntriesQuery | ScanQuery | None = None
+
+    def direct_shape(self) -> Hashable | None:
+        if self.conditions:
+            return None
+        return TransactionQuery if self.query is None else self.query.direct_shape()
 
     def evaluate(self, context: ReadContext) -> _TransactionRead:
         if self.conditions and is_too_large(TransactionCommand(self.conditions, ())):
@@ -379,13 +414,17 @@ class PageQuery(Query[Page], frozen=True, tag=9):
     reverse: bool
     keys_only: bool
 
+    def direct_shape(self) -> Hashable | None:
+        return PageQuery, self.bucket, len(self.prefix)
+
     def evaluate(self, context: ReadContext) -> Page:
         items: list[tuple[bytes, bytes | None]] = []
         remaining = KEYS_ONLY_PAGE_BYTES if self.keys_only else PAGE_BYTES
         records = scan_range(context.state, self.bucket, self.prefix, self.start, self.stop, reverse=self.reverse)
+        keys_max = min(PAGE_KEYS, context.page_keys)
         for key, record in records:
             remaining -= len(key) + len(record)
-            if items and (remaining < 0 or len(items) >= PAGE_KEYS):
+            if items and (remaining < 0 or len(items) >= keys_max):
                 return items, True
             if not record_kind(record):
                 items.append((key, b"" if self.keys_only else record_value(record)))
@@ -432,6 +471,9 @@ class CallQuery(Query[Any], frozen=True, tag=15):
     words: CallWords
     unix_time: Revision = 0
     seed: Revision = 0
+
+    def direct_shape(self) -> Hashable | None:
+        return (self.bucket, *self.words[:2], len(self.words)) if len(self.words) <= DIRECT_RECORDS_MAX else None
 
     def evaluate(self, context: ReadContext) -> Any:
         call = Call(self.bucket, self.words, self.unix_time, self.seed)
