@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from opentelemetry import context, propagate, trace
 
+from huton.runs.records import Call, State
 from huton.tasks import CurrentRun, Retry, Tasks
 
 __all__ = ["instrument"]
@@ -15,7 +16,7 @@ def instrument(tasks: Tasks, tracer_provider: trace.TracerProvider | None = None
     """Record a span for each enqueue and each try, and pass the caller's context on through tasks and children.
 
     Call this once, in a module that both callers and workers import. It uses the global propagators, and by default
-    the global *tracer_provider*.
+    the global *tracer_provider*. If a child of ``--pool processes`` is killed or crashes, its parent records the span.
     """
     tracer = trace.get_tracer("huton.tasks", tracer_provider=tracer_provider)
 
@@ -28,7 +29,7 @@ def instrument(tasks: Tasks, tracer_provider: trace.TracerProvider | None = None
 
     @tasks.around
     def extract(run: CurrentRun) -> Iterator[None]:
-        attributes = {**_describe(run.task), "messaging.message.id": run.id, "huton.attempt": run.attempt}
+        attributes = _describe_try(run.task, run.id, run.attempt)
         token = context.attach(propagate.extract(run.headers))
         try:
             kind = trace.SpanKind.CONSUMER
@@ -40,6 +41,29 @@ def instrument(tasks: Tasks, tracer_provider: trace.TracerProvider | None = None
                         raise
         finally:
             context.detach(token)
+
+    def record_killed(run_id: str, call: Call, state: State, error: Exception) -> None:
+        with tracer.start_span(
+            f"process {call.path}",
+            propagate.extract(call.headers or {}),
+            trace.SpanKind.CONSUMER,
+            _describe_try(call.path, run_id, state.attempt or state.delivery),
+            start_time=None if state.last_attempted_at is None else int(state.last_attempted_at * 1e9),
+        ) as span:
+            span.record_exception(error)
+            span.set_status(trace.StatusCode.ERROR, f"{type(error).__name__}: {error}")
+
+    def flush() -> None:
+        provider = tracer_provider or trace.get_tracer_provider()
+        if hasattr(provider, "force_flush"):  # Only the SDK's provider has this method.
+            provider.force_flush()
+
+    tasks._connection.hooks.on_killed.append(record_killed)
+    tasks._connection.hooks.before_kill.append(flush)
+
+
+def _describe_try(task: str, run_id: str, attempt: int) -> dict[str, str | int]:
+    return {**_describe(task), "messaging.message.id": run_id, "huton.attempt": attempt}
 
 
 def _describe(task: str) -> dict[str, str | int]:

@@ -165,6 +165,12 @@ class Application(ABC):
     def on_enqueued(self, run_id: str, call: Call) -> None:  # noqa: B027  # optional
         """React to a run that a schedule has added."""
 
+    def before_kill(self) -> None:  # noqa: B027  # optional
+        """React in a child process that has stored the outcome of its try, and will be killed because of a stray."""
+
+    def on_killed(self, delivery: Delivery, error: Exception) -> None:  # noqa: B027  # optional
+        """React in the parent of a child process that has ended in the middle of *delivery*."""
+
     def has_finish_receivers(self) -> bool:
         """Return whether ``on_finished`` calls the user's code. The worker then keeps the job until it has returned."""
         return False

@@ -115,7 +115,7 @@ class WorkerCommand:
                     raise
             log.info("worker %s stopped; jobs taken: %d", name, worker.taken)
             if self.owns_process and self.pool != "processes":
-                worker.supervisor.release_runs(is_exiting=True)
+                worker.supervisor.prepare_exit()
                 if worker.released.is_set() or worker.failure:
                     # A normal exit would wait for the tasks' threads, while other workers run the same tasks.
                     _exit(1 if worker.failure else 0)
@@ -131,7 +131,7 @@ class WorkerCommand:
         if self.pool == "async":
             worker.finished.wait(max(0, deadline - time.monotonic()))
             time.sleep(CANCELLATION_S)
-            releasing = start_thread(partial(worker.supervisor.release_runs, is_exiting=True))
+            releasing = start_thread(worker.supervisor.prepare_exit)
             BLOCKING.event_of(releasing).wait(CANCELLATION_S)
             _exit(1 if worker.failure else 0)
 

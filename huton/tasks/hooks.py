@@ -185,6 +185,7 @@ def lifespan(hooks: Hooks, supervisor: Supervisor) -> Iterator[None]:
     try:
         yield
     finally:
+        supervisor.threads.close()
         for hook in reversed(hooks.on_stop):
             try:
                 call(hook)

@@ -20,6 +20,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from math import inf
 from multiprocessing.connection import Pipe
 from typing import Any, Final
@@ -34,6 +35,7 @@ from huton.tasks.application import Application, Delivery, Outcome
 from huton.tasks.connection import Proposal, commit_proposal
 from huton.tasks.errors import TaskError, TaskTimeout, WorkerLost
 from huton.tasks.execution import abandon, execute
+from huton.tasks.runtimes import BLOCKING, start_thread
 from huton.tasks.supervisor import POLL_S, Supervisor
 
 __all__ = ["ProcessPool", "flush_output"]
@@ -99,6 +101,7 @@ class ProcessPool:
             outcome = child.execute(delivery, job.check, self._application.connection.node())
         except (TaskError, huton.LeaseLost) as error:
             self._remove(child)
+            self._application.on_killed(delivery, error)
             if self._is_closed:
                 return Outcome("release")
             is_lost = isinstance(error, huton.LeaseLost)
@@ -261,28 +264,37 @@ def _serve(handle: int) -> None:
         return pipe.recv()
 
     application.connection.lease_holder = commit_in_parent
-    outcome, supervisor = None, Supervisor(application.library, report_limit=pipe.send)
+    supervisor = Supervisor(application.library, report_limit=pipe.send)
     with ExitStack() as stack, suppress(EOFError, ConnectionError):
         try:
             stack.enter_context(application.lifespan(supervisor))
         except Exception as error:
             pipe.send(f"a hook has failed:\n{describe_error(error)[1].rstrip()}")
             return
-        while True:
-            flush_output()
-            pipe.send(outcome)
-            if (delivery := pipe.recv()) is None:
-                stack.close()
-                pipe.send(None)
-                return
-            try:
-                outcome = execute(application, supervisor, delivery)
-            except Exception as error:
-                application.log.exception("cannot run the job %d", delivery.token.id)
-                outcome = Outcome("retry", repr(error))
-            if not supervisor.wait_for_functions():
-                pipe.send(HAS_STRAY)
-            supervisor.release_runs()
+        if application.connection.hooks.around:  # A step can hang in the main thread; see ``huton.tasks.overruns``.
+            supervisor.threads.lend_main(partial(_run_jobs, application, supervisor, pipe))
+        else:
+            _run_jobs(application, supervisor, pipe)
+        stack.close()
+        pipe.send(None)
+
+
+def _run_jobs(application: Application, supervisor: Supervisor, pipe: Any) -> None:
+    outcome = None
+    while True:
+        flush_output()
+        pipe.send(outcome)
+        if (delivery := pipe.recv()) is None:
+            return
+        try:
+            outcome = execute(application, supervisor, delivery)
+        except Exception as error:
+            application.log.exception("cannot run the job %d", delivery.token.id)
+            outcome = Outcome("retry", repr(error))
+        if not supervisor.wait_for_functions():
+            BLOCKING.event_of(start_thread(application.before_kill)).wait(EXIT_S)
+            pipe.send(HAS_STRAY)
+        supervisor.release_runs()
 
 
 def _ignore_stop_signals() -> None:

@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Collection, Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime
 from functools import partial
-from inspect import getattr_static
+from inspect import getattr_static, isgeneratorfunction
 from types import MappingProxyType
 from typing import Any, Final
 
-from huton.runs.records import Call, State, evolve
+import huton
+from huton.runs.records import Call, State, evolve, parse_job_value
 from huton.runs.store import RunStore
-from huton.tasks.application import Application, Schedule, growing_delay
+from huton.tasks.application import Application, Delivery, Schedule, growing_delay
 from huton.tasks.attempt import Attempt, CurrentRun, log
 from huton.tasks.connection import Connection, worker_name
 from huton.tasks.context import AsyncContext, Context
 from huton.tasks.history import Histories, History
 from huton.tasks.hooks import lifespan, wrap
+from huton.tasks.overruns import Watchdog
 from huton.tasks.retries import backoff_delay
 from huton.tasks.runtimes import ASYNCIO, AsyncRuntime, Runtime
 from huton.tasks.supervisor import Function, Supervisor
@@ -111,9 +113,14 @@ class RegisteredTasks(Application):
         body: Callable[[], Any] = function
         if task.is_workflow:
             # At first there can only be events, which the first wait finds.
-            history = await self._histories.read(runtime, attempt) if len(state.worker_ids) > 1 else History()
+            is_replay = len(state.worker_ids) > 1 or attempt.overrun is not None
+            histories = self._histories if attempt.overrun is None else Histories()  # Kept ones lack this try's steps.
+            history = await histories.read(runtime, attempt) if is_replay else History()
             context = (AsyncContext if task.is_async else Context)(attempt, state, history, task.options.codec)
             body = partial(context._run, function)
+            if not task.is_async and any(map(isgeneratorfunction, self._hooks.around)):
+                attempt.watchdog = Watchdog(context._operations)
+                body = partial(attempt.watchdog.run, body)
         return Function(wrap(self._hooks.around, attempt, body, task.is_async), task.is_async, task.options.own_loop)
 
     def backoff(self, run_id: str, state: State, number: int) -> float:
@@ -124,6 +131,19 @@ class RegisteredTasks(Application):
 
     def lifespan(self, supervisor: Supervisor) -> AbstractContextManager[None]:
         return lifespan(self._hooks, supervisor)
+
+    def before_kill(self) -> None:
+        for hook in self._hooks.before_kill:
+            hook()
+
+    def on_killed(self, delivery: Delivery, error: Exception) -> None:
+        if not self._hooks.on_killed or (parsed := parse_job_value(delivery.data)) is None:
+            return
+        with suppress(huton.HutonError):
+            found = self.connection.node().transact(lambda it: self.connection.store(it).state_and_call(parsed[0]))
+            if found is not None and found[0].fence == delivery.token.fence:  # Otherwise the try had not begun.
+                for hook in self._hooks.on_killed:
+                    hook(parsed[0], found[1], found[0], error)
 
     def _task_of(self, call: Call) -> Task[..., Any]:
         return self._hooks.on_failure.get(call.path) or self._tasks[call.path]

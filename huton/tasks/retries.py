@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
@@ -13,7 +14,7 @@ import attrs
 import trio
 
 from huton.runs.records import derive_id
-from huton.tasks.attempt import Attempt, leaves, report_error
+from huton.tasks.attempt import Attempt, leaves, report_error, running_step
 from huton.tasks.errors import Fail, Retry, StepFailed, TaskTimeout, WorkerLost, raised_cause
 from huton.tasks.options import (
     DURATION_MAX_S,
@@ -24,6 +25,7 @@ from huton.tasks.options import (
     to_backoff,
     to_seconds,
 )
+from huton.tasks.overruns import Overrun, Watchdog
 from huton.tasks.runtimes import ASYNCIO, BLOCKING, WAIT_MIN_S, current_runtime, start_thread
 from huton.tasks.supervisor import POLL_S, has_lost_lease
 
@@ -99,17 +101,28 @@ class StepTries:
         """Return the result of *function*, or a coroutine for it if *function* returns an awaitable."""
         if inspect.iscoroutinefunction(function):
             return self._await(function, None, 1)
-        number, running = 1, Future[Any]()
+        number, running, called_in = 1, Future[Any](), 1
         while True:
             try:
+                if (overrun := self._take_overrun()) is not None:
+                    number, running, called_in = overrun.number, overrun.call, overrun.number
+                    raise self._timed_out()
                 if self.timeout is None:
                     value = function()
                 else:
                     # A thread cannot be stopped, so the next try waits for the same call.
-                    running = running if number > 1 and _may_succeed(running) else self._start(function)
+                    if number == 1 or not _may_succeed(running):
+                        running, called_in = self._start(function, self.timeout, number), number
                     value = self._result(running)
                 return self._await(function, value, number) if inspect.isawaitable(value) else value
             except Exception as error:
+                if (
+                    number == self.tries
+                    and self.timeout
+                    and not running.done()
+                    and self._may_repeat(number - called_in)
+                ):
+                    raise
                 deadline = time.monotonic() + self._delay(error, number)
                 while (left := deadline - time.monotonic()) > 0 and not self._is_over():
                     time.sleep(max(WAIT_MIN_S, min(left, POLL_S)))
@@ -117,12 +130,32 @@ class StepTries:
                     raise
             number += 1
 
-    def _start(self, function: Callable[[], Any]) -> Future[Any]:
+    def _take_overrun(self) -> Overrun | None:
+        """Return the call that this step has begun before the workflow moved to this thread, if any."""
+        if (overrun := self.attempt.overrun) is None or self._watchdog() is None:
+            return None
+        self.attempt.overrun = None
+        # If the step's name changes in each replay, the result may belong to another step.
+        return overrun if overrun.step == running_step.get() else attrs.evolve(overrun, number=1, call=Future())
+
+    def _watchdog(self) -> Watchdog | None:
+        watchdog = self.attempt.watchdog
+        return watchdog if watchdog is not None and watchdog.thread is threading.current_thread() else None
+
+    def _may_repeat(self, waits: int) -> bool:
+        """Return whether the workflow's next try should repeat a hung call, for which *waits* tries only waited."""
+        return self.attempt.is_killable and self.attempt.run is not None and self.attempt.run.attempt <= waits
+
+    def _start(self, function: Callable[[], Any], timeout: float, number: int) -> Future[Any]:
+        def on_expiry() -> None:
+            self.attempt.is_over = self.attempt.has_stray_step = True
+
+        if (watchdog := self._watchdog()) is not None:
+            return watchdog.call(function, timeout, running_step.get(), number, on_expiry)
         return start_thread(self.attempt.activity(function))
 
     def _result(self, running: Future[Any]) -> Any:
         if not BLOCKING.event_of(running).wait(self.timeout):
-            self.attempt.has_stray_step = True
             raise self._timed_out()
         return running.result()
 
@@ -151,6 +184,7 @@ class StepTries:
         raise self._timed_out()
 
     def _timed_out(self) -> TaskTimeout:
+        self.attempt.has_stray_step = True  # An async function may have started a thread too.
         return TaskTimeout(f"the step exceeded its time limit of {self.timeout:g} s")
 
     def _is_over(self) -> bool:

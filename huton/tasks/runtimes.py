@@ -88,10 +88,11 @@ class Runtime:
 
         return call
 
-    def event_of(self, future: Future[Any]) -> Any:
-        """Return an event that is set once *future* is done."""
+    def event_of(self, *futures: Future[Any]) -> Any:
+        """Return an event that is set once one of *futures* is done."""
         event, portal = self.event(), self.portal()
-        future.add_done_callback(lambda _: portal(event.set))
+        for future in futures:
+            future.add_done_callback(lambda _: portal(event.set))
         return event
 
     async def open_watch(self, watch: Any) -> None:

@@ -22,14 +22,15 @@ import trio
 
 import huton
 import huton.sync
-from huton.runs.records import State, busy_key
+from huton.runs.records import State, busy_key, evolve
 from huton.tasks.attempt import Attempt, current_attempt, leaves
 from huton.tasks.errors import TaskTimeout
 from huton.tasks.loops import Loop, Running, shared_loop, start_alone
+from huton.tasks.overruns import ReusedThreads
 from huton.tasks.runtimes import BLOCKING, WAIT_MIN_S, AsyncRuntime, Runtime, start_thread
 from huton.tasks.unwinding import restore_trace
 
-__all__ = ["HANDOVER_S", "POLL_S", "STRAYS_MIN", "Function", "Supervisor", "has_lost_lease"]
+__all__ = ["EXIT_S", "HANDOVER_S", "POLL_S", "STRAYS_MIN", "Function", "Supervisor", "has_lost_lease"]
 
 POLL_S: Final = 0.2
 """How often a waiting thread checks for events that cannot wake it, such as a lost lease or another thread's signal."""
@@ -42,6 +43,9 @@ MONITOR_S: Final = 0.3
 
 HANDOVER_S: Final = 10.0
 """How long a worker that has released a job has to report whether its function is still running."""
+
+EXIT_S: Final = 1.0
+"""How long the record ``busy`` outlives a worker that exits. Only that exit ends the function."""
 
 STRAYS_MIN: Final = 16
 """A worker gives up once it has more strays than this, and than its concurrency."""
@@ -82,6 +86,7 @@ class Supervisor:
 
     Attributes:
         loop: the event loop of the worker's caller, if all functions must run in it or in its threads.
+        threads: run the plain functions that a watchdog may give up. Close them after the last try.
     """
 
     def __init__(
@@ -94,10 +99,12 @@ class Supervisor:
     ) -> None:
         self.loop: Loop | None = None
         self.library: Final = library
+        self.threads: Final = ReusedThreads()
         self._strays_max: Final = strays_max
         self._give_up: Final = give_up
         self._report_limit: Final = report_limit
         self._lock: Final = threading.Lock()
+        self._renewing: Final = threading.Lock()  # A renewal must not overtake that of ``prepare_exit``.
         self._watched: Final[dict[str, _Watched]] = {}
         self._is_monitoring = False
 
@@ -106,7 +113,11 @@ class Supervisor:
         return (watched := self._watched.get(run_id)) is not None and watched.attempt.is_active
 
     async def call(self, runtime: Runtime, attempt: Attempt, state: State, function: Function) -> _Ending:
-        """Return the result of *function*, or its error, such as ``TaskTimeout``. Call ``dismiss`` after storing it."""
+        """Return the result of *function*, or its error, such as ``TaskTimeout``. Call ``dismiss`` after storing it.
+
+        If the result is an ``Overrun``, call this again for ``Attempt.successor``.
+        """
+        attempt.is_killable = self._report_limit is not None
         watched, timeout = (
             _Watched(attempt, state, attempt.connection.node()),
             inf if state.timeout is None else state.timeout,
@@ -120,7 +131,7 @@ class Supervisor:
         outer = current_attempt.set(attempt)
         try:
             if report is not None:
-                report(timeout)
+                report(max(0, timeout - attempt.spent_s))
             return await self._call(runtime, watched, function, timeout if report is None else inf)
         finally:
             attempt.is_over = True
@@ -131,7 +142,7 @@ class Supervisor:
 
     def dismiss(self, attempt: Attempt) -> None:
         """Record that *attempt* has ended, although its function may not have."""
-        if (watched := self._watched.get(attempt.id)) is not None and watched.attempt is attempt:
+        if (watched := self._watched.get(attempt.id)) is not None and watched.attempt.activity is attempt.activity:
             if attempt.is_lost or attempt.is_timed_out or attempt.has_stray_step:
                 watched.is_dismissed = True
             else:
@@ -146,38 +157,48 @@ class Supervisor:
             time.sleep(POLL_S / 10)
         return True
 
-    def release_runs(self, *, is_exiting: bool = False) -> None:
-        """Let the runs of the strays that have ended continue, or of all if the process is about to exit."""
+    def release_runs(self) -> None:
+        """Let the runs of the strays that have ended continue."""
         for watched in list(self._watched.values()):
             attempt = watched.attempt
-            if is_exiting or (watched.is_dismissed and not attempt.is_active):
+            if watched.is_dismissed and not attempt.is_active:
                 with suppress(huton.HutonError):  # The record then expires.
                     watched.node.transact(partial(_clear_busy, attempt))
                 self._forget(watched)
 
+    def prepare_exit(self) -> None:
+        """Let the runs of all strays continue soon after this process has ended, instead of after their leases."""
+        self.release_runs()
+        for watched in list(self._watched.values()):
+            watched.state = evolve(watched.state, lease=EXIT_S)
+            self._renew(watched)
+
     async def _call(self, runtime: Runtime, watched: _Watched, function: Function, timeout: float) -> _Ending:
-        attempt = watched.attempt
-        if not function.is_async and self.loop is None and timeout == inf:
+        attempt, watchdog = watched.attempt, watched.attempt.watchdog
+        runs_to_end = not function.is_async and self.loop is None and timeout == inf
+        if runs_to_end and watchdog is None and not self.threads.has_main:
             try:
                 return _call_plain(attempt, function.call), None
             except BaseException as error:
                 return None, error
-        deadline = time.monotonic() + timeout
-        running, blocked_s = self._start(watched, function)
-        done = runtime.event_of(running.future)
+        deadline = time.monotonic() + timeout - attempt.spent_s
+        running, blocked_s = self._start(watched, function, reuses_thread=runs_to_end)
+        expiries = [] if watchdog is None else [watchdog.expired]
+        done, ends_at = runtime.event_of(running.future, *expiries), deadline
         try:
-            while not running.future.done():
+            while not running.future.done() and not done.is_set():
+                deadline = ends_at if (overrun := attempt.overrun) is None else min(ends_at, overrun.deadline)
                 if (left := deadline + blocked_s() - time.monotonic()) <= 0:
                     attempt.is_timed_out = True
                     break
                 await runtime.wait(done, max(WAIT_MIN_S, min(left, POLL_S if runtime is BLOCKING else inf)))
-                if not running.future.done() and has_lost_lease(attempt):
+                if not (runs_to_end or running.future.done()) and has_lost_lease(attempt):
                     attempt.is_lost = True
                     break
                 holder = watched.loop and watched.loop.holder
                 if holder and holder[0].awaits_run and running.future.cancel():  # The holder may wait for this run.
                     running, blocked_s = self._start(watched, attrs.evolve(function, own_loop=True))
-                    done = runtime.event_of(running.future)
+                    done = runtime.event_of(running.future, *expiries)
         except BaseException:
             attempt.is_over = attempt.is_lost = True
             running.cancel()
@@ -187,14 +208,19 @@ class Supervisor:
             attempt.is_over = True
             running.cancel()
             await runtime.wait(done, CANCELLATION_S if function.is_async else 0)
-            return None, _timed_out(running.future, timeout)
+            return None, _timed_out(attempt, running.future, timeout)
+        if watchdog is not None and watchdog.expired.done():
+            running.cancel()
+            return watchdog.expired.result(), None
         if running.future.cancelled() or _is_interrupted(attempt, running.future.exception()):
             attempt.is_lost = True
             return None, None
         failure = running.future.exception()
         return running.future.result() if failure is None else None, failure
 
-    def _start(self, watched: _Watched, function: Function) -> tuple[Running, Callable[[], float]]:
+    def _start(
+        self, watched: _Watched, function: Function, *, reuses_thread: bool = False
+    ) -> tuple[Running, Callable[[], float]]:
         """Start *function*. See ``Loop.start`` for the result."""
         attempt, library = watched.attempt, self.library if self.loop is None else self.loop.runtime
         plain = partial(_call_plain, attempt, function.call)
@@ -210,7 +236,8 @@ class Supervisor:
             watched.loop = None
             return start_alone(library, attempt, call), lambda: 0.0
         if not function.is_async and self.loop is None:
-            start_thread(plain, (running := Running()).future)
+            start = self.threads.start if reuses_thread else start_thread
+            start(plain, (running := Running()).future)
             return running, lambda: 0.0
         watched.loop = self.loop or shared_loop(library)
         return watched.loop.start(attempt, call)
@@ -241,9 +268,12 @@ class Supervisor:
             self._give_up(f"{attempt} still blocks the event loop {BLOCKED_MAX_S:g} s after its time limit")
         is_due = now - watched.renewed_at > min(state.lease, HANDOVER_S) / 4
         if is_due and (watched.is_dismissed or has_lost_lease(attempt)):
-            watched.renewed_at = now
-            with suppress(huton.HutonError):
-                watched.node.bucket(attempt.connection.bucket).expire(busy_key(attempt.id), state.lease)
+            self._renew(watched)
+
+    def _renew(self, watched: _Watched) -> None:
+        attempt, watched.renewed_at = watched.attempt, time.monotonic()
+        with self._renewing, suppress(huton.HutonError):
+            watched.node.bucket(attempt.connection.bucket).expire(busy_key(attempt.id), watched.state.lease)
 
 
 def _call_plain(attempt: Attempt, function: Callable[[], Any]) -> Any:
@@ -274,7 +304,12 @@ def _is_interrupted(attempt: Attempt, error: BaseException | None) -> bool:
     return any(isinstance(each, trio.Cancelled) for each in errors)
 
 
-def _timed_out(cancelled: Future[Any], timeout: float) -> TaskTimeout:
+def _timed_out(attempt: Attempt, cancelled: Future[Any], timeout: float) -> TaskTimeout:
+    if (overrun := attempt.overrun) is not None:
+        return TaskTimeout(
+            f"the step {overrun.step!r} exceeded its time limit, and the workflow cannot continue in another thread: "
+            "does a hook or the workflow hold a lock?"
+        )
     error = TaskTimeout(f"the task exceeded its time limit of {timeout:g} s")
     if cancelled.done() and not cancelled.cancelled():
         error.__cause__ = cancelled.exception()  # This shows where the function was.
