@@ -16,6 +16,7 @@ from huton.raft.types import Index, RequestId, Term
 from huton.wire.autopilot import PhaseApproved, PhaseReport
 from huton.wire.census import CensusQuery, CensusReply
 from huton.wire.comparison import StateReport
+from huton.wire.shipping import ShippedNotice
 
 __all__ = [
     "LONG_WORK_SINCE",
@@ -150,4 +151,5 @@ PeerMessage = (
     | PhaseReport
     | PhaseApproved
     | StateReport
+    | ShippedNotice
 )

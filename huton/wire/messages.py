@@ -36,6 +36,7 @@ from huton.wire.forwarding import (
     WriteAnswers,
     WriteOutcome,
 )
+from huton.wire.shipping import ShippedNotice
 
 __all__ = [
     "RELAYED_APPLIED_SINCE",
@@ -223,6 +224,7 @@ _CODEC: Final = Codec[PeerMessage](
         16: PhaseReport,
         17: PhaseApproved,
         18: StateReport,
+        19: ShippedNotice,
     },
     {
         PreVote: _vote_in_range,
@@ -243,5 +245,6 @@ _CODEC: Final = Codec[PeerMessage](
         StateReport: _state_report_in_range,
         PhaseReport: lambda message: _fit_number_bits(message.epoch | message.expect),
         PhaseApproved: _approval_in_range,
+        ShippedNotice: lambda message: message.name.isprintable(),
     },
 )

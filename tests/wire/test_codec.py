@@ -97,6 +97,7 @@ from huton.wire.autopilot import Phase, PhaseApproved, PhaseReport
 from huton.wire.census import CensusKind, CensusQuery, CensusReply
 from huton.wire.comparison import ScanResult, StateReport
 from huton.wire.forwarding import LongWork
+from huton.wire.shipping import ShippedNotice
 
 ASSIGNABLE_ROLES = (MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING)
 numbers = st.integers(0, 200) | st.integers(0, (1 << NUMBER_BITS) - 1)
@@ -208,6 +209,7 @@ CLASSES: dict[type[Any], st.SearchStrategy[Any]] = {
     ),
     ForwardReads: st.builds(ForwardReads, epoch=numbers, requests=tuples_of(request_ids), term=terms),
     ReadAnswers: st.builds(ReadAnswers, epoch=numbers, answers=tuples_of(st.tuples(request_ids, st.none() | indexes))),
+    ShippedNotice: st.builds(ShippedNotice, st.text("a/-.0")),
     StateReport: st.builds(
         StateReport,
         applied=counted,
@@ -470,6 +472,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
         {"epoch": 1, "answers": [[2, 3], [4, None]]},
     ),
     (LongWork(), 15, {}),
+    (ShippedNotice("a"), 19, {"name": "a"}),
     (PhaseReport(epoch=1, phase=Phase.STOPPING, expect=3), 16, {"epoch": 1, "phase": 2, "expect": 3}),
     (
         PhaseApproved(epoch=1, phase=Phase.RUNNING, obstacle="o", silences=((NodeId("a"), 4),)),

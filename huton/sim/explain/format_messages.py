@@ -23,6 +23,7 @@ from huton.wire.autopilot import PhaseApproved, PhaseReport
 from huton.wire.census import CensusQuery, CensusReply
 from huton.wire.comparison import StateReport
 from huton.wire.forwarding import LongWork
+from huton.wire.shipping import ShippedNotice
 
 __all__ = ["format_entries", "format_entry", "format_members", "format_message", "format_message_label"]
 
@@ -149,6 +150,7 @@ MESSAGE_FORMATTERS: Final[Mapping[type, Callable[[str, str, Any], str]]] = {
     CensusQuery: lambda source, target, message: f"{source} asks {target} to count its subscribers",
     CensusReply: lambda source, target, message: f"{source} sends {target} its subscriber counts",
     StateReport: lambda source, target, message: f"{source} sends {target} its hashes up to entry {message.applied}",
+    ShippedNotice: lambda source, target, message: f"{source} tells {target} that it has shipped {message.name}",
     PhaseReport: lambda source, target, message: f"{source} tells {target} that it is {message.phase.name.lower()}",
     PhaseApproved: lambda source, target, message: (
         f"{source} allows {target} to be {message.phase.name.lower()}"
@@ -188,6 +190,7 @@ MESSAGE_LABELS: Final[Mapping[type, str]] = {
     CensusQuery: "count subscribers",
     CensusReply: "subscriber counts",
     StateReport: "hashes",
+    ShippedNotice: "shipped",
     PhaseReport: "phase",
     PhaseApproved: "phase approved",
 }
