@@ -103,9 +103,7 @@ class Worker:
                 is_interrupted = outcome.action == "release" and stop.is_set()
             finally:
                 self._end(delivery, is_interrupted)
-            complete(settle(self._connection, BLOCKING, job, outcome))
-            if outcome.action == "pause":
-                complete(self._sit_out_pause(BLOCKING, job.queue, stop))
+            complete(self._settle(BLOCKING, job, outcome, stop))
 
         with self._serving(lambda: stop.set()), self._surroundings():  # *stop* is not checked yet
             context = copy_context()
@@ -163,9 +161,7 @@ class Worker:
                 raise
             finally:
                 self._end(delivery, is_interrupted)
-            await settle(self._connection, ASYNCIO, job, outcome)
-            if outcome.action == "pause":
-                await self._sit_out_pause(ASYNCIO, job.queue, stop)
+            await self._settle(ASYNCIO, job, outcome, stop)
 
         portal = ASYNCIO.portal()
         with self._serving(lambda: portal(stop.set)):
@@ -260,6 +256,15 @@ class Worker:
         with suppress(huton.RequestError):  # The start of each run checks this too.
             return await runtime.call(bucket.get, pause_key(queue)) is not None
         return False
+
+    async def _settle(
+        self, runtime: Runtime, job: huton.sync.Job[bytes] | huton.aio.Job[bytes], outcome: Outcome, stop: Any
+    ) -> None:
+        if is_paused := outcome.action == "pause":
+            job._inner._lease.counts_release = False  # Each slot releases this job once.
+        await settle(self._connection, runtime, job, outcome)
+        if is_paused:
+            await self._sit_out_pause(runtime, job.queue, stop)
 
     async def _sit_out_pause(self, runtime: Runtime, queue: str, stop: Any) -> None:
         """Keep the caller from taking another job until *queue* is resumed. One caller reads for all."""
