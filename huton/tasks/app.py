@@ -181,8 +181,9 @@ class Tasks:
         each replay and the hooks of ``on_failure``. Its own error fails the try.
 
         After the time limit, the ``yield`` raises ``TaskTimeout`` once the function has ended, unless its process is
-        killed. In a plain workflow, a step with a time limit has its own thread. It sees the context variables that the
-        hook has set, but not its thread-local state.
+        killed. The steps of a plain workflow run in the hook's thread. One that exceeds its own time limit keeps that
+        thread until it ends, and the try continues with a replay in another one. If a lock delays that replay by 10 s,
+        the try fails with ``TaskTimeout``.
         """
         check_hook("around", hook, "run")
         self._connection.hooks.around.append(hook)

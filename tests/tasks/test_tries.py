@@ -11,6 +11,7 @@ import decimal
 import runpy
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from contextvars import Context, ContextVar
 
@@ -18,8 +19,10 @@ import pytest
 import trio
 
 import huton
-from huton.tasks import StepFailed, Tasks
+from huton.tasks import StepFailed, TaskFailed, Tasks
+from huton.tasks.registered import RegisteredTasks
 from huton.tasks.runtimes import current_runtime
+from huton.tasks.worker import Worker
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.tasks.pool_suite import Command
 from tests.tasks.simulated import WORKERS, simulated, start_async, start_worker, start_worker_on
@@ -52,7 +55,7 @@ def start_in_region(tasks, worker):
 
 
 @pytest.mark.parametrize("worker", WORKERS)
-@pytest.mark.parametrize("ending", ["timeout", "step timeout", "cancel", "stop"])
+@pytest.mark.parametrize("ending", ["timeout", "step timeout", "step timeout in a hook", "cancel", "stop"])
 @pytest.mark.parametrize("successor", ["retry", "limit", "schedule"])
 @simulated
 def test_nothing_follows_a_try_until_its_function_has_ended(tasks, worker, ending, successor):
@@ -66,8 +69,10 @@ def test_nothing_follows_a_try_until_its_function_has_ended(tasks, worker, endin
     @tasks.workflow(**{"tries": 1, **options}, backoff=0, lease=3, timeout=1 if ending == "timeout" else None)
     def flow(context):
         ids.append(context.id)
-        context.using(timeout=1 if ending == "step timeout" else None).step(f"act {len(ids)}", act)
+        context.using(timeout=1 if "step" in ending else None).step(f"act {len(ids)}", act)
 
+    if "hook" in ending:
+        tasks.around(lambda _run: (yield))
     for _ in range({"retry": 1, "limit": 2, "schedule": 0}[successor]):
         flow.enqueue()
     stop = start_in_region(tasks, worker)
@@ -91,6 +96,7 @@ def test_nothing_follows_a_try_until_its_function_has_ended(tasks, worker, endin
 @simulated
 def test_a_step_sees_what_the_worker_the_hooks_and_the_workflow_have_set(tasks, worker, timeout, step_timeout):
     tenant, client, phase, tries = ContextVar("tenant"), ContextVar("client"), ContextVar("phase"), []
+    local = threading.local()
     tasks.on_start(lambda: client.set("open"))
 
     @tasks.around
@@ -98,6 +104,7 @@ def test_a_step_sees_what_the_worker_the_hooks_and_the_workflow_have_set(tasks, 
         tries.append(run.attempt)
         tenant.set("acme")
         phase.set("hook")
+        local.schema = "north"
         with suppress(ZeroDivisionError):
             yield
 
@@ -107,12 +114,135 @@ def test_a_step_sees_what_the_worker_the_hooks_and_the_workflow_have_set(tasks, 
         step = context.using(timeout=step_timeout).step
         with pytest.raises(StepFailed, match="ZeroDivisionError"):
             step("fail", lambda: 1 / 0)
-        return step("read", lambda: [region.get(), client.get(), tenant.get(), phase.get()])
+        return step("read", lambda: [region.get(), client.get(), tenant.get(), phase.get(), local.schema])
 
     start_in_region(tasks, worker)
 
-    assert flow.enqueue().result(5) == ["eu", "open", "acme", "workflow"]
+    assert flow.enqueue().result(5) == ["eu", "open", "acme", "workflow", "north"]
     assert tries == [1], "a hook that takes a lock must not be entered again"
+
+
+@pytest.mark.parametrize("worker", WORKERS)
+@pytest.mark.parametrize(("tries", "expected"), [(None, "fallback"), (2, "fallback"), (5, "late")])
+@simulated
+def test_a_workflow_continues_within_its_hooks_after_a_step_has_timed_out(tasks, worker, tries, expected):
+    local, calls, ended = threading.local(), [], []
+
+    @tasks.around
+    def select_tenant(run):
+        local.schema = "acme"
+        yield
+        ended.append(run.attempt)
+
+    def act(name, seconds=0):
+        calls.append((name, getattr(local, "schema", None)))
+        time.sleep(seconds)
+        return name
+
+    @tasks.workflow(tries=1)
+    def flow(context):
+        context.step("first", act, "first")
+        with ThreadPoolExecutor() as executor:
+            executor.submit(context.step, "beside", act, "beside", 1.5)
+            try:
+                return context.using(timeout=1, tries=tries, backoff=0).step("slow", act, "late", 4)
+            except StepFailed:
+                return context.step("fallback", act, "fallback")
+            finally:
+                context.step("last", act, "last")
+
+    start_worker_on(tasks, worker)
+
+    assert flow.enqueue().result(5 if expected == "late" else 3.5) == expected
+    time.sleep(4)
+    assert sorted(calls) == [
+        ("beside", None),
+        *[(name, "acme") for name in sorted({"first", "late", expected, "last"})],
+    ]
+    assert ended == [1, 1]
+
+
+@pytest.mark.parametrize(("seconds", "message"), [(3, "time limit of 1 s"), (100, "hold a lock")])
+@simulated
+def test_a_hook_that_holds_a_lock_does_not_hide_the_timeout_of_a_step(tasks, seconds, message):
+    lock = threading.Lock()
+
+    @tasks.around
+    def serialize(_run):
+        with lock:
+            yield
+
+    flow = tasks.workflow(lambda context: context.using(timeout=1).step("slow", time.sleep, seconds), tries=1)
+    start_worker(tasks)
+
+    with pytest.raises(TaskFailed, match=message):
+        flow.enqueue().result(15)
+
+
+@simulated
+def test_steps_that_time_out_do_not_extend_the_time_limit_of_their_try(tasks):
+    tasks.around(lambda _run: (yield))
+
+    @tasks.workflow(tries=1, timeout=2.5)
+    def flow(context):
+        for name in "abcd":
+            with suppress(StepFailed):
+                context.using(timeout=1).step(name, time.sleep, 9)
+
+    start_worker(tasks)
+
+    with pytest.raises(TaskFailed, match=r"time limit of 2\.5 s"):
+        flow.enqueue().result(3)
+
+
+@simulated
+def test_workflows_with_hooks_reuse_their_thread_until_the_worker_stops(tasks):
+    threads = set()
+    tasks.around(lambda _run: (yield))
+    tasks.workflow(lambda _context: threads.add(threading.current_thread())).enqueue_many([()] * 3)
+
+    tasks.work(burst=True)
+    time.sleep(0.1)
+
+    assert [thread.is_alive() for thread in threads] == [False]
+
+
+@pytest.mark.real_time  # A simulated event loop has its own executor.
+@pytest.mark.parametrize("own_loop", [False, True])
+def test_the_thread_of_an_async_step_keeps_the_slot(tmp_path, own_loop):
+    with huton.sync.open(tmp_path, shared=False, request_timeout=DEADLINE_S) as db:
+        tasks, has_begun, may_end = Tasks(db), threading.Event(), threading.Event()
+
+        async def hang():
+            thread = asyncio.get_running_loop().run_in_executor(None, lambda: has_begun.set() or may_end.wait())
+            has_begun.wait()
+            await thread
+
+        @tasks.workflow(limit=1, tries=1, lease=DEADLINE_S, own_loop=own_loop)
+        async def flow(context):
+            await context.using(timeout=0.01).step("hang", hang)
+
+        runs = flow.enqueue_many([(), ()])
+        tasks.work(burst=True)
+        statuses = [run.info().status for run in runs]
+        may_end.set()
+
+        assert statuses == ["failed", "waiting"]
+        wait_until(lambda: runs[1].info().status == "ready")
+
+
+@simulated
+def test_an_exiting_worker_keeps_its_slots_for_as_long_as_its_threads_run(tasks):
+    runs = tasks.task(lambda seconds: time.sleep(seconds), limit=1, tries=1, timeout=1).enqueue_many([(6,), (0,)])
+    application = RegisteredTasks(tasks._connection, tasks.registered)
+    worker = Worker(application, queues=["default"], concurrency=1, grace=0, burst=True)
+    worker.run(threading.Event())
+
+    worker.supervisor.prepare_exit()
+    time.sleep(3)
+    tasks.work(burst=True)
+
+    assert [run.info().status for run in runs] == ["failed", "waiting"]
 
 
 @pytest.mark.real_time
@@ -213,3 +343,56 @@ def test_the_end_of_a_process_frees_its_run_and_awaits_the_hooks(pool, tmp_path,
         assert (worker.wait(DEADLINE_S), (tmp_path / "flushed").exists()) == (0, True)
         jobs["tasks"].work(burst=True)
         assert run.info().status == "successful"
+
+
+TRACED_JOBS = """
+import os, pathlib, threading, time
+from opentelemetry.sdk.trace import TracerProvider, export
+from huton.contrib.opentelemetry import instrument
+from huton.tasks import Tasks
+from tests.support.waiting import DEADLINE_S
+
+here = pathlib.Path(__file__).parent
+tasks = Tasks(here / "data", request_timeout=DEADLINE_S)
+
+class Exporter(export.SpanExporter):
+    def export(self, spans):
+        with (here / "spans").open("a") as file:
+            file.writelines(f"{it.name}: {it.status.description!s:.20}\\n" for it in spans if it.parent)
+
+provider = TracerProvider()
+provider.add_span_processor(export.BatchSpanProcessor(Exporter(), schedule_delay_millis=10**7))
+instrument(tasks, provider)
+
+def hang_once():
+    time.sleep(10 * DEADLINE_S if tasks.current().attempt == 1 else 0)
+    return threading.current_thread() is threading.main_thread()
+
+hang = tasks.task(hang_once, name="hang", tries=1, timeout=0.1)
+crash = tasks.task(lambda: os._exit(1), name="crash", tries=1)
+
+@tasks.workflow(backoff=0)
+def flow(context):
+    return context.using(tries=3, timeout=0.5, backoff=0).step("hang", hang_once)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.real_time
+def test_a_killed_child_leaves_a_span_and_its_hung_step_is_called_again(tmp_path, monkeypatch):
+    pytest.importorskip("opentelemetry.sdk.trace")
+    (tmp_path / "jobs.py").write_text(TRACED_JOBS)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    jobs = runpy.run_path(str(tmp_path / "jobs.py"), run_name="jobs")
+
+    with jobs["tasks"].node, closing(Command("huton", "worker", "jobs:tasks", "--pool", "processes")) as command:
+        runs, worker = [jobs[name].enqueue() for name in ("hang", "crash", "flow")], command.start()
+        jobs["provider"].shutdown()
+        assert runs[-1].result(DEADLINE_S), "a child runs its plain functions in its main thread"
+        worker.terminate()
+        worker.wait(DEADLINE_S)
+
+    spans = {
+        tuple(line.removeprefix("process ").split(": ")[:2]) for line in (tmp_path / "spans").read_text().splitlines()
+    }
+    assert spans == {("hang", "TaskTimeout"), ("crash", "WorkerLost"), ("flow", "StepFailed"), ("flow", "None")}
