@@ -6,12 +6,14 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from huton.api.locks import Lock, LockBlock, leadership_terms
+from huton.base.declined import DECLINED
 from huton.bridge.call_queue import CallQueue
 from huton.bridge.forks import Attachment, NodeLoop
+from huton.bridge.single_query import try_in_caller
 from huton.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
 from huton.errors import WrongProcess, WrongThread
 from huton.eventloop.thread_guard import Closed
@@ -43,6 +45,9 @@ async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, *
     _check_asyncio()
     if isinstance(loop, NodeLoop) and loop.attachment.is_deferred:
         await wait_started(loop)
+    if (found := try_in_caller(function, args, kwargs)) is not DECLINED:
+        await asyncio.sleep(0)
+        return cast("T", found)
     event_loop = asyncio.get_running_loop()
     future: asyncio.Future[None] = event_loop.create_future()
     queue = _queues.get(event_loop)

@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING, ParamSpec, Protocol, TypeVar, cast
 
 from huton.api.arguments import Seconds, check_timeout
 from huton.api.locks import Lock, LockBlock
+from huton.base.declined import DECLINED
 from huton.bridge.forks import NodeLoop
 from huton.bridge.single_command import SINGLE_COMMAND_METHODS, run_in_caller
+from huton.bridge.single_query import try_in_caller
 from huton.bridge.trio_thread import GeneratorProxy, Loop, run_in_task
 from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed
@@ -30,7 +32,7 @@ def call(
 ) -> T:
     """Run *function* in the trio thread *loop*, and return its result. A timeout or interrupt cancels *function*.
 
-    The ``SINGLE_COMMAND_METHODS`` run in the calling thread instead.
+    The ``SINGLE_COMMAND_METHODS`` and direct reads run in the calling thread instead.
 
     Raises:
         TimeoutError: *function* did not return within *timeout* seconds.
@@ -42,6 +44,8 @@ def call(
     if getattr(function, "__func__", None) in SINGLE_COMMAND_METHODS:
         result: T = run_in_caller(loop, timeout, function, args, kwargs)
         return result
+    if (found := try_in_caller(function, args, kwargs)) is not DECLINED:
+        return cast("T", found)
     return run_in_task(loop, partial(function, *args, **kwargs), timeout, timeout)
 
 

@@ -15,7 +15,7 @@ from zlib import crc32
 from huton.errors import CorruptRecord
 from huton.storage.lmdb_pages import BRANCH, LEAF, NO_PAGE, NODE, Page, PageFile
 
-__all__ = ["STATE_PREFIX", "VALUE_HEAD", "VALUE_VERSION", "CheckedTree"]
+__all__ = ["STATE_PREFIX", "STATE_STOP", "VALUE_HEAD", "VALUE_VERSION", "CheckedTree"]
 
 CACHED_KEYS_MAX: Final = 1 << 17
 """The maximum number of keys from branch pages that a tree keeps decoded. This covers a few million records."""

@@ -1,4 +1,4 @@
-"""`get` and `get_local` of `huton.sync` and `huton.aio` need no answer from the node's thread or process."""
+"""Direct reads need no answer from the node's thread or process."""
 
 from __future__ import annotations
 
@@ -9,19 +9,22 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from threading import Event
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
+import trio
 
 import huton
 import huton.aio
 import huton.sync
 from huton.backend.remote.backend import RpcBackend
 from huton.base.declined import DECLINED
+from huton.kv.queries import CountQuery
+from huton.rpc.client import RpcClient
 from huton.rpc.client_protocol import PendingCalls
 from huton.rpc.shared_directory import OWNER_FILE
 from tests.node.cluster import single_node_config
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -76,6 +79,9 @@ def test_mapped_and_socket_reads_respect_each_other() -> None:
     connection.blocking_client.revision = 7
     backend.try_get(b"b", b"a", 0)
     connection.mapped_reader.try_get.assert_called_with(b"b", b"a", 7)
+    connection.mapped_reader.try_query.return_value = DECLINED
+    backend.try_query(CountQuery(b"b"), 0)
+    connection.mapped_reader.try_query.assert_called_with(CountQuery(b"b"), 7)
     backend.get_local(b"b", b"a")
     assert connection.query_blocking.call_args.args[1] == 9
 
@@ -104,3 +110,37 @@ def test_worker_and_its_child_read_while_the_node_process_is_stopped(tmp_path: P
     for read in (bucket.get, bucket.get_local):
         with pytest.raises(huton.Closed):
             read("a")
+
+
+@pytest.mark.slow
+def test_small_queries_run_in_the_caller_on_each_runtime(tmp_path: Path) -> None:
+    async def read(node: huton.Node | huton.aio.Node) -> None:
+        bucket = node.bucket("b")
+        assert (await bucket.count(), await bucket.get_many(["missing"])) == (201, [None])
+        assert [key async for key in bucket.keys("k")] == keys
+        assert await bucket.as_dict("dict").get("field") == b"2"
+
+    async def is_direct_on_trio() -> bool:
+        async with huton.open(tmp_path) as other:
+            with patch.object(RpcClient, "query", autospec=True, side_effect=RpcClient.query) as query:
+                await read(other)
+        return not query.called
+
+    def needs_no_loop() -> bool:
+        with patch.object(node._loop, "submit", wraps=node._loop.submit) as submit:
+            assert (len(bucket), len(bucket.scan("k01")), list(bucket.keys("k"))) == (201, 10, keys)
+            assert 0 < bucket.ttl("k000") < 3600
+            assert (bucket.get_entry("dict").length, bucket.as_dict("dict")["field"]) == (1, b"2")
+            asyncio.run(read(huton.aio.Node.from_sync(node)))
+        return not submit.called
+
+    with huton.sync.open(tmp_path, request_timeout=DEADLINE_S) as node:
+        bucket, keys = node.bucket("b"), [b"k%03d" % number for number in range(200)]
+        bucket.set_many(dict.fromkeys(keys, b"1"), ttl=3600)
+        bucket.as_dict("dict")["field"] = b"2"
+        assert len(bucket.scan()) == 201
+        # The node answers while it finishes a checkpoint.
+        wait_until(needs_no_loop, "direct reads in a thread and on asyncio")
+        wait_until(lambda: trio.run(is_direct_on_trio), "direct reads on trio")
+    with pytest.raises(huton.Closed):
+        len(bucket)

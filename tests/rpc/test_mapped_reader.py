@@ -9,11 +9,13 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from random import Random
 
 import pytest
 
 from huton.base.declined import DECLINED, Declined
 from huton.kv.keyspace import BUCKET_COUNT, bucket_key, numbered_prefix, pack_header
+from huton.kv.queries import DIRECT_RECORDS_MAX, EntriesQuery, PageQuery, ReadContext, ScanQuery
 from huton.raft.types import DATA_VERSION, Index, Snapshot, Term
 from huton.rpc import mapped_reader
 from huton.rpc.mapped_reader import MappedReader
@@ -136,10 +138,10 @@ def test_linearizable_read_needs_permission_and_other_reads_need_the_revision(st
     assert [store.get(b"a", revision) for revision in (None, 1, 2)] == [DECLINED, b"1", DECLINED]
 
 
-def test_permission_is_checked_again_after_the_read(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_takes_effect_while_it_has_permission(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mapped_reader, "get_value", lambda *_: store.publish(is_linearizable=False))
 
-    assert store.get(b"a") is DECLINED
+    assert [store.get(b"a"), store.get(b"a")] == [None, DECLINED]
 
 
 def test_reader_declines_an_older_state_of_a_new_publisher(store: Store) -> None:
@@ -173,18 +175,24 @@ def test_overwriting_one_large_value_does_not_grow_its_file(store: Store) -> Non
 
 
 def test_reader_catches_up_in_bounded_steps_with_the_largest_records(store: Store) -> None:
-    sizes = (7_200, VALUE_BYTES_MAX - 26) * 5
-    store.write({b"%0400d" % number: b"x" * size for number, size in enumerate(sizes)})
+    value = b"x" * (VALUE_BYTES_MAX - 26)
+    store.write({b"%08192d" % number: value for number in range(15)})
 
-    assert [store.get(b"%0400d" % 0) for _ in range(5)] == [DECLINED] * 4 + [b"x" * 7_200]
+    assert [store.get(b"%08192d" % 0) for _ in range(5)] == [DECLINED] * 4 + [value]
+
+
+def test_reader_keeps_up_with_cached_pages(store: Store) -> None:
+    store.write({b"%d" % number: bytes(10_000) for number in range(100)})
+
+    assert store.get(b"0") == bytes(10_000)
 
 
 def test_prefetch_takes_several_steps(store: Store) -> None:
-    store.write({b"%d" % number: b"x" * 1000 for number in range(70)})
+    store.write({b"%d" % number: b"x" * 900 for number in range(70)})
 
     store.reader.prefetch()
 
-    assert store.get(b"0") == b"x" * 1000
+    assert store.get(b"0") == b"x" * 900
 
 
 def test_overwriting_one_key_does_not_grow_the_file(store: Store) -> None:
@@ -284,3 +292,65 @@ def test_key_that_expired_during_a_suspend_is_left_to_the_node(store: Store, mon
     monkeypatch.setattr(mapped_reader, "boot_clock_ns", lambda: 100)
 
     assert (store.get(b"short"), store.get(b"long")) == (DECLINED, b"2")
+
+
+def scan(prefix: bytes = b"", limit: int | None = None, *, reverse: bool = False) -> ScanQuery:
+    return ScanQuery(b"b", prefix, None, None, limit, reverse)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_queries_equal_those_of_the_node(store: Store, seed: int) -> None:
+    rng, keys = Random(seed), [b"%d" % number for number in range(60)]
+    for _ in range(40):
+        store.write({key: rng.choice([None, rng.randbytes(9), rng.randbytes(3000)]) for key in rng.sample(keys, 9)})
+        if rng.random() < 0.15:
+            store.checkpoint()
+        start, stop, reverse = rng.choice(keys), rng.choice([None, *keys]), rng.random() < 0.5
+        for query in (
+            scan(start[: rng.randrange(2)], rng.choice([None, 0, 3]), reverse=reverse),
+            PageQuery(b"b", b"", start, stop, reverse, False),
+            EntriesQuery(b"b", tuple(rng.sample(keys, 5))),
+        ):
+            assert store.reader.try_query(query, None) == query.evaluate(ReadContext(store.overlay, 0))
+
+
+@pytest.mark.parametrize(("count", "size"), [(DIRECT_RECORDS_MAX + 1, 1), (3, mapped_reader.DIRECT_BYTES_MAX // 2)])
+def test_large_scan_is_not_attempted_again_for_a_while(store: Store, count: int, size: int) -> None:
+    store.write({b"%03d" % number: bytes(size) for number in range(count)})
+    assert store.reader.try_query(scan(), None) is DECLINED
+    store.write({b"000": None})
+    store.checkpoint()
+
+    assert len(store.reader.try_query(scan(b"001"), None)) == 1
+    assert store.reader.try_query(scan(b"001", DIRECT_RECORDS_MAX + 1), None) is DECLINED
+    assert all(store.reader.try_query(scan(), None) is DECLINED for _ in range(mapped_reader.SKIPPED_QUERIES))
+    assert len(store.reader.try_query(scan(), None)) == count - 1
+
+
+def test_scan_does_not_return_a_deleted_key_behind_many_others(store: Store) -> None:
+    keys = [b"%03d" % number for number in range(2 * DIRECT_RECORDS_MAX)]
+    store.write(dict.fromkeys(keys, b""))
+    store.checkpoint()
+    store.write(dict.fromkeys(keys))
+
+    assert store.reader.try_query(scan(limit=1), None) is DECLINED
+
+
+@pytest.mark.parametrize(("event", "expected"), [("write", b"old"), ("read", b"new"), ("checkpoint", None)])
+def test_scan_sees_one_state(store: Store, monkeypatch: pytest.MonkeyPatch, event: str, expected: bytes | None) -> None:
+    """A write alone does not disturb a scan. Another thread's read restarts it, and a checkpoint ends it."""
+    store.write({b"b": b"old", b"d": b"old"})
+    store.checkpoint()
+    store.write({b"a": b"old", b"c": b"old"})
+    actions = [{"write": lambda: None, "read": store.reader.prefetch, "checkpoint": store.start_checkpoint}[event]]
+
+    def after_record(_: bytes) -> int:
+        if actions:
+            store.write(dict.fromkeys([b"a", b"b", b"c", b"d"], b"new"))
+            actions.pop()()
+        return 0
+
+    monkeypatch.setattr(mapped_reader, "record_expiry", after_record)
+    found = store.reader.try_query(scan(), None)
+
+    assert found is DECLINED if expected is None else [entry.value for entry in found] == [expected] * 4

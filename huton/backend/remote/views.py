@@ -31,6 +31,8 @@ class RpcSnapshot:
 
     def open(self) -> None:
         since = self._connection.client.calls.min_read_revision()
+        if since is not None and (mapped_reader := self._connection.mapped_reader) is not None:
+            since = max(since, mapped_reader.revision)
         self.revision = msgspec.msgpack.decode(self._connection.call_blocking("view", self._handle, since), type=int)
         self._is_open = True
 

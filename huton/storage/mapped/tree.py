@@ -8,6 +8,7 @@ afterwards that the writer has not reused them.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 from struct import Struct
 from struct import error as struct_error
@@ -16,7 +17,7 @@ from zlib import crc32
 
 from huton.errors import CorruptRecord
 from huton.storage.lmdb_pages import BIG_DATA, NO_PAGE, NODE, PAGE_NUMBER, PageFile
-from huton.storage.lmdb_reads import STATE_PREFIX, VALUE_HEAD, VALUE_VERSION, CheckedTree
+from huton.storage.lmdb_reads import STATE_PREFIX, STATE_STOP, VALUE_HEAD, VALUE_VERSION, CheckedTree
 from huton.storage.long_keys import PLAIN_KEY_BYTES_MAX, get_long
 from huton.system.mappings import map_for_random_reads
 
@@ -89,6 +90,24 @@ class MappedTree:
         if len(record) < _VALUE_HEAD_BYTES or _unpack_value_head(record) != head:
             raise Unreadable
         return value
+
+    def scan(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the records in ``start <= key < stop``. Raises ``Unreadable`` like ``get``, and for a long key."""
+        if max(len(start), len(stop or b"")) > PLAIN_KEY_BYTES_MAX:
+            raise Unreadable
+        items = self._tree.scan(STATE_PREFIX + start, STATE_STOP if stop is None else STATE_PREFIX + stop, reverse)
+        while True:
+            try:
+                item = next(items, None)
+            except (CorruptRecord, struct_error, IndexError, OverflowError):
+                raise Unreadable from None
+            if self._data[self._next_id] != self._previous_id:
+                raise Unreadable
+            if item is None:
+                return
+            if len(item[0]) > PLAIN_KEY_BYTES_MAX:
+                raise Unreadable
+            yield item
 
     def _search_leaf(self, page: int, key: bytes) -> bytes | None:
         """Return the record of *key* in the leaf page *page*, or None.

@@ -16,6 +16,7 @@ from huton.base.declined import DECLINED, Declined
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull, ViewExpired
 from huton.eventloop.thread_guard import Closed
 from huton.kv.keyspace import numbered_prefix
+from huton.kv.queries import EntriesQuery, ScanQuery, TransactionQuery
 from huton.rpc.mapped_reader import MappedReader
 from huton.sim.checks import LINEARIZABILITY_UNKNOWN
 from huton.sim.consistency.history import Operation, format_operation
@@ -193,16 +194,27 @@ class WorkerClient(Client):
     def get(self, key: bytes, min_revision: int | None) -> bytes | Declined | None:
         if self.random.random() < 0.2:
             self._reader.guess(BUCKET, key)  # Its result may be wrong, but it must not disturb other reads.
-        if self.random.random() < 0.7:
+        if (draw := self.random.random()) < 0.5:
             return self._reader.try_get(BUCKET, key, min_revision)
-        keys = [key, *self.history.recent_keys, key]
-        found = self._reader.try_entries(BUCKET, keys, min_revision)
-        if found is None:
+        if draw < 0.7:
+            return self._scan_for(key, min_revision)
+        keys = (key, *self.history.recent_keys, key)
+        found = self._reader.try_query(TransactionQuery(query=EntriesQuery(BUCKET, keys)), min_revision)
+        if found is DECLINED:
             return DECLINED
-        (revision, _), entries = found
+        (revision, _), _, entries = found
         if entries[0] != entries[-1] or any(entry.mod_revision > revision for entry in entries if entry):
             raise Violation("stale-read", f"{self.name} read {keys} from several states at revision {revision}")
         return None if entries[0] is None else entries[0].value
+
+    def _scan_for(self, key: bytes, min_revision: int | None) -> bytes | Declined | None:
+        scan = ScanQuery(BUCKET, b"", None, key + b"\0", None, self.random.random() < 0.5)
+        if (found := self._reader.try_query(TransactionQuery(query=scan), min_revision)) is DECLINED:
+            return DECLINED
+        (revision, _), _, entries = found
+        if any(entry.mod_revision > revision for entry in entries if entry):
+            raise Violation("stale-read", f"{self.name} scanned several states at revision {revision}")
+        return next((entry.value for entry in entries if entry and entry.key == key), None)
 
 
 class ThreadClient(Client):

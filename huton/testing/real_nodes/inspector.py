@@ -8,17 +8,19 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Final
 
 from huton.base.declined import DECLINED
 from huton.kv.keyspace import get_entry, get_expiry
+from huton.kv.queries import CountQuery, EntryQuery, ReadContext, ScanQuery, TransactionQuery
 from huton.raft.types import LEADER
 from huton.replica import Replica
 from huton.rpc.mapped_reader import MappedReader
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
 from huton.storage.mapped.layout import CHANGES_FILE
-from huton.testing.real_nodes.clients import BUCKET, KEYS, History
+from huton.testing.real_nodes.clients import BUCKET, KEYS, LONG_KEYS, History
 from huton.testing.real_nodes.host import Host, NodeProcess
 from huton.testing.real_nodes.scheduler import Process
 from huton.testing.runtime.cooperative_thread import NEVER, current
@@ -79,7 +81,7 @@ class Inspector:
     def _expect_no_worker_reads(self, when: str) -> None:
         # Only the first call meets the reader's old state.
         if self._scheduler.random.random() < 0.5:
-            self._expect(self.reader.try_entries(BUCKET, KEYS[:1], 0), None, when)
+            self._expect(self.reader.try_query(CountQuery(BUCKET), 0), DECLINED, when)
         self._expect(self.reader.try_get(BUCKET, KEYS[0], 0), DECLINED, when)
 
     def _inspect(self, process: NodeProcess) -> None:
@@ -96,6 +98,7 @@ class Inspector:
         else:
             self._seen_revision = replica.revision
             self._catch_up(replica, keys[0])
+            self._check_scan(replica)
             reads += [self.reader.try_get, partial(self._read_entry, replica)]
         for key in keys:
             for read in reads:
@@ -116,7 +119,7 @@ class Inspector:
         reader, entry = self.reader, get_entry(replica.state, BUCKET, key)
         calls: list[tuple[Callable[[], object], object]] = [
             (lambda: reader.try_get(b"no bucket", key, 0), None),
-            (lambda: reader.try_entries(BUCKET, (), 0), ((replica.revision, replica.state.cluster_time), [])),
+            (lambda: reader.try_query(TransactionQuery(), 0), TransactionQuery().evaluate(self._context(replica))),
         ]
         # A guess does not notice that the node has started a new file.
         publisher = self._host.process, self._host.disk.failed_publications
@@ -128,16 +131,35 @@ class Inspector:
         if not any(call() == expected for _ in range(attempts)):
             self._expect(call(), expected, "the reader could copy all changes")
 
+    def _context(self, replica: Replica) -> ReadContext:
+        """Return the node's state, and the time that a worker knows."""
+        offset = replica.raft.trusted_clock_offset
+        return ReadContext(replica.state, self._scheduler.now + offset if offset else 0, replica.revision)
+
     def _read_entry(self, replica: Replica, bucket: bytes, key: bytes, min_revision: int | None) -> object:
-        """Read *key* as a transaction does, or with ``try_get`` if it has a TTL."""
-        found, entry = self.reader.try_entries(bucket, [key], min_revision), get_entry(replica.state, bucket, key)
-        if get_expiry(replica.state, bucket, key):
-            self._expect(found, None, "only the node knows a remaining TTL")
+        """Read *key* as a transaction does, or with ``try_get`` if its remaining TTL is unknown."""
+        query, context = TransactionQuery(query=EntryQuery(bucket, (key,))), self._context(replica)
+        found = self.reader.try_query(query, min_revision)
+        if get_expiry(replica.state, bucket, key) and not context.now:
+            self._expect(found, DECLINED, "only the node knows a remaining TTL")
             return self.reader.try_get(bucket, key, min_revision)
-        if found is None:
+        if found is DECLINED:
             return DECLINED
-        self._expect(found, ((replica.revision, replica.state.cluster_time), [entry]), "the node is at rest")
+        [entry], expected = found[2], query.evaluate(context)
+        self._expect(found, expected, "the node is at rest")
+        self._expect(entry and entry.ttl, expected[2][0] and expected[2][0].ttl, "both clocks agree")
         return entry and entry.value
+
+    def _check_scan(self, replica: Replica) -> None:
+        """Compare a scan with the node's. A worker may decline it only for a long key or an unknown TTL."""
+        random, context = self._scheduler.random, self._context(replica)
+        # The keys with short TTLs sort between the two long keys.
+        start, stop = random.choice(((b"a", b"d"), (b"b", b"cold 4"), (b"f", None), (LONG_KEYS[0], None)))
+        query = ScanQuery(BUCKET, b"", start, stop, random.choice((None, 2)), random.random() < 0.5)
+        found, expected = self.reader.try_query(query, 0), query.evaluate(context)
+        may_decline = stop is None or (not context.now and any(entry.ttl < inf for entry in expected))
+        if found is not DECLINED or not may_decline:
+            self._expect(found, expected, "the node is at rest")
 
     def _check_key(self, replica: Replica, key: bytes, read: _Read) -> None:
         scheduler, state, revision = self._scheduler, replica.raft.state, replica.revision
