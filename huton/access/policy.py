@@ -41,6 +41,7 @@ from huton.kv.receipts import SettleReceipts
 from huton.kv.redis.calls import Call
 from huton.kv.redis.patterns import compile_pattern
 from huton.kv.scripts.operation import ScriptCall
+from huton.kv.timeline import BeginTimeline
 from huton.kv.values.messages import PUBLISH
 
 __all__ = [
@@ -124,6 +125,7 @@ DECLARATION_RULES: Final[Mapping[type, Rule]] = {
     Sweep: ADMIN,
     SettleReceipts: ADMIN,
     BackupCommand: ADMIN,
+    BeginTimeline: ADMIN,
     TransactionCommand: WRITE,  # Each part has its own rule.
     TransactionQuery: READ,  # Each part has its own rule.
     BucketsQuery: READ,  # The result is filtered.

@@ -54,6 +54,7 @@ from huton.kv.results import (
     decode_result,
     encode_result,
 )
+from huton.kv.timeline import BeginTimeline
 from huton.kv.transactions import TransactionCommand, is_too_large
 from huton.kv.ttl import LONG_TTL_SINCE
 from huton.kv.values.keys import Clear, Delete, Expire, Get, MarkAbsent
@@ -153,6 +154,7 @@ Command = (
     | SetSizeLimit
     | SettleReceipts
     | BackupCommand
+    | BeginTimeline
     | QueueCommand
     | Sweep
 )

@@ -54,7 +54,7 @@ class RecordFamily:
 
 
 _OLD_CLIENTS: Final = NotNeeded("not kept: these records belong to clients of the old cluster")
-_SINGLE_RECORD: Final = NotNeeded("a single record, which refers to no other")
+_SINGLE_RECORD: Final = NotNeeded("single records, which refer to no others")
 
 RECORD_FAMILIES: Final = (
     RecordFamily(
@@ -121,9 +121,9 @@ RECORD_FAMILIES: Final = (
         audit=audit_scripts,
     ),
     RecordFamily(
-        name="backup schedule",
-        prefixes=b"B",
-        backup=NotNeeded("not kept: a new cluster starts its own schedule"),
+        name="backup schedule and timeline",
+        prefixes=b"BT",
+        backup=NotNeeded("not kept: a new cluster starts its own"),
         repair=_SINGLE_RECORD,
         audit=_SINGLE_RECORD,
     ),

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from huton.errors import CorruptRecord
+from huton.kv.timeline import TIMELINES_SINCE
 from huton.statemachine import RESERVED_PREFIX, StateReader
 
 __all__ = ["Revisions", "revision_record"]
@@ -17,6 +18,7 @@ __all__ = ["Revisions", "revision_record"]
 COUNTED_SINCE: Final = 2
 """The first data version (format of log and state) in which revisions come from a counter, not from log indexes."""
 
+LAST_WRITE_KEY: Final = RESERVED_PREFIX + b"q"
 REVISION_KEY: Final = RESERVED_PREFIX + b"r"
 
 
@@ -31,11 +33,14 @@ class Revisions:
     Attributes:
         version: the data version as of the last applied entry.
         last: the highest revision so far.
+        last_write: the revision of the last successful command of an application, but at least the floor of the
+            cluster's timeline. Before ``TIMELINES_SINCE``, it is a local upper bound.
     """
 
     def __init__(self) -> None:
         self.version = 1
         self.last = 0
+        self.last_write = 0
         self._changed = False
 
     @property
@@ -62,6 +67,8 @@ class Revisions:
             self.last, self._changed = 0, True
         else:
             raise CorruptRecord("state: the record of the revision counter is missing")
+        last_write = base.get(LAST_WRITE_KEY)
+        self.last_write = self.last if last_write is None else int.from_bytes(last_write, "big")
 
     def change_version(self, index: int, version: int) -> None:
         """Switch to the data version *version* at entry *index*.
@@ -71,7 +78,13 @@ class Revisions:
         """
         if not self.is_counted and version >= COUNTED_SINCE:
             self.last, self._changed = index, True
+        if self.version < TIMELINES_SINCE <= version:
+            self.last_write = self.last
         self.version = version
+
+    def raise_to(self, floor: int) -> None:
+        """Continue above *floor*. The current command has allocated a revision."""
+        self.last, self.last_write = max(self.last, floor), max(self.last_write, floor)
 
     def allocate(self, index: int) -> int:
         """Allocate and return the revision of the next command, which is in entry *index*."""
@@ -83,6 +96,10 @@ class Revisions:
         return self.last
 
     def pop_dirty_records(self) -> list[tuple[bytes, bytes | None]]:
-        """Return the counter's state record for the next checkpoint, if the counter changed since the last call."""
+        """Return the counter's state records for the next checkpoint, if the counter changed since the last call."""
         changed, self._changed = self._changed, False
-        return [revision_record(self.last)] if changed and self.is_counted else []
+        if not (changed and self.is_counted):
+            return []
+        if self.version < TIMELINES_SINCE:
+            return [revision_record(self.last)]
+        return [(LAST_WRITE_KEY, self.last_write.to_bytes(8, "big")), revision_record(self.last)]

@@ -107,16 +107,16 @@ def check_cluster_info(old: ClusterInfo | None, new: ClusterInfo) -> None:
         raise WrongIdentity(f"this node already belongs to cluster {old.cluster_id.hex()}, not {new.cluster_id.hex()}")
 
 
-def initial_log_bounds(cluster_info: ClusterInfo, *, has_state: bool) -> LogBounds:
+def initial_log_bounds(cluster_info: ClusterInfo, position: tuple[int, int] | None) -> LogBounds:
     """Return the bounds of a new member's empty log.
 
     Args:
-        has_state: whether the member starts with existing data. If so, the log starts as if an entry with index 1 and
-            term 1 had written that data and had then been compacted.
+        position: an index and a cluster time if the member starts with existing data. The log then starts as if such
+            an entry of term 1 had written that data and had then been compacted.
     """
-    number = 1 if has_state else 0
-    base = Snapshot(Index(number), Term(number), 0, cluster_info.configuration)
-    return LogBounds(HardState(Term(number)), base, base.index)
+    index, stamp = position or (0, 0)
+    base = Snapshot(Index(index), Term(1 if position else 0), stamp, cluster_info.configuration)
+    return LogBounds(HardState(base.term), base, base.index)
 
 
 def check_checkpoint(snapshot: Snapshot, applied: Index, last_index: Index) -> None:

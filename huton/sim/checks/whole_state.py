@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from huton.bootstrap.force_new_cluster import apply_all_entries
 from huton.kv.record_families import audit_state
+from huton.kv.timeline import TIMELINES_SINCE
 from huton.raft.state import RaftState
 from huton.raft.types import Entry, Index, NodeId, RaftConfig, RecoveredState, Snapshot, Term
 from huton.replica import CheckpointPersisted, ReplicaConfig, SnapshotPersisted
@@ -155,6 +156,7 @@ def _summarize(sessions: SessionTable, revisions: Revisions, cluster_time: int) 
     summary: Summary = {
         "data version": revisions.version,
         "revision counter": revisions.last if revisions.is_counted else None,
+        "last write": revisions.last_write if revisions.version >= TIMELINES_SINCE else None,
         "cluster time": cluster_time,
         "order of client sessions by last use": [session.used_at for session in sessions.client_sessions.values()],
     }
