@@ -47,8 +47,11 @@ def _parse_moment(_context: click.Context, _parameter: click.Parameter, text: st
 def _parse_seconds(text: str) -> float:
     if re.fullmatch(r"[0-9]{9,10}(\.[0-9]+)?", text):  # Eight digits are a date.
         return float(text)
-    if text.endswith(" ago") and (age := parse_duration(text.removesuffix(" ago"))) is not None:
-        return time.time() - age
+    if text.endswith(" ago"):
+        # The status page spells the units out.
+        duration = re.sub(r"(second|minute|hour|day)s?", lambda unit: unit[0][0], text.removesuffix(" ago"))
+        if (age := parse_duration(duration)) is not None:
+            return time.time() - age
     return parse_time(
         text.removesuffix(" UTC"), "2026-01-31T04:00:00Z, 2026-01-31T05:00+01:00, 1769832000 or '10m ago'"
     )

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from base64 import b64encode
 from collections.abc import Mapping
 from functools import partial
 from hashlib import sha256
+from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +21,7 @@ from huton.backend.monitoring.metrics import ClientMetrics, Histogram, Metrics
 from huton.backend.monitoring.metrics_history import SAMPLE_INTERVAL_NS, SAMPLES_MAX, MetricsHistory, MetricsSample
 from huton.backend.monitoring.status import AutopilotStatus, MemberReport, MemberStatus, NodeStatus, StatusDetails
 from huton.backend.monitoring.status_builder import HISTOGRAM_BOUNDS_S
+from huton.cli.commands.restore import _parse_seconds
 from huton.server.http.diagnostics import LOW_SPACE_BYTES, diagnose
 from huton.server.http.server import serve_http
 from tests.server import harness as helpers
@@ -358,3 +361,16 @@ async def test_metrics_history_covers_15_minutes_and_ends_now() -> None:
     assert times[-1] == clock.time
     assert len(times) == SAMPLES_MAX
     assert times[-1] - times[0] == (SAMPLES_MAX - 1) * SAMPLE_INTERVAL_NS + 1
+
+
+@needs_chromium
+@pytest.mark.slow
+def test_restore_accepts_the_times_on_the_page(tmp_path: Path) -> None:
+    now = int(time.time())
+    with Chromium(tmp_path) as browser:
+        browser.run(files("huton.server.http").joinpath("page/common.js").read_text())
+        for zone in ("UTC", "Asia/Kathmandu", "America/St_Johns"):
+            browser.call("Emulation.setTimezoneOverride", timezoneId=zone)
+            assert _parse_seconds(browser.run(f"formatTime({now})")) == now
+        for age in (50, 300, 7200, 3 * 86_400):
+            assert now <= _parse_seconds(browser.run(f"formatAge({age})")) + age <= time.time()

@@ -41,9 +41,11 @@ function formatAge(seconds) {
   return `${formatNumber(seconds)} seconds ago`;
 }
 
+// The local time, in a form that `huton restore --at` accepts.
 function formatTime(seconds) {
   const at = new Date(seconds * 1000), pad = number => String(number).padStart(2, "0");
   const day = `${at.getFullYear()}-${pad(at.getMonth() + 1)}-${pad(at.getDate())} `;
   const time = [at.getHours(), at.getMinutes(), at.getSeconds()].map(pad).join(":");
-  return at.toDateString() === new Date().toDateString() ? time : day + time;
+  const west = at.getTimezoneOffset(), offset = [Math.floor(Math.abs(west) / 60), Math.abs(west) % 60].map(pad).join(":");
+  return day + time + (west > 0 ? "-" : "+") + offset;
 }
