@@ -174,8 +174,8 @@ def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> AsyncNod
     to the directory.
 
     If ``restore`` equals ``backup_url`` or ``backup_dir``, closing raises ``StorageError`` if the final backup fails.
-    ``huton.sync`` and ``huton.aio`` then also back up on SIGTERM, before they call the program's own handler. To leave
-    that signal alone, pass ``handle_sigterm=False``.
+    The node then also backs up on SIGTERM, before the previous handler or the default action runs. If a later handler
+    calls huton's, that call never takes the default action. To leave the signal alone, pass ``handle_sigterm=False``.
 
     If the directory is deleted, moved or replaced while it is open, the node stops, and calls raise ``StorageError``. A
     write in flight raises ``OutcomeUnknown``, and reads can return the old data for up to a second. Call

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, suppress
 from math import inf
 from typing import TYPE_CHECKING, Final, Unpack, cast
 
@@ -33,6 +33,7 @@ from huton.config import (
     check_secret,
     make_directory_config,
     parse_addresses,
+    restores_on_start,
 )
 from huton.errors import ConfigError, RequestError, StorageError
 from huton.eventloop.env import Env
@@ -87,8 +88,8 @@ async def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> As
     to the directory.
 
     If ``restore`` equals ``backup_url`` or ``backup_dir``, closing raises ``StorageError`` if the final backup fails.
-    ``huton.sync`` and ``huton.aio`` then also back up on SIGTERM, before they call the program's own handler. To leave
-    that signal alone, pass ``handle_sigterm=False``.
+    The node then also backs up on SIGTERM, before the previous handler or the default action runs. If a later handler
+    calls huton's, that call never takes the default action. To leave the signal alone, pass ``handle_sigterm=False``.
 
     If the directory is deleted, moved or replaced while it is open, the node stops, and calls raise ``StorageError``. A
     write in flight raises ``OutcomeUnknown``, and reads can return the old data for up to a second. Call
@@ -106,8 +107,14 @@ async def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> As
         WrongThread: trio is not running in this thread; the message names the function to use instead.
     """
     check_trio("huton.open")
-    async with _open_directory(make_directory_config(path, settings), None) as node:
-        yield node
+    config = make_directory_config(path, settings)
+    with ExitStack() as until_closed:
+        async with _open_directory(config, None) as node:
+            if restores_on_start(config) and config.handle_sigterm and simulated_process.get() is None:
+                from huton.api.sigterm import backing_up_on_sigterm
+
+                until_closed.enter_context(backing_up_on_sigterm(node, config))
+            yield node
 
 
 @asynccontextmanager

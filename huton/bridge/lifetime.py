@@ -22,13 +22,13 @@ from typing import Final, Generic, TypeVar
 from huton.api.arguments import Seconds, check_timeout
 from huton.api.node import Node
 from huton.api.open import open_or_connect
+from huton.api.sigterm import back_up_on_sigterm, forget_node
 from huton.api.unopened import Unopened
 from huton.backend.simulation_hook import simulated_process
 from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton.bridge import threads as from_threads
 from huton.bridge.forks import Attachment, NodeAttachment, NodeLoop
 from huton.bridge.lifecycle import NodeRunner, enter_loop
-from huton.bridge.sigterm import back_up_on_sigterm, forget_node
 from huton.bridge.trio_thread import run_in_task
 from huton.config import Config, DirectoryConfig, restores_on_start
 from huton.errors import ConfigError, HutonError, InvalidRequest, WrongProcess
@@ -70,7 +70,7 @@ class BaseContext(Unopened, Generic[N]):
         if isinstance(config, Config) and restores_on_start(config) and simulated_process.get() is None:
             runner.loop.final_backup_s = FINAL_BACKUP_TIMEOUT_S
             if isinstance(config, DirectoryConfig) and config.handle_sigterm:
-                back_up_on_sigterm(node, config, runner)
+                back_up_on_sigterm(runner, node, config, runner.loop.token)
         return self._adopt(node, NodeAttachment(node, config, runner))
 
     def _adopt(self, node: Node, attachment: Attachment) -> N:
@@ -190,6 +190,7 @@ def _close_unreferenced(attachment: Attachment, is_finalizing: Callable[[], bool
 
     def close() -> None:
         _close(runner)
+        forget_node(runner)
         runner.release()
 
     thread = threading.Thread(target=close, name="huton-close", daemon=True)

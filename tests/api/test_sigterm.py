@@ -7,15 +7,16 @@ import subprocess
 import sys
 
 import pytest
+import trio
 
 import huton
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 PROGRAM = f"""
-import os, shutil, signal, sys, huton, huton.bridge.sigterm
-huton.bridge.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
+import os, shutil, signal, sys, huton, huton.api.sigterm
+huton.api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
 
 def finish_request(*_):
     db.bucket("b").increment("orders")
@@ -43,9 +44,72 @@ def test_backups_have_each_acknowledged_write(tmp_path, mode, code, source, orde
         assert (result.returncode, db.bucket("b").get("orders")) == (code, orders)
 
 
+TRIO_PROGRAM = f"""
+import os, shutil, signal, sys, trio, huton, huton.api.sigterm
+huton.api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
+
+def exit_at_once(*_):
+    shutil.copytree("backups", "at-kill")
+    os._exit(0)
+
+async def main():
+    settings = dict(backup_log_interval=3600, shared="shared" in sys.argv, request_timeout={DEADLINE_S})
+    async with huton.open("data", restore="backups", backup_dir="backups", **settings) as db:
+        while True:
+            print(orders := await db.bucket("b").increment("orders"), flush=True)
+            if orders == 20:
+                signal.raise_signal(signal.SIGTERM)
+
+if "handler" in sys.argv:
+    signal.signal(signal.SIGTERM, exit_at_once)
+trio.run(main)
+"""
+
+
+@pytest.mark.parametrize("mode", ["embedded", "embedded handler", "shared handler"])
+def test_busy_trio_program_loses_no_acknowledged_write(tmp_path, mode):
+    (tmp_path / "backups").mkdir()
+    command = [sys.executable, "-c", TRIO_PROGRAM, *mode.split()]
+    result = subprocess.run(command, cwd=tmp_path, timeout=2 * DEADLINE_S, stdout=subprocess.PIPE)
+    if "shared" in mode:  # End the node's process.
+        huton.sync.open(tmp_path / "data", request_timeout=DEADLINE_S).close()
+
+    code, source = (0, "at-kill") if "handler" in mode else (-signal.SIGTERM, "backups")
+    with huton.sync.open(tmp_path / "new", restore=tmp_path / source, shared=False, request_timeout=DEADLINE_S) as db:
+        assert int(db.bucket("b").get("orders")) >= int(result.stdout.split()[-1]) >= 20
+    assert result.returncode == code
+
+
+def test_receiver_of_a_trio_program_gets_the_signal_after_the_backup(tmp_path):
+    async def main():
+        settings = {"restore": backups, "backup_dir": backups, "backup_log_interval": 3600}
+        with trio.open_signal_receiver(signal.SIGTERM) as signals:
+            before = signal.getsignal(signal.SIGTERM)
+            async with huton.open(tmp_path / "data", shared=False, request_timeout=DEADLINE_S, **settings) as db:
+                await db.bucket("b").increment("orders")
+                signal.raise_signal(signal.SIGTERM)
+                await anext(signals)
+                assert (await db.metrics()).backups.log_lag == 0
+            assert signal.getsignal(signal.SIGTERM) is before
+
+    (backups := tmp_path / "backups").mkdir()
+    trio.run(main)
+
+
+def test_call_from_a_later_handler_returns_and_explains_why(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("huton.api.sigterm.STILL_RUNNING_S", 0)
+    (backups := tmp_path / "backups").mkdir()
+    with huton.sync.open(tmp_path / "data", shared=False, restore=backups, backup_dir=backups):
+        previous = signal.signal(signal.SIGTERM, lambda *arguments: previous(*arguments))
+        signal.raise_signal(signal.SIGTERM)
+        signal.signal(signal.SIGTERM, previous)
+
+    wait_until(lambda: "install that handler before you open the node" in caplog.text)
+
+
 LOCKING_PROGRAM = f"""
-import logging, signal, sys, time, huton, huton.bridge.sigterm
-huton.bridge.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
+import logging, signal, sys, time, huton, huton.api.sigterm
+huton.api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
 
 class Interrupted:
     def __str__(self):

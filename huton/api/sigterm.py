@@ -1,0 +1,266 @@
+"""Back up the last writes of a node with restore on start when its program gets SIGTERM.
+
+A container signals only its first process, and kills the others once that one has exited. Servers such as uvicorn exit
+without running exit handlers, so the node gets no chance to write its final backup.
+"""
+
+# ruff: noqa: TID251  # a signal handler runs outside the node, and is never simulated
+
+from __future__ import annotations
+
+import logging
+import signal
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from queue import Empty, SimpleQueue
+from socket import socket
+from types import FrameType
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from weakref import WeakKeyDictionary
+
+import trio
+
+from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
+from huton.rpc.shared_directory import STOPPING_FILE, SharedDirectory
+from huton.system import IS_WINDOWS
+from huton.system.forks import register_at_fork
+from huton.system.signals import request_own_stop
+
+if TYPE_CHECKING:
+    from huton.api.node import Node
+    from huton.backend.local import LocalBackend
+    from huton.config import Config
+
+__all__ = ["back_up_on_sigterm", "backing_up_on_sigterm", "forget_node"]
+
+log: Final = logging.getLogger("huton.backup")
+
+REPLY_TIMEOUT_S: float = FINAL_BACKUP_TIMEOUT_S + 1
+
+WAKE_TIMEOUT_S: Final = 1.0
+LOG_TIMEOUT_S: Final = 0.2
+
+STILL_RUNNING_S: float = 5.0
+"""When to warn that a program may expect this handler to end it. Docker kills a container after 10 seconds."""
+
+
+class _Entry(NamedTuple):
+    """A node, the event loop in which it was opened, and whether that loop runs in the main thread."""
+
+    node: Node
+    config: Config
+    loop: trio.lowlevel.TrioToken
+    is_in_main_thread: bool = False
+
+
+_entries: Final[WeakKeyDictionary[object, _Entry]] = WeakKeyDictionary()
+"""The nodes to back up, by their owners."""
+
+_connections: Final[list[socket]] = []
+"""A shared node treats this program as stopping until its connection ends, at the program's exit."""
+
+
+def back_up_on_sigterm(owner: object, node: Node, config: Config, loop: trio.lowlevel.TrioToken) -> None:
+    """Back up *node*, whose *loop* has a thread of its own, before the current handler of SIGTERM runs."""
+    _add(owner, _Entry(node, config, loop))
+
+
+@contextmanager
+def backing_up_on_sigterm(node: Node, config: Config) -> Iterator[None]:
+    """Like ``back_up_on_sigterm``, for a node in the caller's event loop, and only during the block."""
+    _add(node, _Entry(node, config, trio.lowlevel.current_trio_token(), _is_main_thread()))
+    try:
+        yield
+    finally:
+        forget_node(node)
+
+
+def _add(owner: object, entry: _Entry) -> None:
+    _entries[owner] = entry
+    previous = signal.getsignal(signal.SIGTERM)
+    # Python cannot call a handler that a host program has installed in C.
+    can_chain = not IS_WINDOWS and previous is not None and previous is not signal.SIG_IGN
+    if can_chain and _is_main_thread() and not isinstance(previous, _Handler):
+        signal.signal(signal.SIGTERM, _Handler())
+
+
+def forget_node(owner: object) -> None:
+    """Put the previous handler back if *owner* had the last node that needed this one."""
+    if _entries.pop(owner, None) is not None and not _entries and _is_main_thread():
+        _remove_handler()
+
+
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
+
+
+class _Handler:
+    """Backs up, and then does what the previous handler or the default action would have done.
+
+    A later handler may call this one only because it is callable. Whether that handler would otherwise have exited, or
+    relies on a graceful shutdown, cannot be seen from here. The default action would cut such a shutdown short, so this
+    handler returns.
+    """
+
+    def __init__(self) -> None:
+        self.previous: Final = signal.getsignal(signal.SIGTERM)
+        self._is_repeated = False
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        if self._is_repeated:
+            self._is_repeated = False
+            self._call_previous(number, frame)
+            return
+        embedded = [entry for entry in _open_entries() if not entry.config.shared]
+        interrupts_loop = any(entry.is_in_main_thread for entry in embedded)
+        # The interrupted code may also be waking a loop. Until it continues, no worker thread can deliver its result.
+        is_blocking = interrupts_loop or (bool(embedded) and _outlasts(partial(_wake_loops, embedded), WAKE_TIMEOUT_S))
+        # A later handler, or one of asyncio, would get a repeated signal twice.
+        may_repeat = signal.getsignal(number) is self and (interrupts_loop or not callable(self.previous))
+        if is_blocking and may_repeat and _start_thread(self._back_up_and_repeat):
+            return
+        try:
+            if is_blocking:
+                _start_thread(_back_up_all)
+            else:
+                _back_up_all()
+        finally:
+            self._call_previous(number, frame)
+
+    def _back_up_and_repeat(self) -> None:
+        try:
+            _back_up_all()
+        finally:
+            self._is_repeated = True
+            request_own_stop()
+
+    def _call_previous(self, number: int, frame: FrameType | None) -> None:
+        if callable(self.previous):
+            self.previous(number, frame)
+        elif signal.getsignal(number) is self:
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+        else:
+            _start_thread(_warn_if_still_running)
+
+
+def _warn_if_still_running() -> None:
+    time.sleep(STILL_RUNNING_S)
+    log.warning(
+        "the program still runs after SIGTERM. Its handler has called huton's, which backs up but does not exit. "
+        "If it should have exited, install that handler before you open the node"
+    )
+
+
+def _wake_loops(entries: list[_Entry]) -> None:
+    for entry in entries:
+        with suppress(trio.RunFinishedError):
+            entry.loop.run_sync_soon(lambda: None)
+
+
+def _start_thread(function: Callable[[], None]) -> bool:
+    try:
+        threading.Thread(target=function, daemon=True).start()
+    except RuntimeError:  # An exiting interpreter starts no thread.
+        return False
+    return True
+
+
+def _outlasts(function: Callable[[], None], seconds: float) -> bool:
+    """Call *function* in a thread, and return whether it is still running after *seconds*."""
+    done = threading.Event()
+
+    def call() -> None:
+        function()
+        done.set()
+
+    return _start_thread(call) and not done.wait(seconds)
+
+
+def _open_entries() -> list[_Entry]:
+    return [entry for each in _entries.keyrefs() if (owner := each()) is not None and (entry := _entries.get(owner))]
+
+
+def _back_up_all() -> None:
+    for entry in _open_entries():
+        _back_up(entry)
+
+
+def _back_up(entry: _Entry) -> None:
+    try:
+        reason = _back_up_shared(entry.config) if entry.config.shared else _back_up_embedded(entry)
+    except (TimeoutError, Empty):
+        reason = f"the node did not respond within {REPLY_TIMEOUT_S:g} seconds"
+    except OSError as error:
+        reason = str(error)
+    if reason:
+        log.error("the backup after SIGTERM failed, so the last writes may be only in the data directory: %s", reason)
+
+
+def _back_up_embedded(entry: _Entry) -> str | None:
+    core, replies = cast("LocalBackend", entry.node._backend).core, SimpleQueue[str | None]()
+
+    async def prepare() -> None:
+        assert core.prepare_for_kill is not None, "the node has restore on start"
+        replies.put(await core.prepare_for_kill(trio.Event()))
+
+    def start() -> None:
+        if core.guard.is_open:  # Otherwise, the loop may be ending, and refuse a new task.
+            trio.lowlevel.spawn_system_task(prepare)
+        else:
+            replies.put(core.final_backup_error)
+
+    with _deferring_log(), suppress(trio.RunFinishedError):
+        entry.loop.run_sync_soon(start)
+        return replies.get(timeout=REPLY_TIMEOUT_S)
+    return core.final_backup_error
+
+
+@contextmanager
+def _deferring_log() -> Iterator[None]:
+    """Log the backup's messages after the block, because the interrupted code may hold the lock of a log handler."""
+    records: list[logging.LogRecord] = []
+
+    def defer(record: logging.LogRecord) -> bool:
+        records.append(record)
+        return False
+
+    def emit() -> None:
+        for record in records:
+            log.handle(record)
+
+    log.addFilter(defer)
+    try:
+        yield
+    finally:
+        log.removeFilter(defer)
+        _outlasts(emit, LOG_TIMEOUT_S)
+
+
+def _back_up_shared(config: Config) -> str | None:
+    # The signal may have interrupted a call, so this uses a connection of its own.
+    directory = SharedDirectory(config.data_dir)
+    if (connection := directory.connect(STOPPING_FILE)) is None:
+        return None if directory.is_agent_owned else "no node with restore on start is running in the data directory"
+    _connections.append(connection)
+    connection.settimeout(REPLY_TIMEOUT_S)
+    with connection.makefile(encoding="utf-8", errors="replace") as replies:
+        return (replies.readline() or "the node's process has exited").strip()
+
+
+def _after_fork() -> None:
+    _entries.clear()
+    while _connections:
+        _connections.pop().close()
+    _remove_handler()
+
+
+def _remove_handler() -> None:
+    if isinstance(handler := signal.getsignal(signal.SIGTERM), _Handler):
+        signal.signal(signal.SIGTERM, handler.previous)
+
+
+register_at_fork(after_in_child=_after_fork)
