@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, get_args
 
 from msgspec import inspect
 
 from huton.kv.commands import COMMAND_SINCE
-from huton.kv.declarations import LogCommand, Operation
-from huton.kv.queues.commands import QueueOperation
+from huton.kv.declarations import LogCommand
+from huton.kv.transactions import TransactionPart
 from huton.server.redis.command_table import COMMANDS
 from huton.server.redis.commands.unsupported import UNSUPPORTED_COMMANDS
 
@@ -63,7 +63,7 @@ def command_rows() -> Iterator[tuple[object, ...]]:
             fields or "none",
             re.search(r"\w+Result", result)[0],
             command.since,
-            "yes" if issubclass(command, Operation | QueueOperation) else "no",
+            "yes" if command in get_args(TransactionPart) else "no",
             allowed_on_full_disk(command),
             effect,
         )

@@ -22,7 +22,7 @@ from huton.base.public import public
 from huton.base.text import quote_bytes
 from huton.errors import InvalidRequest, LockLost, LockTaken
 from huton.eventloop.thread_guard import Closed, ThreadGuard
-from huton.kv.commands import Acquire
+from huton.kv.commands import Acquire, TransactionCommand
 from huton.kv.coordination.semaphores import AcquirePermit
 from huton.node.logs.errors import ErrorLog
 
@@ -52,6 +52,7 @@ class LockAcquisition:
     Attributes:
         caller: the thread or task that acquires the lock.
         timeout: how many seconds to wait in the lock's queue.
+        transaction: see ``LockLease.transaction``.
         lease, guard: the lease, and the guard that checks access to its event loop; None until the attempt starts.
         dropped: whether the caller has released the lock, or stopped waiting for it.
         error: why the attempt failed.
@@ -61,8 +62,9 @@ class LockAcquisition:
         released: set when other callers can acquire the lock again.
     """
 
-    def __init__(self, caller: object, timeout: float) -> None:
+    def __init__(self, caller: object, timeout: float, transaction: TransactionCommand | None = None) -> None:
         self.caller: Final = caller
+        self.transaction: Final = transaction
         self.timeout: Final = timeout
         self.lease: LockLease | None = None
         self.guard: ThreadGuard | None = None
@@ -198,12 +200,8 @@ class Lock:
             NotUpgraded: a member runs an older version.
         """
         self._backend.guard.check_task()
-        acquisition = self._new_acquisition(trio.lowlevel.current_task(), timeout)
-        try:
-            return await self._acquire(acquisition)
-        except BaseException:
-            self._abandon(acquisition)
-            raise
+        await self._acquire_in_task(self._new_acquisition(trio.lowlevel.current_task(), timeout))
+        return True
 
     async def release(self) -> None:
         """Release the lock, if it is held.
@@ -270,6 +268,16 @@ class Lock:
 
     # ------------------------------------------------------------------ in the node's event loop
 
+    async def _acquire_in_task(self, acquisition: LockAcquisition) -> LockLease:
+        """Like ``_acquire``, but abandon a failed attempt. Return the lease."""
+        try:
+            await self._acquire(acquisition)
+            assert acquisition.lease is not None
+            return acquisition.lease  # noqa: TRY300  # an interrupt can arrive on this line too
+        except BaseException:
+            self._abandon(acquisition)
+            raise
+
     async def _acquire(self, acquisition: LockAcquisition) -> bool:
         """Start *acquisition*, and return True once the lock is held.
 
@@ -288,6 +296,7 @@ class Lock:
         fields = (self._name, token, self._ttl_ns, node, self._label, acquisition.timeout != 0)
         command = AcquirePermit(*fields, self._permits) if self._permits else Acquire(*fields)
         lease = backend.new_lease(command, acquisition.on_lease_lost)
+        lease.transaction = acquisition.transaction
         acquisition.lease, acquisition.guard = lease, backend.guard
         self._acquisition = acquisition
         # All requests run in the background, where no exception in the caller's task can interrupt them.

@@ -48,7 +48,7 @@ class RenewalForecast:
         match command:
             case TransactionCommand():
                 for operation in (*command.then, *command.otherwise):
-                    if type(operation) is SettleJobs:
+                    if isinstance(operation, SettleJobs | Acquire | Release):
                         self._record_endings(operation)
             case Acquire() | Release():  # A holder that acquires again may change its TTL.
                 self._changed_holders.add((command.name, command.token))

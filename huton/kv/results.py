@@ -233,6 +233,7 @@ class TransactionResult(msgspec.Struct, frozen=True, array_like=True, forbid_unk
         | CallResult
         | PutResult
         | SettleResult
+        | LockResult
         | FailureResult,
         ...,
     ]

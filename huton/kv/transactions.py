@@ -25,7 +25,7 @@ from huton.kv.conditions import (
     StayedAbsent,
     ValueIs,
 )
-from huton.kv.coordination.locks import is_held
+from huton.kv.coordination.locks import AcquirePart, ReleasePart, is_held
 from huton.kv.coordination.semaphores import is_permit_held
 from huton.kv.declarations import LogCommand, Operation, declared
 from huton.kv.field_types import AtMostKeysMax
@@ -79,16 +79,16 @@ FEW_OPERATIONS: Final = 8
 
 if TYPE_CHECKING:
     AnyOperation = Operation
-    TransactionPart = Operation | QueueOperation
+    TransactionPart = Operation | QueueOperation | AcquirePart | ReleasePart
 else:
     AnyOperation = Union[declared(Operation)]  # noqa: UP007  # msgspec decodes a union by tag, but not a base class
-    TransactionPart = Union[declared(Operation) + declared(QueueOperation)]  # noqa: UP007  # as above
+    TransactionPart = Union[declared(Operation) + declared(QueueOperation)] | AcquirePart | ReleasePart  # noqa: UP007  # as above
 
 
 class TransactionCommand(LogCommand, frozen=True, tag=11):
     """Atomically execute *then* if all *conditions* hold, else *otherwise*.
 
-    The operations may use any buckets and queues. They run in order at one revision, each sees the earlier ones'
+    The operations may use any bucket, queue or lock. They run in order at one revision, each sees the earlier ones'
     writes, and each has its own result. A ``Get`` before a write returns the previous value: GETSET is
     ``(Get, Set)``.
 

@@ -124,3 +124,17 @@ def test_fail_open_computes_during_an_outage_and_caches_again_afterwards(huton_c
     huton_cluster.sleep(2)
     huton_cluster.partition("n1", seconds=15)
     huton_cluster.finished()
+
+
+def test_a_miss_takes_two_writes_and_leaves_only_its_result(huton_cluster: SyncCluster) -> None:
+    def program(node):
+        cache, other = node.bucket("cache"), node.bucket("other")
+        before = other.set("key", b"")
+        cache.memoize(ttl=60, name="f")(lambda: b"result")()
+        time.sleep(0.5)
+        assert other.set("key", b"") - before - 1 == 2
+        [key] = cache
+        assert node.lock(b"memoize/cache/" + key).acquire(timeout=0)
+
+    huton_cluster.start(program, on="n1")
+    huton_cluster.finished()

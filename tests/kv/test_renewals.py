@@ -6,7 +6,7 @@ import pytest
 
 from huton.backend.leases.job_ledger import Isolation, Ledger
 from huton.kv.commands import Command, Set, TransactionCommand, encode_command
-from huton.kv.coordination.locks import Acquire, AcquireAttempt, ForceRelease, Release, Renew, Withdraw
+from huton.kv.coordination.locks import Acquire, AcquireAttempt, ForceRelease, Release, ReleasePart, Renew, Withdraw
 from huton.kv.coordination.semaphores import AcquirePermit, ForceReleasePermit, ReleasePermit, RenewPermit
 from huton.kv.machine import KeyValueMachine
 from huton.kv.queues.commands import DeleteJobs, JobSettings, PurgeQueue, PutJobs, SettleJobs, Settlement, TakeJobs
@@ -51,6 +51,7 @@ def test_renewals_are_predicted_until_one_is_late(renewal: Command) -> None:
     ("renewal", "ending"),
     [
         (LOCK, Release(b"l", b"t")),
+        (LOCK, TransactionCommand((), (ReleasePart(b"l", b"t"),))),
         (LOCK, Withdraw(b"l", b"a")),
         (LOCK, ForceRelease(b"l", 1)),
         (LOCK, Acquire(b"l", b"t", S, "n", "")),

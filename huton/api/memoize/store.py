@@ -4,6 +4,9 @@ The caller that computes a result holds a lock, and first writes a *marker* key 
 result in a transaction that requires both the lock and the unchanged marker. Invalidation deletes the marker together
 with the result, so a computation that began before an invalidation cannot store its result afterwards.
 
+An uncontended miss takes two writes. One acquires the lock and writes the marker, and the other stores the result and
+releases the lock. Before data version 11, these are four writes.
+
 If the function fails or its result does not fit, the callers that waited for it stop waiting for each other. Otherwise
 the last of them would wait for as many failures as there are callers.
 
@@ -19,7 +22,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from math import inf
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -27,9 +29,10 @@ import attrs
 import trio
 
 from huton.api.iteration import AsyncPageIterator, key_of, page_query, read_page
-from huton.api.locks import Lock
+from huton.api.locks import Lock, LockAcquisition
 from huton.backend.fencing import fencing_condition
 from huton.backend.interface import NodeBackend
+from huton.backend.leases.lock_lease import LockLease
 from huton.backend.parts import check_fits, read_value, write_parts
 from huton.backend.submit import put, submit, submit_transaction
 from huton.backend.write_behind import PENDING_MAX, VALUE_BYTES_MAX
@@ -179,6 +182,7 @@ class Computation:
         self._save_error: Exception | None = None
         self._lock_name: Final = b"memoize/%b/%b" % (store.bucket, key)
         self._lock: Lock | None = None
+        self._lease: LockLease | None = None
         self._guard: ThreadGuard | None = None
         self._marker_revision = 0
         self._has_result = False
@@ -250,6 +254,10 @@ class Computation:
                 self._has_timed_out = True
                 raise self._timeout_error() from None
             has_waited = is_tired = True
+        if self._lease is not None and self._lease.transaction_revision == self._lock.fence:
+            self._marker_revision = self._lock.fence
+            self._backend.start_soon(self._step_aside_if_slow, self._lock)
+            return None
         data = await self._read()
         self._has_result = data is not None
         if data is not None:
@@ -292,12 +300,17 @@ class Computation:
             raise NoLeader("the cluster has no quorum, so the cache is bypassed")
 
     async def _acquire(self, lock: Lock, started: int) -> bool:
-        """Acquire *lock*, and return whether another caller was holding it. Raises ``LockTaken`` after the wait."""
+        """Acquire *lock*, and return whether another caller was holding it. Raises ``LockTaken`` after the wait.
+
+        The first request also writes the marker, if neither a result nor a marker exists.
+        """
+        bucket, task = self._bucket, trio.lowlevel.current_task()
+        both_absent = AtRevision(bucket, self._key, (0,)), AtRevision(bucket, self._marker, (0,))
+        mark = TransactionCommand(both_absent, (SetWithOptions(bucket, ((self._marker, b""),), MARKER_TTL_NS),))
         with suppress(LockTaken):
-            await lock.acquire(timeout=0)
+            self._lease = await lock._acquire_in_task(LockAcquisition(task, 0, mark))
             return False
-        timeout_s = self._remaining_s(started)
-        await lock.acquire(timeout=None if timeout_s == inf else timeout_s)
+        self._lease = await lock._acquire_in_task(LockAcquisition(task, self._remaining_s(started)))
         return True
 
     async def save(self, data: bytes) -> None:
@@ -354,7 +367,10 @@ class Computation:
         unmark = Delete(name, (self._marker,))
         with suppress(InvalidRequest):  # The result is too large for one write.
             write = SetWithOptions(name, ((self._key, check_value(data, backend.value_bytes_max)),), ttl_ns)
-            return (await submit_transaction(backend, TransactionCommand(conditions, (unmark, write)))).unmet is None
+            transaction = TransactionCommand(conditions, (unmark, write))
+            if self._lease is not None and not self._is_unlocked:
+                return await self._lease.finish_with(transaction)
+            return (await submit_transaction(backend, transaction)).unmet is None
         return await write_parts(backend, name, self._key, data, ttl_ns, conditions=conditions, operations=(unmark,))
 
     async def _skip(self, error: RequestError) -> None:

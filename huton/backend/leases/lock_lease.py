@@ -12,10 +12,21 @@ from collections.abc import Awaitable, Callable, Container
 from functools import partial
 from typing import Final, Protocol
 
-from huton.backend.submit import WatchBackend, WriteBackend, submit
+from msgspec.structs import astuple, replace
+
+from huton.backend.submit import WatchBackend, WriteBackend, submit, submit_transaction
 from huton.errors import CommandFailed, NoLeader, NotUpgraded, OutcomeUnknown, Overloaded, PermissionDenied, StorageFull
-from huton.kv.commands import Acquire, AcquireAttempt, Release, Renew, Withdraw
-from huton.kv.coordination.locks import LOCK_NAMESPACE, QUEUE_FULL, acquirable_at, get_lock, is_waiting
+from huton.kv.commands import Acquire, AcquireAttempt, Release, Renew, TransactionCommand, Withdraw
+from huton.kv.coordination.locks import (
+    LOCK_NAMESPACE,
+    LOCK_TAKEN,
+    QUEUE_FULL,
+    AcquirePart,
+    ReleasePart,
+    acquirable_at,
+    get_lock,
+    is_waiting,
+)
 from huton.kv.coordination.semaphores import AcquirePermit, ReleasePermit, RenewPermit, permit_available_at
 from huton.kv.results import ChangeResult, LockResult
 from huton.replica.watchers import Watcher
@@ -64,6 +75,9 @@ class LockLease:
         requested: whether the cluster may have recorded this request.
         ended: whether the lock was lost or the caller no longer needs it.
         revoked: the fencing tokens that the caller must not get; see ``HeldLeases``.
+        transaction: runs atomically with the first request, if that gets the lock. It is skipped unless the cluster
+            supports ``AcquirePart``. Only for a plain lock that does not wait.
+        transaction_revision: the revision of that transaction if it ran and its conditions held, and otherwise 0.
     """
 
     def __init__(
@@ -78,6 +92,8 @@ class LockLease:
         self.loss_reason = ""
         self.requested = False
         self.revoked: Container[int] = ()
+        self.transaction: TransactionCommand | None = None
+        self.transaction_revision = 0
         self._backend = backend
         self._sleeper = sleeper
         self._command = command
@@ -145,18 +161,38 @@ class LockLease:
         sent_at, was_requested = self._sleeper.now(), self.requested
         self.requested = True
         try:
-            result = await submit(self._backend, self._command, LockResult)
+            fence = await self._request()
         except (CommandFailed, NotUpgraded) as error:
             self.requested = was_requested
             if isinstance(error, CommandFailed) and error.code == QUEUE_FULL:
                 raise Overloaded(str(error)) from None
             raise
-        if result.fence in self.revoked:
+        if fence in self.revoked:
             await submit(self._backend, self._release_command(), ChangeResult)
             return await self._try_acquire()
-        self.fence, self._renewed_at = result.fence, sent_at
-        self.requested = bool(result.fence) or self._command.waits
-        return bool(result.fence)
+        self.fence, self._renewed_at = fence, sent_at
+        self.requested = bool(fence) or self._command.waits
+        return bool(fence)
+
+    async def _request(self) -> int:
+        """Send the request, and return the fencing token, or 0 if the lock is unavailable."""
+        transaction, self.transaction = self.transaction, None
+        if transaction is not None and not self._backend.data_version:
+            await self._backend.wait_for_cluster()
+        if transaction is None or self._backend.data_version < AcquirePart.since:
+            return (await submit(self._backend, self._command, LockResult)).fence
+        acquire = AcquirePart(*astuple(self._command))
+        try:
+            result = await submit_transaction(
+                self._backend, replace(transaction, then=(acquire, *transaction.then), otherwise=(acquire,))
+            )
+        except CommandFailed as error:
+            if error.code != LOCK_TAKEN:
+                raise
+            return 0
+        self.transaction_revision = result.revision if result.unmet is None else 0
+        assert isinstance(result.results[0], LockResult)
+        return result.results[0].fence
 
     # ------------------------------------------------------------------ while the lock is held
 
@@ -211,6 +247,20 @@ class LockLease:
         elif isinstance(request, AcquirePermit):
             command = ReleasePermit(request.name, request.token)
         return command
+
+    async def finish_with(self, transaction: TransactionCommand) -> bool:
+        """Run the last *transaction* of a plain lock's holder, and return whether its conditions held.
+
+        If they did, and the cluster supports ``ReleasePart``, the same write has released the lock. The caller must
+        still call ``release``, which then sends nothing.
+        """
+        if releases := self._backend.data_version >= ReleasePart.since:
+            release = ReleasePart(self._command.name, self._command.token)
+            transaction = replace(transaction, then=(*transaction.then, release))
+        is_done = (await submit_transaction(self._backend, transaction)).unmet is None
+        if is_done and releases:
+            self.ended, self.requested = True, False
+        return is_done
 
     async def release(self) -> None:
         """Release the lock or leave its queue, so that other callers need not wait for the TTL."""

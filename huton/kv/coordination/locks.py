@@ -35,15 +35,18 @@ __all__ = [
     "CLAIM_WINDOW_NS",
     "FREED",
     "LOCK_NAMESPACE",
+    "LOCK_TAKEN",
     "QUEUE_FULL",
     "WAITERS_MAX",
     "Acquire",
     "AcquireAttempt",
+    "AcquirePart",
     "ForceRelease",
     "LockCommand",
     "LockRecord",
     "LockRequester",
     "Release",
+    "ReleasePart",
     "Renew",
     "Withdraw",
     "acquirable_at",
@@ -86,6 +89,9 @@ LAZY_SWEEP_SINCE: Final = 6
 
 QUEUE_FULL: Final = "too-many-waiting"
 """The error ``code`` of an ``Acquire`` that finds the queue full."""
+
+LOCK_TAKEN: Final = "lock-taken"
+"""The error ``code`` of an ``AcquirePart`` whose lock is unavailable."""
 
 LOCK_NAMESPACE: Final = b""
 """Used instead of a bucket name for locks, in the expiry index and in change events."""
@@ -373,6 +379,29 @@ class ForceRelease(LockCommand, frozen=True, tag=21):
         return _release(
             context, self.name, lock, [lock.holder] if lock is not None and lock.fence == self.fence else []
         )
+
+
+class AcquirePart(Acquire, frozen=True, tag=65):
+    """An ``Acquire`` that can be part of a transaction, which fails unless it gets the lock.
+
+    The error's code is ``LOCK_TAKEN``. The command never joins the queue.
+    """
+
+    since = 11
+    key_count = 1
+
+    def apply(self, context: ApplyContext, lock: LockRecord | None) -> tuple[LockRecord | None, LockResult]:
+        new, result = super().apply(context, lock)
+        if not result.fence:
+            raise CommandFailed(LOCK_TAKEN, "another client holds the lock or waits for it")
+        return new, result
+
+
+class ReleasePart(Release, frozen=True, tag=66):
+    """A ``Release`` that can be part of a transaction."""
+
+    since = 11
+    key_count = 1
 
 
 def _requesters(lock: LockRecord | None) -> tuple[LockRequester, ...]:

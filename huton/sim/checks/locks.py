@@ -22,7 +22,7 @@ from huton.kv.commands import (
     decode_command,
 )
 from huton.kv.conditions import LockHeld
-from huton.kv.coordination.locks import get_lock, is_abandoned
+from huton.kv.coordination.locks import AcquirePart, ReleasePart, get_lock, is_abandoned
 from huton.kv.results import ChangeResult, LockResult, TransactionResult
 from huton.raft.effects import Persist
 from huton.raft.state import RaftState
@@ -172,6 +172,7 @@ class LockSafety(Check):
                 # Any other name belongs to a semaphore, which has its own check.
                 if isinstance(condition, LockHeld) and condition.name in self._locks:
                     self._check_guarded_write(condition, position, result, now)
+            self._check_lock_parts(decoded, result, context)
             return
         assert isinstance(decoded, Acquire | Renew | Release | Withdraw | ForceRelease)
         lock = self._locks.setdefault(decoded.name, LockModel())
@@ -194,6 +195,25 @@ class LockSafety(Check):
         fence = lock.hold(decoded, context.revision, now)
         if outcome.fence != fence or (fence and outcome.until != lock.expires_at):
             raise self.violation(f"{command!r} returns {outcome!r}, but the model has {lock!r}")
+
+    def _check_lock_parts(self, transaction: TransactionCommand, result: bytes, context: ApplyContext) -> None:
+        """Check that *transaction* acquires or releases its lock, and that it fails if the lock is unavailable."""
+        outcome, now = decode_outcome(result), context.cluster_time
+        is_unmet = isinstance(outcome, TransactionResult) and outcome.unmet is not None
+        for position, part in enumerate(transaction.otherwise if is_unmet else transaction.then):
+            if not isinstance(part, AcquirePart | ReleasePart):
+                continue
+            lock = self._locks.setdefault(part.name, LockModel())
+            lock.advance(now)
+            if not isinstance(outcome, TransactionResult):
+                is_correct = len(transaction.then) > 1 or now < lock.available_at(part.token)
+            elif isinstance(part, ReleasePart):
+                is_correct = outcome.results[position] == ChangeResult(lock.release(part, now))
+            else:
+                fence = lock.hold(part, context.revision, now)
+                is_correct = fence > 0 and outcome.results[position] == LockResult(fence, lock.expires_at, now)
+            if not is_correct:
+                raise self.violation(f"{part!r} returns {outcome!r} at time {now}, but the model has {lock!r}")
 
     def on_state_change(self, member: SimMember, state: RaftState, previous: ObservedRaftState, event: Event) -> None:
         """Compare the stored queues with the model's. A lost waiter would change a result only when its turn comes."""

@@ -15,6 +15,7 @@ from huton.errors import NotUpgraded, Overloaded, RequestError
 from huton.eventloop.coroutines import CallbackFuture, Coroutine
 from huton.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt, Renew, Set, TransactionCommand
 from huton.kv.conditions import LockHeld
+from huton.kv.coordination.locks import ReleasePart
 from huton.kv.results import LockResult
 from huton.sim.options import MS, SECOND
 from huton.sim.process_backend import PAUSE_POLL_NS, ProcessBackend, ProcessDied, ProcessSleeper, process_has_ended
@@ -141,6 +142,8 @@ class LockClient:
         command = Acquire(LOCK_NAMES[name % 3], token, TTLS_NS[ttl % 3], member.name, self.name, waits % 4 > 0)
         lease = local_lease(backend, sleeper, command)
         self._expect_not_held(lease, "before it is acquired")
+        if uses_transactions := not command.waits:
+            lease.transaction = TransactionCommand((), ())
         if earlier_attempt % 3 == 0 and backend.data_version >= COMMAND_SINCE[AcquireAttempt]:
             self._spawn(
                 self._attempt_on_other_member(command, LATE_WRITE_DELAY_MAX_NS * late_by // UINT32_RANGE, member_draw)
@@ -167,6 +170,9 @@ class LockClient:
                         break
                     await self._guarded_write(backend, LockHeld(command.name, lease.fence), number)
                     await sleeper.wake_at(sleeper.now() + min(command.ttl, WRITE_GAP_MAX_NS) * gap // UINT32_RANGE)
+                if uses_transactions and backend.data_version >= ReleasePart.since:
+                    lease.end()
+                    await lease.finish_with(TransactionCommand((LockHeld(command.name, lease.fence),), ()))
         except NotUpgraded:
             return
         except ProcessDied:

@@ -29,6 +29,8 @@ from huton.kv.coordination.locks import (
     SWEEP_INTERVAL_NS_MAX,
     SWEEP_INTERVAL_TTLS,
     WAITERS_MAX,
+    AcquirePart,
+    ReleasePart,
     acquirable_at,
     get_lock,
     is_held,
@@ -379,3 +381,20 @@ def test_locks_match_the_model(done: list[tuple[str, str | int, bool]], upgraded
     world.advance_time(10 * LEGACY_SWEEP_INTERVAL_NS)
     world.sweep()
     assert world.contents() == []
+
+
+def test_a_transaction_acquires_and_releases_a_lock() -> None:
+    world = MachineHarness(11)
+    first, second = (TransactionCommand((), (AcquirePart(NAME, token, TTL, "", ""),)) for token in (b"a", b"b"))
+    result = world.apply(first)
+    assert result.results[0].fence == result.revision
+
+    with pytest.raises(CommandFailed, match="another client holds the lock"):
+        world.apply(second)
+    assert world.apply(TransactionCommand((), (ReleasePart(NAME, b"a"),))).results == (ChangeResult(True),)
+    assert world.apply(second).results[0].fence > result.revision
+
+
+def test_locks_in_a_transaction_need_data_version_11() -> None:
+    with pytest.raises(CommandFailed):
+        MachineHarness(10).apply(TransactionCommand((), (ReleasePart(NAME, b"a"),)))
