@@ -89,6 +89,7 @@ such as `aenqueue`. For a guide, see [Tasks and workflows](../../guide/tasks.md)
 
 ::: huton.tasks Tasks TaskOptions Task Run CurrentRun FailedRun RunInfo Progress Context AsyncContext Steps AsyncSteps
 Child Step TaskError Retry Fail TaskFailed TaskCancelled UnknownRun StepFailed EventTimeout TaskTimeout WorkerLost
+ReplayMismatch
 """,
     "queues": f"""
 # Work queues

@@ -7,6 +7,7 @@ from huton.tasks.context import AsyncContext, AsyncSteps, Child, Context, Steps
 from huton.tasks.errors import (
     EventTimeout,
     Fail,
+    ReplayMismatch,
     Retry,
     StepFailed,
     TaskCancelled,
@@ -31,6 +32,7 @@ __all__ = [
     "Fail",
     "FailedRun",
     "Progress",
+    "ReplayMismatch",
     "Retry",
     "Run",
     "RunInfo",

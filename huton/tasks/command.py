@@ -18,6 +18,7 @@ import attrs
 import trio
 
 import huton
+from huton.bridge.observed_loop import new_event_loop
 from huton.system.lifeline import end_with_parent
 from huton.system.signals import STOP_SIGNALS
 from huton.tasks.application import Application
@@ -109,7 +110,7 @@ class WorkerCommand:
                 elif self.loop == "trio":
                     trio.run(worker.run_on_trio, _AsyncEvent(stop))
                 else:
-                    stack.enter_context(asyncio.Runner()).run(_run_on_asyncio(worker, stop))
+                    stack.enter_context(asyncio.Runner(loop_factory=new_event_loop)).run(_run_on_asyncio(worker, stop))
             except TaskError:
                 if not (worker.failure and self.owns_process):
                     raise

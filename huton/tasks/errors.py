@@ -12,6 +12,7 @@ from huton.tasks.options import Seconds, to_seconds
 __all__ = [
     "EventTimeout",
     "Fail",
+    "ReplayMismatch",
     "Retry",
     "StepFailed",
     "TaskCancelled",
@@ -95,6 +96,14 @@ class UnknownRun(TaskError, LookupError):
 
 class EventTimeout(TaskError, TimeoutError):
     """The event that a workflow waited for did not arrive in time."""
+
+
+class ReplayMismatch(TaskError):
+    """The stored error of a workflow whose changed code would end a wait differently than the run has seen it end.
+
+    The workflow cannot catch it. The run stays ready and keeps its tries. Workers replay it at least once a minute, so
+    it continues after a rollback. ``huton tasks replay`` finds such runs before a deployment.
+    """
 
 
 class TaskTimeout(TaskError):

@@ -4,26 +4,44 @@ from __future__ import annotations
 
 import re
 import time
-from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from functools import partial
 from math import inf
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import huton
-from huton.runs.records import TIMEOUT_NAME, State, Step, StepKind
+from huton.runs.records import TIMEOUT_NAME, State, Step, StepKind, is_timeout
 from huton.tasks.attempt import Attempt
 from huton.tasks.runtimes import Runtime
 
-__all__ = ["LAST", "Histories", "History", "Order", "order_of"]
+__all__ = ["LAST", "STEP", "SUSPENSION", "Histories", "History", "Order", "order_of"]
 
-Order: TypeAlias = tuple[float, int, float]
-"""When a workflow sees an outcome. That of a wait has the revision and the time at which it was saved, with 0 between
-them. That of a step has the revision up to which the workflow had read its history, 1, and a number. That of a
-suspension has the same revision, 2 and 0."""
+WAIT: Final = 0
+STEP: Final = 1
+SUSPENSION: Final = 2
 
-LAST: Final[Order] = (inf, 0, 0)
+
+class Order(NamedTuple):
+    """When a workflow sees an outcome.
+
+    Attributes:
+        revision: for a wait, the revision that saved its outcome. Otherwise that up to which the workflow had read its
+            history.
+        phase: ``WAIT``, ``STEP`` or ``SUSPENSION``.
+        position: for a wait, the time of its outcome. For a step, a number that grows within a replay.
+    """
+
+    revision: float
+    phase: int
+    position: float = 0
+
+    def stored(self) -> list[float]:
+        """Return the order of a step as ``Step.order`` has it."""
+        return [self.revision, self.position]
+
+
+LAST: Final = Order(inf, WAIT)
 """The turn of the steps that have yet to start."""
 
 KEPT_RECORDS_MIN: Final = 100
@@ -44,7 +62,7 @@ _STATE: Final = ("state", "")
 
 def order_of(step: Step, revision: int) -> Order:
     """Return the order of a *step* that was saved at *revision*."""
-    return (step.order[0], 1, step.order[1]) if step.order else (revision, 0, step.at)
+    return Order(step.order[0], STEP, step.order[1]) if step.order else Order(revision, WAIT, step.at)
 
 
 class History:
@@ -53,8 +71,9 @@ class History:
     Attributes:
         is_kept: whether later replays in this worker use it too.
         deliveries: the number of events and results.
-        enqueued: the number of saved calls of ``Task.enqueue``, by the name of the task.
-        timeouts: the names of the timeouts that have expired; see ``huton.tasks.timeouts``.
+        enqueued: by the name of the task, the saved calls of ``Task.enqueue``, each with its revision.
+        timeouts: the names of the native timeouts that have expired; see ``huton.tasks.timeouts``.
+        expiries: the number of expired timeouts of any kind.
         shortcuts: for steps that a replay has passed, a function that returns a new copy of the result.
     """
 
@@ -63,7 +82,8 @@ class History:
         self.size = 0
         self.is_kept = False
         self.deliveries = 0
-        self.enqueued: Final = Counter[str]()
+        self.expiries = 0
+        self.enqueued: Final[dict[str, dict[str, int]]] = {}
         self.timeouts: Final[dict[str, None]] = {}
         self.shortcuts: Final[dict[_Key, Callable[[], Any]]] = {}  # Any: the results of steps
         self.records: Final[dict[_Key, tuple[int, bytes]]] = {}
@@ -82,18 +102,24 @@ class History:
         added = (value is not None) - ((key := (kind, name)) in self.records)
         if kind in ("event", "result"):
             self.deliveries += added
+            self.expiries += added * is_timeout(name)
             if kind == "event" and TIMEOUT_NAME.fullmatch(name):
                 self.timeouts[name] = None
                 if value is None:
                     del self.timeouts[name]
         elif kind == "transact" and (match := ENQUEUE_NAME.fullmatch(name)):
-            self.enqueued[match[1]] += added
+            self.enqueued.setdefault(match[1], {}).setdefault(name, revision)
+            if value is None:
+                del self.enqueued[match[1]][name]
         created, old = self.records.pop(key, (revision, b""))
         self._decoded.pop(key, None)
         self.shortcuts.pop(key, None)
         self.size += len(value or b"") - len(old)
         if value is not None:
             self.records[key] = created, value
+
+    def state(self) -> State | None:
+        return State.decode(self.records[_STATE][1]) if _STATE in self.records else None
 
     def find(self, kind: StepKind, name: str) -> tuple[Order, Step] | None:
         if (found := self._decoded.get(key := (kind, name))) is not None or key not in self.records:
@@ -148,6 +174,6 @@ async def _catch_up(runtime: Runtime, attempt: Attempt, history: History) -> boo
             for change in batch.changes:
                 history.update(change.key, change.value, change.mod_revision)
             history.revision = batch.revision
-            if _STATE in history.records and State.decode(history.records[_STATE][1]).fence == attempt.token.fence:
+            if (state := history.state()) is not None and state.fence == attempt.token.fence:
                 return True
     return False

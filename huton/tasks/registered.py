@@ -26,7 +26,7 @@ from huton.tasks.runtimes import ASYNCIO, AsyncRuntime, Runtime
 from huton.tasks.supervisor import Function, Supervisor
 from huton.tasks.task import Task
 
-__all__ = ["RegisteredTasks"]
+__all__ = ["RegisteredTasks", "current_run"]
 
 # Any, throughout this module: the arguments and results of tasks.
 
@@ -95,16 +95,7 @@ class RegisteredTasks(Application):
     async def bind(self, runtime: Runtime, attempt: Attempt, call: Call, state: State, _has_loop: bool, /) -> Function:
         task = self._task_of(call)
         attempt.retry_if = task.options.retry_if
-        attempt.run = CurrentRun(
-            id=attempt.id,
-            task=task.name,
-            attempt=state.attempt or state.delivery,
-            is_last=not attempt.tries_left,
-            slot=None if call.slot is None else datetime.fromtimestamp(call.slot, UTC),
-            idempotency_key=f"{attempt.id}-{int(call.enqueued_at * 1e6):x}",
-            headers=MappingProxyType(call.headers or {}),
-            token=attempt.token,
-        )
+        attempt.run = current_run(attempt, call, state)
 
         def function(*context: object) -> Any:
             args, kwargs = task._parameters.load(call.args, call.kwargs)
@@ -147,3 +138,16 @@ class RegisteredTasks(Application):
 
     def _task_of(self, call: Call) -> Task[..., Any]:
         return self._hooks.on_failure.get(call.path) or self._tasks[call.path]
+
+
+def current_run(attempt: Attempt, call: Call, state: State) -> CurrentRun:
+    return CurrentRun(
+        id=attempt.id,
+        task=call.path,
+        attempt=state.attempt or state.delivery,
+        is_last=not attempt.tries_left,
+        slot=None if call.slot is None else datetime.fromtimestamp(call.slot, UTC),
+        idempotency_key=f"{attempt.id}-{int(call.enqueued_at * 1e6):x}",
+        headers=MappingProxyType(call.headers or {}),
+        token=attempt.token,
+    )

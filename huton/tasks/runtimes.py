@@ -29,6 +29,7 @@ import trio
 
 import huton.aio
 import huton.sync
+from huton.bridge.observed_loop import new_event_loop
 
 __all__ = [
     "ASYNCIO",
@@ -166,7 +167,7 @@ class _Asyncio(AsyncRuntime):
             return await watch.next()
 
     def run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        with asyncio.Runner() as runner:
+        with asyncio.Runner(loop_factory=new_event_loop) as runner:
             loop = runner.get_loop()
             task = loop.create_task(main())
             try:

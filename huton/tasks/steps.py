@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 import threading
 import time
 from collections import Counter
@@ -15,7 +16,7 @@ from contextlib import nullcontext, suppress
 from datetime import datetime
 from functools import partial
 from itertools import repeat
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, NoReturn, TypeVar, cast
 
 import attrs
 import trio
@@ -23,14 +24,18 @@ import trio
 import huton
 import huton.sync
 from huton.backend.simulation_hook import report_try
-from huton.runs.records import Call, Exact, State, Step, StepKind, describe_error
+from huton.runs.records import Call, Exact, State, Step, StepKind, describe_error, keys_of
 from huton.runs.store import CANCELLED_ERROR, RunStore, Waits
 from huton.tasks.attempt import Attempt, report_error, running_step
+from huton.tasks.blocks import Block, Blocks, Timeout, calling, enclosing, first_due, stepping, timers_of
 from huton.tasks.branches import Branches
+from huton.tasks.endings import Ending
+from huton.tasks.enqueues import Enqueues, arguments_to_keep
 from huton.tasks.errors import EventTimeout, StepFailed, TaskCancelled, TaskFailed, replayed_failure
 from huton.tasks.history import LAST, History, Order, order_of
+from huton.tasks.journal import Journal
 from huton.tasks.options import DURATION_MAX_S, Seconds, check_name, to_seconds
-from huton.tasks.retries import StepTries
+from huton.tasks.retries import StepTries, requested_retry
 from huton.tasks.runtimes import BLOCKING, Runtime, complete, current_runtime
 from huton.tasks.task import Task, derive_id
 from huton.tasks.unwinding import Suspended, unwind
@@ -69,18 +74,22 @@ class BaseContext:
     def __init__(self, attempt: Attempt, state: State, history: History, codec: str) -> None:
         self._attempt: Final = attempt
         self._enqueued_at: Final = state.enqueued_at
-        self._timers: Final = state.timers or ()
+        self._timers: Final = {name: deadline for _, name, deadline in (history.state() or state).timers or ()}
         self._history: Final = history
         self._codec: Final = codec
         self._used: Final[set[str]] = set()
         self._awaited: Final[set[str]] = set()
         self._children: Final[dict[str, str]] = {}
-        self._enqueued: Final = Counter[str]()
-        self._unrepeated: Final = history.enqueued.copy()
+        self._repeats: Final = Counter[str]()  # The calls of ``result`` after the first, by child.
+        self._enqueues: Final = Enqueues(history)
+        self._journal: Final = Journal(attempt.id, history)
+        self._blocks: Final = Blocks(attempt, history, self._journal, self._timers)
+        self._block_names: Final[set[str]] = set()
         self._began: Final[dict[str, float]] = {}
         self._operations: Final[list[None]] = []
         self._branches: dict[threading.Thread, Branches] = {}
         attempt.deliveries = history.deliveries
+        attempt.journal = self._journal
         attempt.enqueue_once = self._enqueue
 
     @property
@@ -101,15 +110,20 @@ class BaseContext:
     def _begin(self, name: str, *, is_new: bool = True, advice: str = "in a loop, add a number") -> None:
         """Check that the step *name* may begin."""
         if self._attempt.is_over:
+            if sys.exception() is None and (branches := self._branches.get(threading.current_thread())):
+                branches.note_straggler()
             unwind()
         if (outer := running_step.get()) is not None:
             raise huton.InvalidRequest(f"the step {name!r} is inside the step {outer!r}: steps cannot be nested")
         if is_new:
             if check_name("the step's name", name) in self._used:
                 raise self._final(huton.InvalidRequest(f"the step name {name!r} is used twice: {advice}"))
-            if len(self._used) >= STEPS_MAX:
-                raise self._final(huton.InvalidRequest(f"a run has at most {STEPS_MAX:,} steps: use child workflows"))
             self._used.add(name)
+            self._check_room()
+
+    def _check_room(self) -> None:
+        if len(self._used) + len(self._block_names) > STEPS_MAX:
+            raise self._final(huton.InvalidRequest(f"a run has at most {STEPS_MAX:,} steps: use child workflows"))
 
     def _shortcut(self, kind: StepKind, name: str) -> Callable[[], Any] | None:
         """If an earlier replay has passed this step, begin it, and return a function that gives its result.
@@ -132,7 +146,8 @@ class BaseContext:
     def _add_shortcut(self, step: Step, prepare: Callable[[], Callable[[], Any]]) -> None:
         """Let later replays get the result of *step*, which has just had its turn, from what *prepare* returns."""
         history, key = self._history, (step.kind, step.name)
-        if history.is_kept and key in history.records and all(each.was_alone for each in self._branches.values()):
+        is_plain = history.is_kept and not enclosing.get()  # A block must see each call within it.
+        if is_plain and key in history.records and all(each.was_alone for each in self._branches.values()):
             history.shortcuts[key] = prepare()
 
     def _branches_for(self, runtime: Runtime) -> Branches | None:
@@ -148,43 +163,95 @@ class BaseContext:
         may_cancel: Callable[[], bool] = lambda: False,
     ) -> Step:
         """Return the saved step, or the one that *operation* saves. See ``Branches.step`` for *may_cancel*."""
-        attempt, branches = self._attempt, self._branches_for(runtime)
+        attempt, branches, blocks = self._attempt, self._branches_for(runtime), enclosing.get()
         is_reaction = name in self._used  # A call of ``enqueue`` leaves a failed step its tries.
-        if (found := self._history.find(kind, name)) is not None:
-            reacts_to = len(attempt.raised) if is_reaction else 0
-            if branches is not None:
-                await branches.turn(found[0])
-                if found[1].error != list(STEP_CANCELLED):  # ``_step`` lets a timeout expire for that.
-                    branches.reach(found[1])
+        with calling(blocks, f"{kind}/{name}") if blocks else nullcontext():
+            if (found := self._history.find(kind, name)) is None:
+                await self._admit(runtime, kind, name, blocks)
+                with stepping(blocks):
+                    return await self._perform(runtime, kind, name, operation, may_cancel)
+            (order, step), reacts_to = found, len(attempt.raised) if is_reaction else 0
+            if branches is not None and step.error == list(STEP_CANCELLED):
+                await branches.turn(order, within=blocks)  # ``_step`` lets a timeout expire for that.
+            elif branches is not None:
+                with stepping(blocks) if blocks else nullcontext():
+                    await branches.turn(order, is_step=True)
+                branches.reach(step)
             attempt.handled = max(attempt.handled, reacts_to)
-            return found[1]
-        if branches is not None:
-            await branches.turn(LAST)
+            return step
+
+    async def _admit(self, runtime: Runtime, kind: StepKind, name: str, blocks: tuple[Block, ...]) -> None:
+        """Return once a new step may begin: after the saved outcomes, and unless one of *blocks* has expired."""
+        attempt, branches = self._attempt, self._branches_for(runtime)
+        while True:
+            if branches is not None:
+                await branches.turn(LAST, within=blocks, is_step=True)
+            elif blocks and (block := first_due(blocks)):
+                self._blocks.unwind(block)
+            if attempt.new_steps is not None:
+                attempt.new_steps.append(name)
+                if branches is not None:
+                    await branches.turn(None, {(kind, name): None})
+                self._suspend({(kind, name): None})
+            if not (due := {timer: at for timer, at in timers_of(blocks).items() if at and at <= time.time()}):
+                return
+            if branches is None:
+                await self._look(runtime, due)
+            else:
+                await branches.step(partial(branches.look, due), lambda: False)
+
+    async def _look(self, runtime: Runtime, waits: Waits) -> None:
+        """Read the history again if one of *waits* has ended."""
+        attempt = self._attempt
+        if attempt.new_steps is None and await attempt.commit_from_task(
+            runtime, lambda it: it.has_ended(self.id, attempt.own(it.state(self.id)), waits), may_guess=False
+        ):
+            self._history.add(await attempt.persist(runtime, partial(attempt.connection.records, runtime, self.id)))
+            attempt.deliveries = self._history.deliveries
+            self._blocks.update()
+
+    async def _perform(
+        self,
+        runtime: Runtime,
+        kind: StepKind,
+        name: str,
+        operation: Callable[[], Awaitable[Step]],
+        may_cancel: Callable[[], bool],
+    ) -> Step:
+        """Run the *operation* of a new step."""
+        attempt, branches, journal = self._attempt, self._branches_for(runtime), self._journal
+        is_reaction = name in self._used
         failures = list(attempt.failures) if is_reaction else []
         if is_reaction:
             attempt.handled = len(attempt.raised)
 
-        def save_failures(store: RunStore) -> None:
-            attempt.own(store.state(self.id))
+        def save_path(store: RunStore) -> None:
+            """Save what has led the workflow here, such as errors that it has caught. A replay must do the same."""
+            journal.save(store, attempt.own(store.state(self.id)))
             for step in failures:
                 store.save_step(self.id, step)
 
         async def run() -> tuple[Step, StepFailed | None]:
             self._operations.append(None)
             try:
-                if failures:  # The workflow has caught these errors, so a replay must take the same path.
-                    await attempt.commit_from_task(runtime, save_failures)
+                if (changes := journal.changes) > journal.saved_changes or failures:
+                    await attempt.commit_from_task(runtime, save_path)
+                    journal.saved_changes = max(journal.saved_changes, changes)
                     attempt.failures = [step for step in attempt.failures if step not in failures]
                 self._began[name] = time.monotonic()
                 return await operation(), None
             except StepFailed as error:
+                is_polling = (retry := requested_retry(error)) is not None and not retry.use_try
+                if is_polling and branches is not None and (refusal := branches.check_polling(name)):
+                    attempt.refuse(refusal)
+                    raise Suspended from None
                 return self._failure(runtime, kind, name, [error.error_type, error.traceback]), error
             finally:
                 self._operations.pop()
 
         step, error = await (run() if branches is None else branches.step(run, may_cancel))
         if branches is not None:
-            await branches.turn(order_of(step, self._history.revision))
+            await branches.turn(order_of(step, self._history.revision), is_step=True)
             branches.reach(step)
         if error is not None:
             attempt.failures.append(step)
@@ -346,44 +413,69 @@ class BaseContext:
     async def _enqueue(self, runtime: Runtime, task: Task[..., Any], call: Call) -> str:
         """Enqueue *call* unless an earlier replay has, and return the id of its run."""
         self._begin("enqueue", is_new=False)
-        self._enqueued[stem := f"enqueue {task.name} {_digest([list(enumerate(call.args)), call.kwargs])[:16]}"] += 1
-        name = f"{stem} {self._enqueued[stem]}"
+
+        async def read(run_id: str) -> Call | None:
+            bucket = (await task._connection.node_for(runtime)).bucket(task._connection.bucket)
+            data = await self._attempt.persist(runtime, partial(runtime.call, bucket.get, keys_of(run_id)[0]))
+            return None if data is None else Call.decode(data)
+
+        branches = self._branches_for(runtime)
+        try:
+            with nullcontext() if branches is None else branches.working():
+                name = await self._enqueues.name(task, call, read)
+        except huton.InvalidRequest as error:
+            raise self._final(error) from None
         run_id = derive_id(self.id, self._enqueued_at, "enqueue", name)
-        if self._history.find("transact", name) is not None:
-            self._unrepeated[task.name] -= 1
-        elif self._unrepeated[task.name]:
-            raise self._final(
-                huton.InvalidRequest(
-                    f"the workflow has enqueued {task.name} before, with other arguments than in this replay: "
-                    "use context.start, or compute the arguments in a step"
-                )
-            )
 
         async def operation() -> Step:
             add = partial(task._add, runtime, run_id, task._with_headers(call), may_exist=True)
             added_id = await self._attempt.persist(runtime, add)
-            return await self._save(runtime, "transact", name, lambda _: added_id)
+            value = Exact.join(added_id, arguments_to_keep(task, call))
+            return await self._save(runtime, "transact", name, lambda _: value)
 
         saved_id: str = (await self._once(runtime, "transact", name, operation)).value
         self._attempt.enqueued.add(saved_id)
         return saved_id
 
-    async def _wait(self, runtime: Runtime, waits: Waits) -> Step:
-        """Return the step among *waits* that was saved first."""
+    def _timeout(self, name: str, duration: Seconds | datetime) -> Timeout:
+        self._begin(check_name("the timeout's name", name), is_new=False)
+        if name in self._block_names:
+            raise self._final(huton.InvalidRequest(f"the timeout name {name!r} is used twice: in a loop, add a number"))
+        deadline = to_deadline("duration", duration)
+        self._block_names.add(name)
+        self._check_room()
+        return Timeout(self._blocks, name, deadline, threading.current_thread() in self._branches)
+
+    async def _wait(self, runtime: Runtime, method: str, name: str, waits: Waits, number: int = 1) -> Step:
+        """Return the step among *waits* that was saved first, for the call *number* of *method* with *name*."""
+        ending, blocks = Ending(self._attempt, self._journal, method, name, number), enclosing.get()
         order, step = self._history.first(waits)
-        if (branches := self._branches_for(runtime)) is not None:
-            await branches.turn(order, waits)
-            if step := step or self._history.first(waits)[1]:
-                branches.reach(step)
+        if not ending.was_interrupted:
+            ending.expect(step)
+        with calling(blocks, ending.key) if blocks else nullcontext():
+            if (branches := self._branches_for(runtime)) is not None:
+                await branches.wait(ending, order, waits, blocks)
+                if step := step or self._history.first(waits)[1]:
+                    branches.reach(step)
+            elif blocks and (block := first_due(blocks, None if ending.was_interrupted else order)):
+                try:
+                    self._blocks.unwind(block)
+                finally:
+                    ending.interrupted()
+        ending.expect(step)
         if step is None:
-            self._attempt.waits.update(waits)
-            self._attempt.is_over = True
-            raise Suspended
+            self._suspend({**waits, **self._blocks.timers()})
+        ending.returned(step, has_rivals=method == "first" or self._history.expiries > 0)
         return step
+
+    def _suspend(self, waits: Waits) -> NoReturn:
+        self._attempt.waits.update(waits)
+        self._attempt.is_over = True
+        raise Suspended
 
     async def _sleep(self, runtime: Runtime, name: str, deadline: float | None) -> None:
         self._begin(name)
-        await self._wait(runtime, {("sleep", name): deadline})
+        await self._wait(runtime, "sleep", name, {("sleep", name): deadline})
 
     async def _first(
         self, runtime: Runtime, name: str, choices: Sequence[str | Child[Any]], timeout: Seconds | datetime | None
@@ -398,13 +490,13 @@ class BaseContext:
         waits: dict[tuple[StepKind, str], float | None] = dict.fromkeys(subjects)
         if timeout is not None:
             waits["sleep", name] = to_deadline("timeout", timeout)
-        step = await self._wait(runtime, waits)
+        step = await self._wait(runtime, "first", name, waits)
         return subjects.get((step.kind, step.name))
 
     async def _event(self, runtime: Runtime, name: str, kind: Any, timeout: Seconds | datetime | None) -> Any:
         self._begin(name, advice="each event needs its own name. To wait for one repeatedly, use context.first")
         step = await self._wait(
-            runtime, {("event", name): None if timeout is None else to_deadline("timeout", timeout)}
+            runtime, "event", name, {("event", name): None if timeout is None else to_deadline("timeout", timeout)}
         )
         if step.error is not None:
             raise self._final(EventTimeout(f"the event {name!r} did not arrive in time"), step)
@@ -446,7 +538,9 @@ class BaseContext:
         self._begin(name := child.name, is_new=False)
         is_first = name not in self._awaited
         self._awaited.add(name)
-        step, subject = await self._wait(runtime, {("result", name): None}), f"{child._task.name}[{child.id}]"
+        self._repeats[name] += not is_first
+        step = await self._wait(runtime, "result", name, {("result", name): None}, 1 + self._repeats[name])
+        subject = f"{child._task.name}[{child.id}]"
         if step.error is None:
             if is_first:  # A shortcut serves the first call of each replay.
                 self._add_shortcut(step, partial(child._task._result_loader, step.value, step.exact))
@@ -484,16 +578,7 @@ def _new_step(
     kind: StepKind, name: str, at: float, value: object, order: Order | None = None, *, duration: float | None = None
 ) -> Step:
     data, patch = Exact.split(value)
-    return Step(
-        kind=kind, name=name, at=at, value=data, exact=patch, order=order and [order[0], order[2]], duration=duration
-    )
-
-
-def _digest(data: object) -> str:
-    """Return a digest of JSON *data* that ignores the order of items, because that of a set differs by process."""
-    if isinstance(data, dict | list | tuple):
-        return derive_id(sorted(map(_digest, data.items() if isinstance(data, dict) else data)))
-    return derive_id(data)
+    return Step(kind=kind, name=name, at=at, value=data, exact=patch, order=order and order.stored(), duration=duration)
 
 
 def to_deadline(name: str, value: object) -> float:

@@ -15,7 +15,7 @@ from huton.tasks.attempt import Attempt, current_attempt
 from huton.tasks.runtimes import TRIO, current_runtime
 from huton.tasks.unwinding import Suspended
 
-__all__ = ["is_busy", "is_huton", "may_have_subtasks", "subtasks", "unwind_collector"]
+__all__ = ["awaits_future", "is_busy", "is_huton", "may_have_subtasks", "subtasks", "unwind_collector"]
 
 LIBRARIES: Final = ("asyncio", "trio", "anyio")
 
@@ -61,6 +61,16 @@ def _context_of(task: Any) -> Context:
 
 def is_busy(coroutine: Any) -> bool:
     """Return whether *coroutine* awaits time, I/O or a thread, and not the context or another task."""
+    return _is_busy(coroutine) is True
+
+
+def awaits_future(coroutine: Any) -> bool:
+    """Return whether *coroutine* awaits a future or an async generator, so that it may or may not be busy."""
+    return _is_busy(coroutine) is None
+
+
+def _is_busy(coroutine: Any) -> bool | None:
+    verdict: bool | None = False  # It has ended.
     while (frame := getattr(coroutine, "cr_frame", None)) is not None:
         module, name = frame.f_globals.get("__name__", ""), frame.f_code.co_name
         if module.partition(".")[0] in LIBRARIES and name != "wait_for":
@@ -69,8 +79,8 @@ def is_busy(coroutine: Any) -> bool:
             return True
         if is_huton(frame):
             return False
-        coroutine = coroutine.cr_await
-    return False
+        coroutine, verdict = coroutine.cr_await, None
+    return verdict
 
 
 def unwind_collector(task: object, coroutine: Any) -> None:

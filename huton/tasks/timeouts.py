@@ -7,6 +7,10 @@ replay makes the timeout expire in the timer's turn.
 
 While another branch runs a step, a timeout around a wait can also expire by itself. That leaves the same record.
 
+The journal describes each point, so that a replay of changed code can tell where it is, and which timeout is which; see
+``huton.tasks.points``. Version 0.5 stored only the names. Do not extend the search of frames to further kinds of
+timeouts: ``huton.tasks.unfollowed`` refuses those.
+
 A replay restarts each timeout, so the deadline on the event loop's clock is later than the timer's. That keeps it
 from expiring at the wrong point, but the workflow may compute a new deadline from it. So after each outcome, and until
 the next call of the context, a timeout *shows* the time that was left at that outcome. If the workflow moves the
@@ -34,17 +38,22 @@ from huton.errors import InvalidRequest
 from huton.runs.records import TIMEOUT_NAME, Step
 from huton.runs.store import EVENT_TIMEOUT, Waits
 from huton.tasks.attempt import Attempt
-from huton.tasks.history import LAST, History, Order
+from huton.tasks.endings import Ending, mismatch
+from huton.tasks.history import LAST, STEP, SUSPENSION, History, Order
+from huton.tasks.journal import Journal
+from huton.tasks.points import WAITS_MAX, Point
 from huton.tasks.runtimes import TRIO, current_runtime
 from huton.tasks.subtasks import is_busy, is_huton
 
-__all__ = ["Timeouts"]
+__all__ = ["Timeouts", "loop_time"]
 
 EXPIRED_MAX: Final = 500
 """How many timeouts may expire in a run that waits again. Each leaves a record, and a loop could poll forever."""
 
-SUSPENSION: Final = 2
-"""The middle of a suspension's ``Order``."""
+AT_WAITS: Final = "at waits"
+BEFORE_STEPS: Final = "before steps"
+TOO_LATE: Final = "too late"
+"""What the journal says of an expiry: all branches were waiting, some had steps, or its block had ended."""
 
 CLOCK_RESOLUTION_S: Final = 0.02
 
@@ -98,22 +107,27 @@ class Timeouts:
 
     Attributes:
         turn: when the replay must call ``advance``, or ``LAST``.
+        open_waits: the waits in progress by their keys, the oldest first.
     """
 
-    def __init__(self, attempt: Attempt, history: History, timers: Mapping[str, float]) -> None:
+    def __init__(self, attempt: Attempt, history: History, journal: Journal, timers: Mapping[str, float]) -> None:
         self.turn = LAST
+        self.open_waits: Final[dict[str, Ending]] = {}
         self._attempt: Final = attempt
+        self._journal: Final = journal
         self._history: Final = history
         self._latest: Final = timers  # Those of the latest suspension.
-        self._stored: Final = {*timers, *history.timeouts}
-        matches = filter(None, map(TIMEOUT_NAME.fullmatch, self._stored))
-        points = {(int(each[1]), 1, float(each[2])) if each[2] else (int(each[1]), SUSPENSION, 0) for each in matches}
-        self._points: Final[list[Order]] = sorted(points, reverse=True)
+        self._stored: Final[dict[Order, dict[str, None]]] = {}  # The names of the running and the expired timers.
+        for name in (*timers, *history.timeouts):
+            if (point := _point_in(name)) is not None:
+                self._stored.setdefault(point, {})[name] = None
+        self._points: Final = sorted(self._stored, reverse=True)
+        self._missed: Final[dict[Order, list[str]]] = {}  # Points that changed code has yet to reach, with landmarks.
         self._timers: dict[object, _Timer] = {}
         self._shown: list[tuple[_Timer, float]] = []  # With the deadline to restore.
         self._clock = -inf  # The time of the latest outcome.
         self._offset = 0.0  # That time minus the event loop's, when the workflow saw the outcome.
-        self._watched: list[tuple[str, _Timeout, Order]] = []
+        self._watched: tuple[dict[str, _Timeout], Order, Point] | None = None
         self._noted = 0
         self.update()
 
@@ -121,24 +135,79 @@ class Timeouts:
         """Compute ``turn`` again, because the history may have changed."""
         self.turn = min(self._first_expired()[0] or LAST, self._points[-1] if self._points else LAST)
 
-    def advance(self, coroutines: Iterable[Any]) -> None:
-        """Find the timeouts that an earlier replay has named at this point, or make one expire."""
-        timeouts = self._find(coroutines, self._points.pop() if self._points[-1:] == [self.turn] else LAST)
-        earlier, self._timers = self._timers, {}
-        for name, timeout in timeouts.items():
-            if name in self._stored:
+    @property
+    def lets_steps_pass(self) -> bool:
+        """Whether all branches were waiting at ``turn``. A step is then one that a deployment has added or moved."""
+        if self._points[-1:] == [self.turn]:
+            return self.turn.phase == SUSPENSION
+        expiry = self._first_expired()[1]
+        return expiry is not None and self._journal.get(f"expiry/{expiry.name}") == AT_WAITS
+
+    def begin_wait(self, ending: Ending) -> None:
+        self.open_waits[ending.key] = ending
+        for point in [point for point, landmarks in self._missed.items() if ending.key in landmarks]:
+            del self._missed[point]
+            self._points.append(point)
+            self._points.sort(reverse=True)
+            self.update()
+
+    def advance(self, coroutines: Iterable[Any], has_steps: bool) -> None:
+        """Find the timeouts that an earlier replay has named at this point, or make one expire.
+
+        Args:
+            has_steps: whether a step is waiting for its turn.
+        """
+        running, (order, expiry) = self._find(coroutines), self._first_expired()
+        if self._points[-1:] == [self.turn]:
+            self._recognize(self._points.pop(), running)
+            order, expiry = self._first_expired()
+        earlier = self._timers
+        self._timers = {each.subject: earlier[each.subject] for _, each in running if each.subject in earlier}
+        if expiry is not None and order == self.turn:
+            timer = next((each for each in self._timers.values() if each.name == expiry.name), None)
+            if self._journal.get(key := f"expiry/{expiry.name}") is None:
+                is_alone = not has_steps and order.phase != STEP
+                self._journal.put(key, TOO_LATE if timer is None else AT_WAITS if is_alone else BEFORE_STEPS, expiry)
+            if timer is not None:
+                del self._timers[timer.timeout.subject]
+                self._attempt.raised.append((TimeoutError(), expiry))  # Unless it is handled, ``Run.retry`` forgets it.
+                self._journal.latest = expiry
+                self.show(expiry.at)
+                timer.timeout.expire()
+        self.update()
+
+    def _recognize(self, order: Order, running: list[tuple[str, _Timeout]]) -> None:
+        """Give the *running* timeouts the timers that were stored at the point *order*."""
+        stored = self._stored[order].copy()
+        if (point := self._read_point(order)) is None:  # Version 0.5 has suspended the run.
+            point = self._name(running, order)[1]
+            if len(stored) == len(running) == len(point.timeouts) == 1 and min(stored).startswith("<timeout 1 "):
+                point = attrs.evolve(point, timeouts=dict(zip(stored, point.timeouts.values(), strict=True)))
+            if stored.keys() <= point.timeouts.keys():
+                self._write_point(order, point)
+        elif not point.is_reached(self.open_waits):
+            self._missed[order] = point.landmarks
+            return
+        for position, name in point.match([function for function, _ in running]).items():
+            if name in stored and self._name_of(timeout := running[position][1]) is None:
                 found = self._history.find("event", name)
                 at = self._latest[name] if found is None else found[1].at
-                self._timers[timeout.subject] = _Timer(name, timeout, at, at, timeout.deadline())
-            elif timeout.subject in earlier:
-                self._timers[timeout.subject] = earlier[timeout.subject]
-        order, step = self._first_expired()
-        if step is not None and order == self.turn:  # Otherwise the workflow has left that block, or moved its end.
-            del self._timers[(timeout := timeouts[step.name]).subject]
-            self._attempt.raised.append((TimeoutError(), step))  # Unless it is handled, ``Run.retry`` forgets it.
-            self.show(step.at)
-            timeout.expire()
-        self.update()
+                is_obsolete = self._journal.get(f"expiry/{name}") == TOO_LATE
+                self._timers[timeout.subject] = _Timer(name, timeout, at, at, timeout.deadline(), is_obsolete)
+                self._attempt.matched_timeouts.add(name)
+                del stored[name]
+        for name in stored:
+            effect = self._journal.get(f"expiry/{name}")
+            if effect is None and running:
+                message = "%s cannot find %s in the changed code, so it may start again: use context.timeout"
+                self._attempt.logger.warning(message, self._attempt, name)
+            # The timeout of ``asyncio.wait`` interrupts no wait, so no ``Ending`` would notice its loss.
+            elif effect not in (None, TOO_LATE) and name not in map(self._journal.cause, self._journal.interruptions()):
+                self._attempt.refuse(mismatch(f"{name} has expired, but huton cannot find it in the changed code"))
+
+    def deadlines(self, coroutines: Iterable[Any]) -> list[float]:
+        """Return when each running timeout ends on the event loop's clock."""
+        return [timeout.deadline() for _, timeout in self._find(coroutines)]
 
     def show(self, at: float) -> None:
         """Until ``note``, let the timeouts show the time that was left *at* the outcome whose turn has come."""
@@ -146,7 +215,7 @@ class Timeouts:
         if not self._timers:
             return
         self._hide()
-        self._offset = self._clock - (now := _now())
+        self._offset = self._clock - (now := loop_time())
         for timer in islice(self._timers.values(), SHOWN_MAX):
             self._follow(timer, time.time() - now)
             if now < timer.seen < inf:
@@ -155,38 +224,55 @@ class Timeouts:
 
     def waits(self, coroutines: Iterable[Any]) -> Waits:
         """Return the timers for a suspension. The store keeps the deadlines of those that it has already."""
-        timeouts = self._find(coroutines, (self._history.revision, SUSPENSION, 0))
+        order = Order(self._history.revision, SUSPENSION)
+        timeouts, point = self._name(self._find(coroutines), order)
+        if point.timeouts:
+            self._write_point(order, point)
+        # The outermost timeout spans the most waits. It must survive the removal of the one at which it began.
+        began = _point_in(next(iter(timeouts), "")) if point.waits else None
+        if began and (earlier := self._read_point(began)) and earlier.timeouts.keys() <= timeouts.keys():
+            self._write_point(began, attrs.evolve(earlier, later_wait=point.waits[-1]))
         if timeouts and not self._has_room():
             message = f"a run has at most {EXPIRED_MAX} expired timeouts: pass timeout= to context.first instead"
             self._attempt.refusal = self._attempt.final(InvalidRequest(message))
         # After ``Run.retry``, no timer is among the latest, so each timeout starts again.
         ends = {subject: timer.ends_at for subject, timer in self._timers.items() if timer.name in self._latest}
-        offset = time.time() - _now()
+        offset = time.time() - loop_time()
         return {("event", name): ends.get(each.subject, each.deadline() + offset) for name, each in timeouts.items()}
 
     def watch(self, coroutines: Iterable[Any], next_order: Order) -> None:
         """Prepare for timeouts that expire by themselves before the outcome *next_order*, while steps are running."""
-        order = next_order[0], 1, round(next_order[2] - 1 / (self._noted + 2), 9)  # After those that are noted already.
-        self._watched = [(name, timeout, order) for name, timeout in self._find(coroutines, order).items()]
+        position = round(next_order.position - 1 / (self._noted + 2), 9)  # After those that are noted already.
+        timeouts, point = self._name(self._find(coroutines), order := next_order._replace(position=position))
+        self._watched = timeouts, order, point
 
     def note(self) -> None:
-        """Record which timeouts have expired since ``watch``. They are saved like the failures of steps."""
+        """End ``show``, and call ``note_expiries``."""
         if self._shown:
             self._hide()
-        for name, timeout, order in self._watched:
-            if timeout.has_ended() and timeout.deadline() < _now() + CLOCK_RESOLUTION_S and self._has_room():
-                step = Step(kind="event", name=name, at=time.time(), error=list(EVENT_TIMEOUT), order=[*order[::2]])
+        self.note_expiries()
+
+    def note_expiries(self) -> None:
+        """Record which timeouts have expired since ``watch``. They are saved like the failures of steps."""
+        if self._watched is None:
+            return
+        (timeouts, order, point), self._watched = self._watched, None
+        for name, timeout in timeouts.items():
+            if timeout.has_ended() and timeout.deadline() < loop_time() + CLOCK_RESOLUTION_S and self._has_room():
+                step = Step(kind="event", name=name, at=time.time(), error=list(EVENT_TIMEOUT), order=order.stored())
                 self._attempt.failures.append(step)
+                self._write_point(order, point)
+                self._journal.put(f"expiry/{name}", BEFORE_STEPS, step)
+                self._journal.latest = step
                 self._timers.pop(timeout.subject, None)
                 self._noted += 1
-        self._watched = []
 
     def _hide(self) -> None:
         """Reverse ``show``, except for the deadlines that the workflow has moved."""
         for timer, deadline in self._shown:
             if not self._follow(timer, self._offset):
                 timer.set(deadline)
-            elif timer.seen <= _now() and self._history.find("event", timer.name) is None:
+            elif timer.seen <= loop_time() and self._history.find("event", timer.name) is None:
                 # It expires by itself. Later replays need the old deadline to do the same.
                 step = Step(kind="event", name=timer.name, at=timer.stored_at, error=list(EVENT_TIMEOUT))
                 self._attempt.failures.append(step)
@@ -205,21 +291,50 @@ class Timeouts:
     def _first_expired(self) -> tuple[Order, Step] | tuple[None, None]:
         return self._history.first(("event", timer.name) for timer in self._timers.values() if not timer.is_moved)
 
-    def _find(self, coroutines: Iterable[Any], point: Order) -> dict[str, _Timeout]:
-        """Return the running timeouts by name. New and moved ones are named after their function and *point*."""
+    def _read_point(self, order: Order) -> Point | None:
+        fields = self._journal.get(f"point/{_place(order)}")
+        return None if fields is None else Point(*fields)
+
+    def _write_point(self, order: Order, point: Point) -> None:
+        self._journal.put(f"point/{_place(order)}", list(attrs.astuple(point, recurse=False)))
+
+    def _find(self, coroutines: Iterable[Any]) -> list[tuple[str, _Timeout]]:
+        """Return the running timeouts, each with the name of its function."""
         self._hide()
         for timer in self._timers.values():
-            self._follow(timer, time.time() - _now())
-        names = {subject: timer.name for subject, timer in self._timers.items() if not timer.is_moved}
-        found, counts = dict[object, tuple[str, _Timeout]](), Counter[str]()
-        place = f"{point[0]}/{point[2]}" if point[1] == 1 else point[0]
+            self._follow(timer, time.time() - loop_time())
+        found: dict[object, tuple[str, _Timeout]] = {}
         for coroutine in coroutines:
             for function, timeout in () if is_busy(coroutine) else _timeouts_in(coroutine):
-                if timeout.subject not in found and timeout.deadline() < inf and not timeout.has_ended():
-                    counts[function] += 1
-                    name = f"<timeout {counts[function]} in {function:.100} at {place}>"
-                    found[timeout.subject] = names.get(timeout.subject, name), timeout
-        return dict(found.values())
+                if timeout.deadline() < inf and not timeout.has_ended():
+                    found.setdefault(timeout.subject, (function, timeout))
+        return list(found.values())
+
+    def _name_of(self, timeout: _Timeout) -> str | None:
+        timer = self._timers.get(timeout.subject)
+        return None if timer is None or timer.is_moved else timer.name
+
+    def _name(self, running: list[tuple[str, _Timeout]], order: Order) -> tuple[dict[str, _Timeout], Point]:
+        """Return the *running* timeouts by name. New and moved ones are named after their function and *order*."""
+        named, new, counts = {}, {}, Counter[str]()
+        for position, (function, timeout) in enumerate(running):
+            if (name := self._name_of(timeout)) is None:
+                name = f"<timeout {counts[function] + 1} in {function:.100} at {_place(order)}>"
+                new[name] = position, function, counts[function]
+            counts[function] += 1
+            named[name] = timeout
+        return named, Point(dict(counts), new, list(self.open_waits)[-WAITS_MAX:])
+
+
+def _place(point: Order) -> str:
+    return f"{point.revision}/{point.position}" if point.phase == STEP else str(point.revision)
+
+
+def _point_in(name: str) -> Order | None:
+    """Return the point at which the timer *name* was stored, if it belongs to a native timeout."""
+    if (match := TIMEOUT_NAME.fullmatch(name)) is None:
+        return None
+    return Order(int(match[1]), STEP, float(match[2])) if match[2] else Order(int(match[1]), SUSPENSION)
 
 
 def _timeouts_in(coroutine: Any) -> Iterator[tuple[str, _Timeout]]:
@@ -283,9 +398,9 @@ def _when(timeout: asyncio.Timeout) -> float:
 
 
 def _expire_scope(scope: Any) -> None:
-    scope.deadline = _now()  # The ``fail_after`` of anyio raises only after the deadline.
+    scope.deadline = loop_time()  # The ``fail_after`` of anyio raises only after the deadline.
     scope.cancel()
 
 
-def _now() -> float:
+def loop_time() -> float:
     return trio.current_time() if current_runtime() is TRIO else asyncio.get_running_loop().time()

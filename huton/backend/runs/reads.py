@@ -35,6 +35,7 @@ from huton.runs.records import (
     debounce_key,
     derive_id,
     index_prefix,
+    is_journal,
     keys_of,
     pause_key,
     schedule_key,
@@ -434,6 +435,8 @@ def _add_steps(
             return key
         if key.count(b"/") > 1:
             step, size = _decode(Step, record), size + len(record)
+            if is_journal(step):
+                continue
             steps.append(
                 {
                     "kind": step.kind,

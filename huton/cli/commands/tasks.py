@@ -18,6 +18,7 @@ from huton.base.cli_output import exit_with_error
 from huton.base.text import escape_controls
 from huton.cli.client.http_client import NodeClient
 from huton.cli.commands.members import LIST_COMMAND, DefaultListGroup
+from huton.cli.commands.replay import replay
 from huton.cli.dash_arguments import DashArgumentsCommand
 from huton.cli.options import EXIT_USAGE, parse_duration
 from huton.cli.output import (
@@ -63,6 +64,7 @@ Examples:
   huton tasks show ID                         steps, progress and tracebacks
   huton tasks retry --all                     retry all failed runs
   huton tasks workers                         list the live workers
+  huton tasks replay shop:tasks               check runs against new code
 
 \b
 Exit code 1: there is no such run, or its status does not allow the change.""",
@@ -70,8 +72,11 @@ Exit code 1: there is no such run, or its status does not allow the change.""",
 def tasks() -> None:
     """Inspect and change the runs of huton.tasks and of Django's task backend.
 
-    A run is one enqueued call of a task. These commands do not import your code.
+    A run is one enqueued call of a task. Only 'replay' imports your code.
     """
+
+
+tasks.add_command(replay)
 
 
 @tasks.command(

@@ -11,6 +11,7 @@ from collections.abc import Callable, Generator
 from typing import Any
 
 from huton.backend.simulation_hook import ErrorWatcher, simulated_process
+from huton.bridge.observed_loop import ObservedLoop
 
 __all__ = ["WatchedFuture", "WatchedLoop", "watch_submission"]
 
@@ -111,7 +112,7 @@ def _create_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any
     return task
 
 
-class WatchedLoop(asyncio.SelectorEventLoop):
+class WatchedLoop(ObservedLoop, asyncio.SelectorEventLoop):
     """An event loop that reports the errors of its tasks, futures and callbacks."""
 
     def __init__(self, *args: Any) -> None:

@@ -1,0 +1,290 @@
+"""Edit the code of random workflows between replays. Each wait must end as before, or the run must stop.
+
+    python -m tests.tasks.random_deployments --seeds 0..99
+
+A program is a tree of ``Part`` objects, from which ``source`` writes a module. Each round sends events, lets time pass,
+deploys an edit, and runs a worker. The model checks that:
+
+- no wait ends in two ways, and no step or enqueued task runs twice;
+- a dry run calls no step, writes nothing, and predicts each stop and no other;
+- unchanged code and the edits in ``SAFE`` stop no run;
+- a stopped run finishes after a rollback.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import copy
+import itertools
+import logging
+import time
+from collections import Counter
+from contextlib import contextmanager, suppress
+from dataclasses import make_dataclass
+from functools import partial
+from random import Random
+
+import attrs
+import trio
+
+import huton
+from huton.tasks import Tasks
+from huton.tasks.attempt import current_attempt
+from huton.tasks.replay import Replayer
+from huton.tasks.runtimes import ASYNCIO, TRIO
+from tests.tasks.random_workflows import concurrently
+
+STYLES = ("plain", "asyncio", "trio", "awork")
+WAITS = ("event", "sleep", "first")
+SAFE = ("nothing", "rename function", "wrap in function", "inline function", "add field", "add step", "add named")
+EDITS = (
+    *SAFE,
+    "remove field",
+    "add native",
+    "remove timeout",
+    "rename timeout",
+    "widen",
+    "remove call",
+    "edit choices",
+)
+ROUNDS = 6
+
+
+@attrs.define(eq=False)
+class Part:
+    """A call of the context, or a function, timeout or fork with a *body*."""
+
+    kind: str
+    name: str
+    body: list[Part] = attrs.Factory(list)
+    seconds: float = 1
+    has_timeout: bool = True
+
+    def walk(self):
+        for part in self.body:
+            yield self, part
+            yield from part.walk()
+
+
+@attrs.define
+class Program:
+    """A workflow, and the optional *fields* of the class that it receives and enqueues."""
+
+    root: Part
+    fields: list[str]
+
+
+class Author:
+    """Writes and edits programs."""
+
+    def __init__(self, random, style):
+        self.random, self.is_async, self.numbers = random, style != "plain", itertools.count()
+
+    def part(self, kind, body=()):
+        return Part(kind, f"{kind}{next(self.numbers)}", list(body), self.random.choice((0.6, 0.9, 1.7, 2.6)))
+
+    def parts(self, depth=0):
+        nested = ("function", "named", "named") + ("native", "native", "native", "fork") * self.is_async
+        simple = (*WAITS, "event", "event", "step", "enqueue")
+        kinds = self.random.choices((nested, simple + nested, simple)[depth], k=self.random.randint(1, 2) + (not depth))
+        return [self.part(kind, self.parts(depth + 1) if kind in nested else ()) for kind in kinds]
+
+    def edit(self, program, edit):
+        program = copy.deepcopy(program)
+        kinds = {
+            "rename function": ["function"],
+            "inline function": ["function"],
+            "remove timeout": ["named", "native"],
+            "widen": ["named", "native"],
+            "rename timeout": ["named"],
+            "remove call": [*WAITS, "step"],
+            "edit choices": ["first"],
+        }.get(edit)
+        places = [each for each in program.root.walk() if kinds is None or each[1].kind in kinds]
+        if not places:
+            return program
+        parent, part = self.random.choice(places)
+        index = parent.body.index(part)
+        if edit == "add field":
+            program.fields.append(self.part("field").name)
+        elif edit == "remove field":
+            del program.fields[:1]
+        elif edit.startswith("rename"):
+            part.name = self.part(part.kind).name
+        elif edit in ("wrap in function", "add named") or (edit == "add native" and self.is_async):
+            parent.body[index] = self.part(edit.split()[-1], [part])
+        elif edit in ("inline function", "remove timeout", "remove call"):
+            part.kind = "sequence"
+        elif edit == "add step":
+            parent.body[index] = self.part("sequence", [self.part("step"), part])
+        elif edit == "widen" and parent.body[index + 1 :] and parent.kind != "fork":
+            part.body.append(parent.body.pop(index + 1))
+        elif edit == "edit choices":
+            part.has_timeout = not part.has_timeout
+        return program
+
+
+def source(program, style):
+    define, wait = ("def", "") if style == "plain" else ("async def", "await ")
+    native = "with trio.fail_after" if style == "trio" else "async with asyncio.timeout"
+
+    def block(head, lines):
+        return [f"{head}:", *[f"    {line}" for line in lines or ["pass"]]]
+
+    def write(part):
+        name, inner = part.name, [line for each in part.body for line in write(each)]
+        if part.kind in WAITS:
+            choices = f"'{name} choice', timeout={part.seconds if part.has_timeout else None}"
+            arguments = {"event": "", "sleep": part.seconds, "first": choices}[part.kind]
+            return block(f"with observing({name!r}) as see", [f"see({wait}context.{part.kind}({name!r}, {arguments}))"])
+        if part.kind == "step":
+            return [f"{wait}context.step({name!r}, act, {name!r})"]
+        if part.kind == "enqueue":
+            return [f"{wait}notify.{'a' * bool(wait)}enqueue(Order({name!r}))"]
+        if part.kind == "function":
+            return [*block(f"{define} {name}()", inner), f"{wait}{name}()"]
+        if part.kind == "fork":
+            arms = [line for n, each in enumerate(part.body) for line in block(f"{define} {name}_{n}()", write(each))]
+            return [*arms, f"await concurrently({', '.join(f'{name}_{n}' for n in range(len(part.body)))})"]
+        if part.kind == "sequence":
+            return inner
+        head = f"{native}(" if part.kind == "native" else f"with context.timeout({name!r}, "
+        return block("with suppress(TimeoutError, trio.TooSlowError)", block(f"{head}{part.seconds})", inner))
+
+    return "\n".join(
+        block(f"{define} flow(context, order: Order)", [*write(program.root), f"{wait}context.event('end')"])
+    )
+
+
+class World:
+    """Deploys programs, and records what they see and do."""
+
+    def __init__(self, style):
+        self.style, self.endings, self.effects, self.log = style, {}, Counter(), []
+        self.seen = []
+
+    @contextmanager
+    def observing(self, name):
+        attempt = current_attempt.get()
+
+        def see(ending):
+            if attempt.new_steps is None and not attempt.is_over:
+                self.seen.append((attempt, name, ending))
+
+        try:
+            yield see
+        except BaseException:
+            see("interrupted")
+            raise
+
+    def act(self, name):
+        self.effects[name] += 1
+
+    def deploy(self, program):
+        tasks = Tasks("unused")
+        order = make_dataclass("Order", [("name", str), *[(each, int, 0) for each in program.fields]])
+
+        def notify(order):
+            self.act(order.name)
+
+        notify.__annotations__["order"] = order
+        names = {"asyncio": asyncio, "trio": trio, "suppress": suppress, "concurrently": concurrently, "Order": order}
+        names |= {"observing": self.observing, "act": self.act, "notify": tasks.task(notify)}
+        self.log.append(source(program, self.style))
+        exec(self.log[-1], names)  # generated above
+        return tasks, tasks.workflow(names["flow"], name="flow", tries=1), order
+
+    def work(self, tasks, run):
+        """Make a worker replay *run*, and return whether it has stopped."""
+        store = tasks._connection.store
+        tasks.node.transact(lambda it: wake(store(it), run.id))
+        if self.style == "trio":
+            trio.run(partial(tasks.awork, burst=True))
+        elif self.style == "awork":
+            asyncio.run(tasks.awork(burst=True))
+        else:
+            tasks.work(burst=True)
+        for attempt, name, ending in self.seen:
+            assert self.endings.get(name, ending) == ending, f"{name} ended with {self.endings[name]}, then {ending}"
+            if attempt.refusal is None:  # A replay that stops saves nothing, and has begun no step on that basis.
+                self.endings[name] = ending
+        self.seen, info = [], run.info()
+        self.log.append(f"{info.status} {self.endings} {info.errors[-1:]}")
+        assert info.status != "failed", info.errors
+        assert max(self.effects.values(), default=1) == 1, self.effects
+        return info.status == "ready" and "ReplayMismatch" in info.errors[-1]
+
+    def predict(self, tasks, run):
+        before = tasks.node.bucket("tasks").scan(run.id), self.effects.copy()
+        finding = Replayer(tasks, TRIO if self.style == "trio" else ASYNCIO, 60).check(run.id)
+        assert (tasks.node.bucket("tasks").scan(run.id), self.effects) == before
+        self.log.append(str(finding))
+        return finding.verdict
+
+
+def wake(store, run_id):
+    if not (state := store.state(run_id)).is_finished:
+        store.fire_timers(run_id, state, store.now)
+        store.wake(run_id, state)
+
+
+def play(random, world):
+    author, counts, is_pristine = Author(random, world.style), Counter(), True
+    program = Program(author.part("sequence", author.parts()), ["note"])
+    parts = [part for _, part in program.root.walk() if part.kind in ("event", "first")]
+    events = [part.name + " choice" * (part.kind == "first") for part in parts]
+    tasks, flow, order = world.deploy(program)
+    run = flow.enqueue(order("root"))
+    assert not world.work(tasks, run)
+    for _ in range(ROUNDS):
+        for _ in range(2):
+            time.sleep(random.choice((0, 0.5, 1)))
+            if events and random.random() < 0.4:
+                world.log.append(f"send {(event := events.pop(random.randrange(len(events))))}")
+                run.send(event, "sent")
+        verdict = world.predict(tasks, run)
+        assert verdict == "same" if is_pristine else verdict != "broken"
+        world.log.append(edit := random.choice(EDITS))
+        deployed = world.deploy(edited := author.edit(program, edit))[0]
+        verdict, has_stopped = world.predict(deployed, run), world.work(deployed, run)
+        counts[verdict, has_stopped] += 1
+        assert has_stopped == (verdict == "broken") or verdict == "new step"
+        if has_stopped:
+            assert not (is_pristine and edit in SAFE), "a safe edit has stopped the run"
+            assert not world.work(tasks, run), "the rollback has not resumed the run"
+        else:
+            tasks, program, is_pristine = deployed, edited, is_pristine and edit in SAFE
+    for event in (*events, "end"):
+        run.send(event, "sent")
+    for _ in range(20):
+        assert not world.work(tasks, run)
+        if run.info().status == "successful":
+            return counts
+        time.sleep(3)
+    raise AssertionError("the run is stuck")
+
+
+def check_seed(seed):
+    """Return the number of deployments by their verdict, and by whether they have stopped the run."""
+    world = World(STYLES[seed % len(STYLES)])
+    try:
+        with huton.testing.open_cluster(nodes=1) as cluster:
+            return cluster.start_main(play, Random(seed), world).wait(within=500)["n1"]
+    except BaseException as error:
+        error.add_note("\n".join([f"seed {seed}, {world.style}:", *world.log]))
+        raise
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--seeds", default="0..99", help="the first and the last seed")
+    first, _, last = parser.parse_args().seeds.partition("..")
+    logging.disable()
+    counts = sum(map(check_seed, range(int(first), int(last or first) + 1)), Counter())
+    for (verdict, has_stopped), count in sorted(counts.items()):
+        print(f"{verdict}, {'stopped' if has_stopped else 'continued'}: {count} deployments")
+
+
+if __name__ == "__main__":
+    main()

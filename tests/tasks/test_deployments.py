@@ -1,0 +1,228 @@
+"""Each wait of a workflow ends as it did before, or the run stops and says why."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import field, make_dataclass
+from itertools import count
+
+import pytest
+import trio
+
+from huton.tasks import Retry, TaskFailed, Tasks
+from tests.tasks import random_deployments
+from tests.tasks.simulated import simulated, start_worker
+from tests.tasks.test_blocks import work
+from tests.tasks.test_timeouts import with_fail_after, with_timeout, with_wait, with_wait_for
+
+slow = pytest.mark.slow
+
+
+def shop(limit, effects, *, audits=False):
+    tasks = Tasks("unused")
+
+    @tasks.workflow(tries=1)
+    async def order(context):
+        if audits:
+            await context.step("audit", effects.append, "audit")
+        action = "ship" if await limit(1, lambda: context.event("paid")) else "release"
+        await context.step(action, effects.append, action)
+        await context.event("archived")
+
+    return tasks
+
+
+def expired_order(tasks):
+    run = tasks.registered["order"].enqueue()
+    work(tasks, "asyncio", 1.2)
+    run.send("paid", True)
+    run.send("archived")
+    return run
+
+
+async def without_timeout(_seconds, wait):
+    return await wait()
+
+
+async def without_cancelling(seconds, wait):
+    return (await asyncio.wait([asyncio.ensure_future(wait())], timeout=seconds))[0]
+
+
+@simulated
+def test_an_expiry_survives_another_function_and_an_added_step(_tasks):
+    run = expired_order(shop(with_timeout, effects := []))
+    work(shop(with_wait_for, effects, audits=True), "asyncio")
+
+    assert (run.result(0), effects) == (None, ["release", "audit"])
+
+
+@pytest.mark.parametrize(
+    ("limit", "reason"),
+    [
+        (with_wait, "the wait 'paid' was interrupted by <timeout 1 in _wait at 0>"),
+        pytest.param(without_cancelling, "<timeout 1 in _wait at 0> has expired", marks=slow),
+    ],
+)
+@simulated
+def test_a_run_stops_without_its_expired_timeout_and_a_rollback_resumes_it(_tasks, limit, reason):
+    run = expired_order(old := shop(limit, effects := []))
+    work(shop(without_timeout, effects), "asyncio", 1.2)
+
+    [error] = run.info().errors
+    assert f"ReplayMismatch: {reason}" in error
+    work(old, "asyncio", 1.2)
+    assert (run.result(0), effects) == (None, ["release"])
+
+
+@slow
+@pytest.mark.parametrize("style", ["asyncio", "trio"])
+@simulated
+def test_a_timeout_in_a_generator_is_refused_once_it_is_due(tasks, style, caplog):
+    @tasks.workflow
+    async def flow(context):
+        async def answers():
+            yield await (with_fail_after if style == "trio" else with_wait_for)(1, lambda: context.event("answer"))
+
+        return [each async for each in answers()]
+
+    answered, unanswered = flow.enqueue(), flow.enqueue()
+    work(tasks, style)
+    assert "cannot follow at the wait 'answer'" in caplog.text
+    answered.send("answer", 1)
+    work(tasks, style, 1.2)
+
+    assert answered.result(0) == [1]
+    with pytest.raises(TaskFailed, match=r"InvalidRequest: .*'answer'.*context\.timeout"):
+        unanswered.result(0)
+
+
+@slow
+@simulated
+def test_a_timer_is_refused_only_if_it_moves_the_workflow(tasks):
+    @tasks.workflow
+    async def flow(context, cancels):
+        asyncio.get_running_loop().call_later(1, asyncio.current_task().cancel if cancels else int)
+        await context.sleep("pause", 2)
+
+    start_worker(tasks)
+    harmless, cancelling = flow.enqueue(False), flow.enqueue(True)
+
+    assert harmless.result(5) is None
+    with pytest.raises(TaskFailed, match=r"context\.timeout"):
+        cancelling.result(0)
+
+
+@slow
+@pytest.mark.parametrize("style", ["awork", "trio"])
+@simulated
+def test_a_native_timeout_around_a_polling_step_is_refused_once_it_is_due(tasks, style):
+    def poll():
+        raise Retry(0.5, use_try=False)
+
+    @tasks.workflow
+    async def flow(context):
+        await (with_fail_after if style == "trio" else with_timeout)(1.5, lambda: context.step("poll", poll))
+
+    run = flow.enqueue()
+    work(tasks, style, 0.6)
+    assert run.info().status == "ready"
+    work(tasks, style, 1)
+
+    with pytest.raises(TaskFailed, match=r"InvalidRequest: .*'poll'.*context\.timeout"):
+        run.result(0)
+
+
+def nested_gather(depth=15):
+    async def inner():
+        await (nested_gather(depth - 1) if depth else asyncio.sleep(0))
+
+    return asyncio.gather(inner())
+
+
+BUSY = {
+    "executor": lambda: asyncio.get_running_loop().run_in_executor(None, time.sleep, 0.3),
+    "future": lambda: asyncio.wrap_future(ThreadPoolExecutor().submit(time.sleep, 0.3)),
+    "gather": nested_gather,
+}
+
+
+@slow
+@pytest.mark.parametrize("style", ["asyncio", "awork"])
+@simulated
+def test_a_busy_branch_reaches_its_step(tasks, style):
+    sent = []
+
+    @tasks.workflow(tries=1)
+    async def flow(context, kind, is_main):
+        async def send():
+            await BUSY[kind]()
+            await context.step("send", sent.append, (kind, is_main))
+
+        withdrawn = asyncio.ensure_future(context.event("withdrawn"))
+        await (send() if is_main else asyncio.gather(send(), withdrawn))
+
+    flow.enqueue_many(cases := [(kind, is_main) for kind in BUSY for is_main in (False, True)])
+    work(tasks, style)
+
+    assert sorted(sent) == cases
+
+
+@slow
+@simulated
+def test_a_wait_that_a_bug_has_cancelled_continues_after_the_fix(tasks):
+    fixes = []
+
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(context.event, "answer")
+                await context.step("ask", int)
+                fixes.index(None)
+        finally:
+            await context.step("clean up", int)
+
+    run = flow.enqueue()
+    work(tasks, "trio")
+    fixes.append(None)
+    assert run.retry()
+    run.send("answer")
+    work(tasks, "trio")
+
+    assert run.result(0) is None
+
+
+@simulated
+def test_an_enqueued_value_may_gain_fields_after_its_run_was_deleted(_tasks):
+    mails = []
+
+    def version(*fields):
+        tasks, kind = Tasks("unused"), make_dataclass("Order", [("id", int), *fields])
+
+        def confirm(order):
+            mails.append(order.id)
+
+        def fulfil(context, order):
+            tasks.registered["confirm"].enqueue(order)
+            context.event("shipped")
+
+        confirm.__annotations__["order"] = fulfil.__annotations__["order"] = kind
+        tasks.task(confirm)
+        return tasks, tasks.workflow(fulfil)
+
+    tasks, fulfil = version()
+    run = fulfil.enqueue({"id": 7})
+    tasks.work(burst=True)
+    assert tasks.run(run.info().steps[0].value).delete()
+    run.send("shipped")
+    version(("note", str, ""), ("serial", int, field(default_factory=count().__next__)))[0].work(burst=True)
+
+    assert (run.result(0), mails) == (None, [7])
+
+
+@slow
+@pytest.mark.parametrize("seed", range(8, 20))
+def test_random_edits_keep_the_promise(seed):
+    assert random_deployments.check_seed(seed).total() == random_deployments.ROUNDS
