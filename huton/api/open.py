@@ -110,7 +110,7 @@ async def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> As
     config = make_directory_config(path, settings)
     with ExitStack() as until_closed:
         async with _open_directory(config, None) as node:
-            if restores_on_start(config) and config.handle_sigterm and simulated_process.get() is None:
+            if restores_on_start(config):
                 from huton.api.sigterm import backing_up_on_sigterm
 
                 until_closed.enter_context(backing_up_on_sigterm(node, config))

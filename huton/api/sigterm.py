@@ -9,21 +9,25 @@ without running exit handlers, so the node gets no chance to write its final bac
 from __future__ import annotations
 
 import logging
+import os
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from queue import Empty, SimpleQueue
 from socket import socket
 from types import FrameType
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import trio
 
+from huton.backend.simulation_hook import simulated_process
 from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
+from huton.config import Config, DirectoryConfig, make_directory_config, restores_on_start
+from huton.errors import ConfigError
 from huton.rpc.shared_directory import STOPPING_FILE, SharedDirectory
 from huton.system import IS_WINDOWS
 from huton.system.forks import register_at_fork
@@ -32,9 +36,8 @@ from huton.system.signals import request_own_stop
 if TYPE_CHECKING:
     from huton.api.node import Node
     from huton.backend.local import LocalBackend
-    from huton.config import Config
 
-__all__ = ["back_up_on_sigterm", "backing_up_on_sigterm", "forget_node"]
+__all__ = ["back_up_on_sigterm", "backing_up_on_sigterm", "expect_node", "forget_node"]
 
 log: Final = logging.getLogger("huton.backup")
 
@@ -59,12 +62,15 @@ class _Entry(NamedTuple):
 _entries: Final[WeakKeyDictionary[object, _Entry]] = WeakKeyDictionary()
 """The nodes to back up, by their owners."""
 
+_handlers: Final[WeakSet[_Handler]] = WeakSet()
+"""The handlers that are installed, or that the program has saved."""
+
 _connections: Final[list[socket]] = []
 """A shared node treats this program as stopping until its connection ends, at the program's exit."""
 
 
 def back_up_on_sigterm(owner: object, node: Node, config: Config, loop: trio.lowlevel.TrioToken) -> None:
-    """Back up *node*, whose *loop* has a thread of its own, before the current handler of SIGTERM runs."""
+    """Back up *node*, whose *loop* has a thread of its own, before the handler of SIGTERM runs, if *config* says so."""
     _add(owner, _Entry(node, config, loop))
 
 
@@ -78,19 +84,47 @@ def backing_up_on_sigterm(node: Node, config: Config) -> Iterator[None]:
         forget_node(node)
 
 
+def expect_node(path: str | os.PathLike[str], settings: Mapping[str, object]) -> None:
+    """Install the handler now if these arguments of ``open`` need it, because another thread may open the node."""
+    if settings.get("restore") is not None:
+        with suppress(ConfigError):  # ``open`` reports it.
+            if _needs_handler(make_directory_config(path, dict(settings))) and _is_main_thread():
+                _install_handler(is_permanent=True)
+
+
+def _needs_handler(config: Config) -> bool:
+    is_wanted = isinstance(config, DirectoryConfig) and config.handle_sigterm and restores_on_start(config)
+    return is_wanted and not IS_WINDOWS and simulated_process.get() is None
+
+
 def _add(owner: object, entry: _Entry) -> None:
+    if not _needs_handler(entry.config):
+        return
     _entries[owner] = entry
-    previous = signal.getsignal(signal.SIGTERM)
+    if _is_main_thread():
+        _install_handler()
+    elif not _handlers:
+        log.warning(
+            "%s was opened outside the main thread, so SIGTERM may lose its last writes. Open it in the main thread, "
+            "or close it before the program exits and pass handle_sigterm=False",
+            entry.config.data_dir,
+        )
+
+
+def _install_handler(*, is_permanent: bool = False) -> None:
+    handler = signal.getsignal(signal.SIGTERM)
     # Python cannot call a handler that a host program has installed in C.
-    can_chain = not IS_WINDOWS and previous is not None and previous is not signal.SIG_IGN
-    if can_chain and _is_main_thread() and not isinstance(previous, _Handler):
-        signal.signal(signal.SIGTERM, _Handler())
+    if handler is not None and handler is not signal.SIG_IGN:
+        if not isinstance(handler, _Handler):
+            signal.signal(signal.SIGTERM, handler := _Handler())
+            _handlers.add(handler)
+        handler.is_permanent |= is_permanent
 
 
 def forget_node(owner: object) -> None:
     """Put the previous handler back if *owner* had the last node that needed this one."""
     if _entries.pop(owner, None) is not None and not _entries and _is_main_thread():
-        _remove_handler()
+        _remove_handler(keep_permanent=True)
 
 
 def _is_main_thread() -> bool:
@@ -107,7 +141,7 @@ class _Handler:
 
     def __init__(self) -> None:
         self.previous: Final = signal.getsignal(signal.SIGTERM)
-        self._is_repeated = False
+        self.is_permanent = self._is_repeated = False
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
         if self._is_repeated:
@@ -258,8 +292,9 @@ def _after_fork() -> None:
     _remove_handler()
 
 
-def _remove_handler() -> None:
-    if isinstance(handler := signal.getsignal(signal.SIGTERM), _Handler):
+def _remove_handler(*, keep_permanent: bool = False) -> None:
+    handler = signal.getsignal(signal.SIGTERM)
+    if isinstance(handler, _Handler) and not (keep_permanent and handler.is_permanent):
         signal.signal(signal.SIGTERM, handler.previous)
 
 

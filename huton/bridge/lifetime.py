@@ -30,7 +30,7 @@ from huton.bridge import threads as from_threads
 from huton.bridge.forks import Attachment, NodeAttachment, NodeLoop
 from huton.bridge.lifecycle import NodeRunner, enter_loop
 from huton.bridge.trio_thread import run_in_task
-from huton.config import Config, DirectoryConfig, restores_on_start
+from huton.config import Config, restores_on_start
 from huton.errors import ConfigError, HutonError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.rpc.client_config import ClientConfig
@@ -69,8 +69,7 @@ class BaseContext(Unopened, Generic[N]):
     def _attach(self, node: Node, config: Config | ClientConfig, runner: NodeRunner) -> N:
         if isinstance(config, Config) and restores_on_start(config) and simulated_process.get() is None:
             runner.loop.final_backup_s = FINAL_BACKUP_TIMEOUT_S
-            if isinstance(config, DirectoryConfig) and config.handle_sigterm:
-                back_up_on_sigterm(runner, node, config, runner.loop.token)
+            back_up_on_sigterm(runner, node, config, runner.loop.token)
         return self._adopt(node, NodeAttachment(node, config, runner))
 
     def _adopt(self, node: Node, attachment: Attachment) -> N:

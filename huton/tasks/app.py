@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -14,6 +15,7 @@ import trio
 
 import huton
 import huton.sync
+from huton.api.sigterm import expect_node
 from huton.runs.records import STATUSES, RunInfo, State, Status, index_prefix, pause_key
 from huton.tasks.attempt import CurrentRun, current_attempt
 from huton.tasks.connection import Connection, Location
@@ -70,6 +72,8 @@ class Tasks:
     def __init__(self, location: Location, *, bucket: str = "tasks", **settings: Any) -> None:
         self._connection: Final = Connection(location, check_name("bucket", bucket, QUEUE_BYTES_MAX), settings)
         self._registered: Final[dict[str, Task[..., Any]]] = {}
+        if isinstance(location, str | os.PathLike):
+            expect_node(location, settings)
 
     @property
     def node(self) -> huton.sync.Node:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import trio
@@ -105,6 +106,48 @@ def test_call_from_a_later_handler_returns_and_explains_why(tmp_path, monkeypatc
         signal.signal(signal.SIGTERM, previous)
 
     wait_until(lambda: "install that handler before you open the node" in caplog.text)
+
+
+THREAD_PROGRAM = f"""
+import signal, sys, huton, huton.api.sigterm, huton.tasks
+from concurrent.futures import ThreadPoolExecutor
+huton.api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
+
+settings = dict(restore="backups", backup_dir="backups", shared=False, request_timeout={DEADLINE_S})
+if "django" in sys.argv:
+    import django.conf, django.core.asgi, huton.contrib.django
+    cache = dict(BACKEND="huton.contrib.django.HutonCache", LOCATION="data", OPTIONS=settings)
+    django.conf.settings.configure(INSTALLED_APPS=["huton.contrib.django"], CACHES=dict(default=cache))
+    django.core.asgi.get_asgi_application()
+    db = huton.contrib.django.get_node()
+else:
+    tasks = huton.tasks.Tasks("data", **settings)
+    db = ThreadPoolExecutor().submit(lambda: tasks.node).result()
+while db.metrics().backups.file is None:
+    pass
+db.bucket("b").increment("orders")
+signal.raise_signal(signal.SIGTERM)
+"""
+
+
+@pytest.mark.parametrize("owner", ["tasks", "django"])
+def test_integration_that_opens_its_node_in_a_thread_has_a_handler(tmp_path, owner):
+    (backups := tmp_path / "backups").mkdir()
+    result = subprocess.run([sys.executable, "-c", THREAD_PROGRAM, owner], cwd=tmp_path, timeout=2 * DEADLINE_S)
+
+    with huton.sync.open(tmp_path / "new", restore=backups, shared=False, request_timeout=DEADLINE_S) as db:
+        assert (result.returncode, db.bucket("b").get("orders")) == (-signal.SIGTERM, b"1")
+
+
+def test_thread_that_cannot_install_the_handler_says_so(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("huton.api.sigterm._handlers", set())
+    (backups := tmp_path / "backups").mkdir()
+    with ThreadPoolExecutor() as pool:
+        pool.submit(
+            huton.sync.open, tmp_path / "data", shared=False, restore=backups, backup_dir=backups
+        ).result().close()
+
+    assert "outside the main thread" in caplog.text
 
 
 LOCKING_PROGRAM = f"""

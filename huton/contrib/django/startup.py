@@ -19,6 +19,7 @@ from typing import Final
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 
+from huton.api.sigterm import expect_node
 from huton.contrib.django.checks import valid_caches
 from huton.contrib.django.nodes import NodeSource
 from huton.contrib.django.task_backend.checks import valid_task_backends
@@ -79,6 +80,8 @@ def start_nodes() -> None:
     sources += [options.nodes for options in valid_task_backends(_log_invalid)]
     deadline = time.monotonic() + START_WAIT_S
     for source in {source.location: source for source in sources if source.starts_with_server}.values():
+        if source.location.directory is not None and not source.location.is_member:
+            expect_node(source.location.directory, source.location.settings)
         attempted = threading.Event()
         threading.Thread(target=_open, args=(source, attempted), name="huton-django-start", daemon=True).start()
         attempted.wait(deadline - time.monotonic())
