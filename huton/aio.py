@@ -1263,6 +1263,7 @@ class Bucket:
         write_behind: bool = False,
         takeover_after: Seconds | None = 30.0,
         fail_open: bool = False,
+        max_staleness: Seconds = 0,
     ) -> Memoizer:
         """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/guide/cache.md.
 
@@ -1289,6 +1290,9 @@ class Bucket:
             takeover_after: how long a computation may take before another caller computes too, in case it hangs. With
                 None, the others wait however long it takes.
             fail_open: while the cluster has no quorum, compute without the cache instead of raising an error.
+            max_staleness: on a cluster member, serve hits from the member's own copy, which may lack what other
+                processes have stored or invalidated in this many seconds. Misses, results in parts and clients of
+                ``huton.connect`` still ask the leader.
 
         Raises:
             InvalidRequest: an argument is invalid.
@@ -1304,6 +1308,7 @@ class Bucket:
             write_behind=write_behind,
             takeover_after=takeover_after,
             fail_open=fail_open,
+            max_staleness=max_staleness,
         )._with_runners(runners(self._loop))
 
     @overload
@@ -2842,6 +2847,7 @@ class CodedBucket(Generic[V, K]):
         write_behind: bool = False,
         takeover_after: Seconds | None = 30.0,
         fail_open: bool = False,
+        max_staleness: Seconds = 0,
     ) -> Memoizer:
         """See ``Bucket.memoize``."""
         return self._raw.memoize(
@@ -2853,6 +2859,7 @@ class CodedBucket(Generic[V, K]):
             write_behind=write_behind,
             takeover_after=takeover_after,
             fail_open=fail_open,
+            max_staleness=max_staleness,
         )._with_coder(self._coder)
 
     @overload

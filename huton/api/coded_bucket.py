@@ -304,6 +304,7 @@ class CodedBucket(Generic[V, K]):
         write_behind: bool = False,
         takeover_after: Seconds | None = 30.0,
         fail_open: bool = False,
+        max_staleness: Seconds = 0,
     ) -> Memoizer:
         """See ``Bucket.memoize``."""
         return self._raw.memoize(
@@ -315,6 +316,7 @@ class CodedBucket(Generic[V, K]):
             write_behind=write_behind,
             takeover_after=takeover_after,
             fail_open=fail_open,
+            max_staleness=max_staleness,
         )._with_coder(self._coder)
 
     @overload

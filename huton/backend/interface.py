@@ -146,6 +146,13 @@ class NodeBackend(Backend, Protocol):
         """Run *work* in a background task that ends when the backend is closed. *work* must not raise."""
         ...
 
+    def try_get_recent(self, bucket: bytes, key: bytes, staleness_ns: int) -> bytes | Declined | None:
+        """Like ``try_get``, but the result may lack what others have written in the last *staleness_ns*.
+
+        Each linearizable ``query`` allows such reads for that long.
+        """
+        ...
+
     def was_delayed_since(self, time: int) -> bool:
         """Return whether a long command has delayed requests at or after *time* on ``clock``."""
         ...

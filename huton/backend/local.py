@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 
 import trio
 
+from huton.backend.confirmation import Confirmation
 from huton.backend.interface import Membership
 from huton.backend.leases.client_locks import ClientLockService
 from huton.backend.leases.lock_lease import LockLease, local_lease
@@ -30,6 +31,7 @@ from huton.backend.server_context import NodeAdmin, ServerContext, log
 from huton.backend.verify import verify_members
 from huton.backend.waiting.job_waiter import JobWaiter
 from huton.backend.waiting.waiters import Waiter
+from huton.base.declined import Declined
 from huton.base.log_limiter import RateLimitedLog
 from huton.config import Address, parse_address
 from huton.errors import NoLeader, Overloaded
@@ -65,6 +67,7 @@ class InProcessBackend(ReplicaBackend, ABC):
         self.held_leases: Final = HeldLeases()
         self.start_soon: Final = core.start_soon
         self._core = core
+        self._confirmation = Confirmation()
 
     @asynccontextmanager
     async def run(
@@ -95,6 +98,23 @@ class InProcessBackend(ReplicaBackend, ABC):
     @property
     def address(self) -> Address:
         return parse_address(self._core.me.address)
+
+    async def query(self, query: Query[R], min_revision: int | None = None) -> R:
+        started_at = self.clock.now()
+        result = await super().query(query, min_revision)
+        if min_revision is None:
+            self._confirmation = Confirmation(started_at, self.replica.revision)
+        return result
+
+    def try_get_recent(self, bucket: bytes, key: bytes, staleness_ns: int) -> bytes | Declined | None:
+        return self.try_get(bucket, key, self._recent_revision(staleness_ns))
+
+    def _recent_revision(self, staleness_ns: int) -> int | None:
+        """Return the ``min_revision`` for ``try_get_recent``."""
+        driver = self._core.driver
+        if driver is None or driver.replica.lags_acknowledged_writes:
+            return None
+        return self._confirmation.min_revision(self.clock.now() - staleness_ns)
 
     def was_delayed_since(self, time: int) -> bool:
         driver = self._core.driver

@@ -1,4 +1,4 @@
-"""Lets Django's cache read and write values in parts (``huton.backend.parts``) through a bucket of ``huton.sync``."""
+"""Gives Django's cache values in parts (``huton.backend.parts``) and local hits, through a bucket of ``huton.sync``."""
 
 from __future__ import annotations
 
@@ -10,14 +10,25 @@ from huton.backend.interface import NodeBackend
 from huton.backend.ttl import ttl_ns
 from huton.bridge import threads
 from huton.bridge.trio_thread import Loop
+from huton.errors import WrongType
 from huton.kv.conditions import AtRevision
 
-__all__ = ["read_value", "write_parts"]
+__all__ = ["local_hit", "read_value", "write_parts"]
 
 
 class _SyncBucket(Protocol):
     _inner: Bucket
     _loop: Loop
+
+
+def local_hit(bucket: _SyncBucket, key: bytes, staleness_s: float) -> bytes | None:
+    """Return the value of the valid *key* if the member's copy has it in one piece, and is at most that stale."""
+    inner = bucket._inner
+    try:
+        data = cast("NodeBackend", inner._backend).try_get_recent(inner.name, key, int(staleness_s * 1e9))
+    except WrongType:
+        return None
+    return data if isinstance(data, bytes) else None
 
 
 def read_value(bucket: _SyncBucket, key: bytes) -> bytes | None:

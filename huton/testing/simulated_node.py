@@ -11,6 +11,7 @@ import trio
 
 from huton.backend.leases.lock_lease import LockLease
 from huton.backend.local import InProcessBackend
+from huton.base.declined import DECLINED, Declined
 from huton.base.text import quote_bytes
 from huton.config import Config
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, SessionExpired, StorageFull
@@ -178,6 +179,12 @@ class SimulatedBackend(InProcessBackend):
     def __init__(self, core: SimulatedNodeCore) -> None:
         super().__init__(core, _MemberReplica(core))
         self._simulated_core = core
+
+    def try_get_recent(self, bucket: bytes, key: bytes, staleness_ns: int) -> bytes | Declined | None:
+        # A simulated node has no direct reads, but a program's tests must meet stale hits.
+        self._simulated_core._check_open()
+        revision = self._recent_revision(staleness_ns)
+        return DECLINED if revision is None or self.replica.revision < revision else self.get_local(bucket, key)
 
     def was_delayed_since(self, time: int) -> bool:
         # The member has a clock of its own.

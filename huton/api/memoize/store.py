@@ -104,6 +104,7 @@ class ResultStore:
     timeout: float | None
     takeover_s: float
     fail_open: bool
+    staleness_ns: int = 0
 
     @property
     def is_bypassed(self) -> bool:
@@ -130,6 +131,8 @@ class ResultStore:
     def try_get(self, key: bytes) -> object:
         """Return the result at *key* as bytes, if it exists and can be read without waiting."""
         try:
+            if self.staleness_ns:
+                return self.backend.try_get_recent(self.bucket, key, self.staleness_ns)
             return self.backend.try_get(self.bucket, key, None)
         except WrongType:  # The result is stored in parts.
             return None

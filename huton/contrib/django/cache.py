@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import sys
 from collections import Counter
@@ -23,7 +24,7 @@ from django.core.exceptions import ImproperlyConfigured
 import huton
 import huton.aio
 import huton.sync
-from huton.bridge.parts import read_value, write_parts
+from huton.bridge.parts import local_hit, read_value, write_parts
 from huton.bridge.write_behind import BackgroundSets
 from huton.contrib.django.encoding import (
     batches,
@@ -91,6 +92,11 @@ class HutonCache(BaseCache):
     locks, transactions and puts of ``get_node()`` wait for all pending writes. So does an exiting process, for up to
     5 seconds. Other processes may see different keys change in another order.
 
+    With the option ``max_staleness``, a cluster member serves hits from its own copy, which may lack what other
+    processes have written or deleted in that many seconds. Misses, a ``get_many`` with a miss, values in parts,
+    sessions and their ``cached_db`` copies, ``add``, ``incr`` and ``touch`` stay linearizable. The hits of one
+    ``get_many`` may come from different moments.
+
     As in Django's own backends, the async methods run key functions and pickling in the request's synchronous thread,
     which owns the database connections, and ``aget_or_set`` calls a callable default in the event loop. ``aget`` needs
     no thread if the cache has no ``KEY_FUNCTION`` and the value consists of built-in types.
@@ -150,6 +156,8 @@ class HutonCache(BaseCache):
         bucket, name = self._buckets().sync[_is_session(key)], self._key(key, version)
         if self.options.write_behind:
             self._wait_for_write(name)
+        if self.options.max_staleness and (data := self._local_hit(key, name)) is not None:
+            return self._decode(key, data, default)
         try:
             data = bucket.get(name)
         except huton.WrongType:  # Here and below, this means that the value is stored in parts.
@@ -165,7 +173,10 @@ class HutonCache(BaseCache):
             buckets, name = self._bind(await self.options.nodes.aget()), self._key(key, version)
             if self.options.write_behind and buckets.background.is_pending(name):
                 return await super().aget(key, default, version)
-            data = await buckets.aio[_is_session(key)].get(name)
+            if self.options.max_staleness and (data := self._local_hit(key, name)) is not None:
+                await asyncio.sleep(0)
+            else:
+                data = await buckets.aio[_is_session(key)].get(name)
         except huton.WrongType:
             return await super().aget(key, default, version)
         except OUTAGE_ERRORS as error:
@@ -181,7 +192,10 @@ class HutonCache(BaseCache):
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         name = self._key(key, version)
-        return not self._is_excluded(key) and bool(self._fail_open([key], False, self._exists, key, name))
+        return not self._is_excluded(key) and bool(self._fail_open([key], False, self._has_key, key, name))
+
+    def _has_key(self, key: Any, name: bytes) -> bool:
+        return self._local_hit(key, name) is not None or self._exists(key, name)
 
     async def ahas_key(self, key: Any, version: int | None = None) -> bool:
         return bool(await sync_to_async(self.has_key)(key, version))
@@ -193,6 +207,9 @@ class HutonCache(BaseCache):
     def _get_many(self, keys: list[Any], version: int | None) -> dict[Any, Any]:
         work, found = _Batches(self, dict.fromkeys(keys, b""), version), {}
         for is_session, batch in work:
+            if self.options.max_staleness and (hits := work.local_hits(self)) is not None:
+                found.update({key: self._decode(key, data, _MISSING) for key, data in hits.items()})
+                continue
             bucket = self._buckets().sync[is_session]
             try:
                 entries = bucket.get_many(list(batch))
@@ -382,14 +399,21 @@ class HutonCache(BaseCache):
     def _store_behind(self, key: Any, name: bytes, data: bytes, ttl: float | None) -> bool:
         """Start to store *data* in the background, or return False if the caller must wait for this write."""
         # Not even for ``cached_db``: a late write could restore a session after its user has logged out.
-        store = getattr(sys.modules.get(settings.SESSION_ENGINE), "SessionStore", None)
-        if isinstance(key, str) and key.startswith(
-            (SESSION_PREFIX, getattr(store, "cache_key_prefix", SESSION_PREFIX))
-        ):
+        if _is_session_or_copy(key):
             return False
         buckets = self._buckets()
         buckets.for_storing(is_session=False)
         return buckets.background.add(name, data, ttl, partial(buckets.report, "store", key))
+
+    def _local_hit(self, key: Any, name: bytes) -> bytes | None:
+        """Return the value under *name* in the member's own copy, if ``max_staleness`` allows that."""
+        options = self.options
+        if not options.max_staleness or _is_session_or_copy(key):
+            return None
+        buckets = self._buckets()
+        if options.write_behind and buckets.background.is_pending(name):
+            return None
+        return local_hit(buckets.sync[False], name, options.max_staleness)
 
     def _wait_for_write(self, name: bytes) -> None:
         if self._bound is not None and (background := self._bound[1].background).is_pending(name):
@@ -587,6 +611,16 @@ class _Batches:
         """Return the caller's keys of the current batch."""
         return [key for name in self._current[1] for key in self._keys[name]]
 
+    def local_hits(self, cache: HutonCache) -> dict[Any, bytes] | None:
+        """Return the values of the current batch by the caller's keys, or None unless all of them are local hits."""
+        hits = {}
+        for name in self._current[1]:
+            for key in self._keys[name]:
+                if (data := cache._local_hit(key, name)) is None:
+                    return None
+                hits[key] = data
+        return hits
+
     def by_key(self, bucket: huton.sync.Bucket, entries: list[huton.KeyValue | None]) -> Iterator[tuple[Any, bytes]]:
         """Yield the caller's keys and the values of the *entries* that exist. Parts are read from *bucket*."""
         for entry in filter(None, entries):
@@ -598,6 +632,12 @@ class _Batches:
 
 def _is_session(key: object) -> bool:
     return isinstance(key, str) and key.startswith(SESSION_PREFIX) and not key.startswith(CACHED_DB_PREFIX)
+
+
+def _is_session_or_copy(key: object) -> bool:
+    """Return whether *key* belongs to the ``cache`` or ``cached_db`` engine, or to the site's subclass of either."""
+    store = getattr(sys.modules.get(settings.SESSION_ENGINE), "SessionStore", None)
+    return isinstance(key, str) and key.startswith((SESSION_PREFIX, getattr(store, "cache_key_prefix", SESSION_PREFIX)))
 
 
 def _is_custom_session(key: object) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from datetime import timedelta
 from typing import Final
 
 import attrs
@@ -23,7 +24,7 @@ BUCKET_BYTES_MAX: Final = 64 - len(SESSIONS_SUFFIX)
 IGNORED_OPTIONS: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
 """Django's options for limiting a cache by its number of keys."""
 
-OWN_OPTIONS: Final = ("bucket", "size_limit", "write_behind", "fail_open", *IGNORED_OPTIONS)
+OWN_OPTIONS: Final = ("bucket", "size_limit", "write_behind", "fail_open", "max_staleness", *IGNORED_OPTIONS)
 
 
 @attrs.frozen(eq=False)
@@ -36,6 +37,7 @@ class CacheOptions:
         size_limit: that bucket's limit in bytes; None for no limit.
         write_behind: whether ``set`` returns before its write has completed.
         fail_open: whether reads miss and ``set`` is skipped while the cluster has no quorum.
+        max_staleness: for how many seconds a hit may lack the writes of other processes.
     """
 
     nodes: NodeSource
@@ -43,6 +45,7 @@ class CacheOptions:
     size_limit: int | None
     write_behind: bool
     fail_open: bool
+    max_staleness: float = 0
 
     @property
     def sessions_bucket(self) -> str:
@@ -63,7 +66,15 @@ def parse_options(location: object, params: Mapping[str, object]) -> CacheOption
             f"OPTIONS: size_limit: expected a positive number of bytes or None, got {size_limit!r}"
         )
     write_behind, fail_open = _parse_flag(options, "write_behind"), _parse_flag(options, "fail_open")
-    return CacheOptions(parse_nodes(location, params, OWN_OPTIONS), bucket, size_limit, write_behind, fail_open)
+    nodes, max_staleness = parse_nodes(location, params, OWN_OPTIONS), _parse_staleness(options.get("max_staleness", 0))
+    return CacheOptions(nodes, bucket, size_limit, write_behind, fail_open, max_staleness)
+
+
+def _parse_staleness(value: object) -> float:
+    seconds = value.total_seconds() if isinstance(value, timedelta) else value
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds < 1 << 63:
+        raise ImproperlyConfigured(f"OPTIONS: max_staleness: expected seconds or a timedelta, got {value!r}")
+    return seconds
 
 
 def _parse_flag(options: Mapping[str, object], name: str) -> bool:
