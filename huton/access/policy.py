@@ -26,13 +26,16 @@ from huton.kv.queries import (
     BucketsQuery,
     ChangesQuery,
     DeadJobsQuery,
+    HoldersQuery,
     JobQuery,
+    LimitsQuery,
     MarkQuery,
     Query,
     QueueCountsQuery,
     QueuesQuery,
     ReadContext,
     ReadyAtQuery,
+    SlotHoldersQuery,
     TransactionQuery,
     TurnsQuery,
 )
@@ -121,6 +124,7 @@ DECLARATION_RULES: Final[Mapping[type, Rule]] = {
     LockHeld: READ_NAME,
     QueueCommand: WRITE_QUEUE,
     **dict.fromkeys((LeaseHeld, QueueCountsQuery, DeadJobsQuery, JobQuery, ReadyAtQuery, MarkQuery), READ_QUEUE),
+    **dict.fromkeys((LimitsQuery, HoldersQuery, SlotHoldersQuery), READ_QUEUE),
     QueuesQuery: READ,  # The result is filtered.
     Sweep: ADMIN,
     SettleReceipts: ADMIN,
@@ -190,6 +194,7 @@ RPC_RULES: Final[Mapping[str, Rule]] = {
     "has_position": MONITOR,
     "changes": READ_BUCKET,
     "messages": READ,  # See ``check_subscription``.
+    "old_workers": READ_BUCKET,
     "view": READ,
     "look": READ,  # The query has its own rule.
     "backup": READ_ALL,

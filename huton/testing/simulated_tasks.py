@@ -167,6 +167,8 @@ class _SkippingSimulation(Simulation):
             jobs.append((queue.record.added, len(queue.index(READY)), len(queue.index(LEASED))))
             if (delay := queue.first_key(DELAY_HEADS)) is not None:
                 times.append(now + index_time(delay) - replica.cluster_time)
+            if (timer := queue.next_timer()) is not None:
+                times.append(now + timer - replica.cluster_time)
             if (lease := queue.first_key(LEASED)) is not None:
                 halfway.append(now + (index_time(lease) - replica.cluster_time) // 2)
         if jobs != self._jobs:  # A run may have been cancelled.

@@ -28,6 +28,7 @@ from huton.backend.remote.polling import WAIT_NS_MAX, WatchPosition, position_af
 from huton.backend.remote.subscriptions import MessagePoll, ServedSubscription
 from huton.backend.remote.waiters import ServedWaiters
 from huton.backend.restricted import restrict_metrics
+from huton.backend.runs.workers import has_old_workers
 from huton.backend.server_context import NodeAdmin
 from huton.backend.submit import linearizable_state
 from huton.backend.waiting.job_waiter import JobWaiter
@@ -99,6 +100,7 @@ _view_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Revision | None])
 _view_query_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, bytes])
 _backup_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Annotated[int, msgspec.Meta(ge=0)], bool])
 _position_decoder: Final = msgspec.msgpack.Decoder(tuple[Revision, Revision])
+_bucket_decoder: Final = msgspec.msgpack.Decoder(tuple[BucketName])
 _handle_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle])
 
 
@@ -200,6 +202,7 @@ class RpcConnectionState:
             "turn": self._handle_lock_wait,
             "changes": self._handle_watch_poll,
             "messages": self._handle_message_poll,
+            "old_workers": self._handle_old_workers,
             "view": self._handle_open_view,
             "look": self._handle_view_query,
             "backup": self._handle_backup_block,
@@ -240,6 +243,11 @@ class RpcConnectionState:
             raise Overloaded(
                 f"this client already has {HANDLES_MAX} watches, subscriptions, views and backups open: close one first"
             )
+
+    async def _handle_old_workers(self, arguments: bytes) -> bytes:
+        (bucket,) = _bucket_decoder.decode(arguments)
+        self._permissions.check(rpc_rule("old_workers"), "looking for old workers", bucket)
+        return msgspec.msgpack.encode(await has_old_workers(self._backend, bucket.decode(errors="replace")))
 
     async def _handle_position_check(self, arguments: bytes) -> bytes:
         """Return false if the cluster has lost the entry that a ``ClientReply.position`` named.
@@ -387,7 +395,7 @@ INSPECTION_CONNECTIONS_MAX: Final = 64
 READ_ONLY_METHODS: Final = ("report",)
 """The async node methods that change nothing, and whose results any client may see."""
 
-SELF_CHECKED_METHODS: Final = ("changes", "turn")
+SELF_CHECKED_METHODS: Final = ("changes", "turn", "old_workers")
 """The methods whose handlers check the client's permissions themselves, with a bucket or name from the arguments."""
 
 ADMIN_METHODS: Final = ("add_member", "promote_member", "remove_member", "replace_member", "transfer_leadership")

@@ -1,7 +1,7 @@
 """The records with which a backup holds work queues, and their conversion from and to the state.
 
 Times in these records are relative to the backup, because the clock of a restored cluster starts at 0. A leased job is
-stored as if its worker had released it.
+stored as if its worker had released it. Holders that have not started line up again after a restore.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ from huton.kv.limits import TTL_NS_MAX
 from huton.kv.queues.commands import JobSettings
 from huton.kv.queues.due_index import NEXT_DUE_KEY
 from huton.kv.queues.fields import JobKey, Payload, Priority, QueueName, Reason, ScheduleName
+from huton.kv.queues.gate import ID_BYTES, RATE, limit_id
+from huton.kv.queues.limit_changes import HolderName, LimitKey, LimitName, Rules
 from huton.kv.queues.state import (
     DEAD,
     DELAYED,
@@ -37,8 +39,11 @@ from huton.statemachine import StateReader
 
 __all__ = [
     "BackupJob",
+    "CoolingRecord",
+    "HolderRecord",
     "JobsRecord",
     "LastJobIdRecord",
+    "LimitRecord",
     "MarkRecord",
     "QueueBackupRecord",
     "QueueHeadRecord",
@@ -101,7 +106,35 @@ class MarkRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     slot: Revision
 
 
-QueueBackupRecord = LastJobIdRecord | QueueHeadRecord | JobsRecord | MarkRecord
+class LimitRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=12):
+    """A limit of the last queue. A queue's limits precede its holders, and those precede its jobs."""
+
+    name: LimitName
+    rules: Rules
+    is_declared: bool
+
+
+class CoolingRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=13):
+    """A start that still counts towards the rate of *limit*, for the key with the digest *key*."""
+
+    limit: LimitName
+    key: Annotated[bytes, msgspec.Meta(min_length=12, max_length=12)]
+    started_at: _RelativeTime
+
+
+class HolderRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=14):
+    """A holder in the last queue, in the order of the names. *job* is the id of its job, or 0."""
+
+    name: HolderName
+    limit: LimitName
+    key: LimitKey
+    position: _RelativeTime | None
+    has_started: bool
+    job: Revision
+
+
+_GateRecord = LimitRecord | CoolingRecord | HolderRecord
+QueueBackupRecord = LastJobIdRecord | QueueHeadRecord | JobsRecord | MarkRecord | _GateRecord
 
 
 def iter_queue_records(state: StateReader, now: int, batch_bytes: int) -> Iterator[tuple[QueueBackupRecord, int]]:
@@ -116,6 +149,8 @@ def iter_queue_records(state: StateReader, now: int, batch_bytes: int) -> Iterat
         assert queue is not None
         totals = queue.record.added, queue.record.finished, queue.record.failed
         yield QueueHeadRecord(queue.name, *totals), len(state_key) + len(record) + _RECORD_OVERHEAD_BYTES
+        for each in _gate_records(queue, now) if queue.has_limits else ():
+            yield each, len(msgspec.msgpack.encode(each)) + _RECORD_OVERHEAD_BYTES
         jobs: list[BackupJob] = []
         size = 0
         for _, encoded in state.scan(queue.prefix + b"j", queue.prefix + b"k"):
@@ -130,6 +165,18 @@ def iter_queue_records(state: StateReader, now: int, batch_bytes: int) -> Iterat
         end = 2 + state_key[1]
         mark = MarkRecord(state_key[2:end], state_key[end:], int.from_bytes(slot, "big"))
         yield mark, len(state_key) + _RECORD_OVERHEAD_BYTES
+
+
+def _gate_records(queue: QueueState, now: int) -> Iterator[_GateRecord]:
+    gate = queue.gate
+    for limit in gate.limits.stored():
+        yield LimitRecord(limit.name, limit.rules, limit.is_declared)
+        for started_at, pool in gate.cooling(limit_id(limit.name)):
+            yield CoolingRecord(limit.name, pool[ID_BYTES + 1 :], max(started_at - now, -TTL_NS_MAX))
+    for holder in gate.holders.stored():
+        position = None if holder.position is None else max(holder.position - now, -TTL_NS_MAX)
+        name = gate.limit(holder.limit).name
+        yield HolderRecord(holder.name, name, holder.key, position, holder.has_started, holder.job)
 
 
 def _to_backup(queue: QueueState, job: JobRecord, now: int) -> BackupJob:
@@ -155,6 +202,8 @@ class QueueRecordCheck:
         self._last_id: int | None = None
         self._name = self._mark = b""
         self._job_id = 0
+        self._limits: dict[str, None] = {}
+        self._holder = ""
 
     def accepts(self, record: QueueBackupRecord) -> bool:
         """Return whether *record* can be the next record about queues."""
@@ -168,9 +217,26 @@ class QueueRecordCheck:
             return self._mark > previous
         if isinstance(record, QueueHeadRecord):
             previous, self._name, self._job_id = self._name, record.name, 0
+            self._limits, self._holder = {}, ""
             return self._name > previous
+        return (
+            self._accepts_jobs(record, self._last_id) if isinstance(record, JobsRecord) else self._accepts_gate(record)
+        )
+
+    def _accepts_gate(self, record: _GateRecord) -> bool:
+        if not self._name or self._job_id:
+            return False
+        if isinstance(record, LimitRecord):
+            self._limits[record.name] = None
+            return not self._holder
+        if isinstance(record, HolderRecord):
+            previous, self._holder = self._holder, record.name
+            return record.name > previous and record.limit in self._limits
+        return record.limit in self._limits
+
+    def _accepts_jobs(self, record: JobsRecord, last_id: int) -> bool:
         for job in record.jobs:
-            if not self._job_id < job.id <= self._last_id or (job.state == "delayed" and job.at <= 0):
+            if not self._job_id < job.id <= last_id or (job.state == "delayed" and job.at <= 0):
                 return False
             self._job_id = job.id
         return bool(self._name)
@@ -180,6 +246,7 @@ class QueueRestore:
     """Converts the queues of a backup to state records.
 
     The indexes of one queue stay in memory until that queue is complete, which takes about 70 bytes for each job.
+    So do its holders, at about 1 KB each.
 
     Args:
         empty: a state without records.
@@ -193,6 +260,7 @@ class QueueRestore:
         self._state = ScratchState(empty)
         self._queue: QueueState | None = None
         self._queue_count = 0
+        self._holder_of_job: dict[int, str] = {}
 
     def add(self, record: QueueBackupRecord) -> None:
         """Convert the next *record*, which ``QueueRecordCheck`` has accepted."""
@@ -206,16 +274,30 @@ class QueueRestore:
             self._queue = QueueState.create(self._state, record.name, self._queue_count)
             stored = self._queue.record
             stored.added, stored.finished, stored.failed = record.added, record.finished, record.failed
-        else:
+        elif isinstance(record, JobsRecord):
             assert self._queue is not None
             for job in record.jobs:
-                _restore_job(self._queue, job)
+                _restore_job(self._queue, job, self._holder_of_job.pop(job.id, ""))
+        else:
+            assert self._queue is not None
+            self._add_to_gate(self._queue, record)
+
+    def _add_to_gate(self, queue: QueueState, record: _GateRecord) -> None:
+        queue.enable_limits()
+        if isinstance(record, LimitRecord):
+            queue.gate.restore_limit(record.name, record.rules, is_declared=record.is_declared)
+        elif isinstance(record, CoolingRecord):
+            queue.gate.cool(limit_id(record.limit) + bytes((RATE,)) + record.key, record.started_at)
+        else:
+            limit = queue.gate.limit(limit_id(record.limit))
+            queue.gate.restore_holder(record.name, limit, record.key, record.position, has_started=record.has_started)
+            self._holder_of_job[record.job] = record.name
 
     def finish(self) -> None:
         """Complete the current queue."""
         if self._queue is not None:
             self._queue.save(None)
-            self._queue = None
+            self._queue, self._holder_of_job = None, {}
             if (due := self._state.changes.pop(NEXT_DUE_KEY, None)) is not None:
                 self.next_due = min(due, self.next_due or due)
 
@@ -226,11 +308,13 @@ class QueueRestore:
         return records
 
 
-def _restore_job(queue: QueueState, saved: BackupJob) -> None:
+def _restore_job(queue: QueueState, saved: BackupJob, holder: str) -> None:
     settings = saved.settings
     fields = (saved.key, saved.priority, settings.lease, settings.tries, settings.backoff_min, settings.backoff_max)
     job = JobRecord(saved.id, saved.value, *fields, saved.created_at, saved.at, STATE_NAMES.index(saved.state))
-    job.attempts, job.reason = saved.attempts, saved.reason
+    job.attempts, job.reason, job.holder = saved.attempts, saved.reason, holder
+    if holder and job.state == READY and queue.gate.holder(holder).position is None:
+        job.state = DELAYED  # It is overdue, and a sweep gives such jobs their positions in order.
     queue.add(job)
     if saved.holds_key and job.state in (READY, DELAYED):
         queue.claim_key(job)

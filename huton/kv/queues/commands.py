@@ -7,9 +7,10 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
+from huton.base.pacing import paced
 from huton.errors import CommandFailed
 from huton.kv.declarations import LogCommand
-from huton.kv.field_types import OneToKeysMax, Revision, Ttl
+from huton.kv.field_types import OneToKeysMax, Revision
 from huton.kv.queues.fields import (
     ALONE,
     APART,
@@ -21,13 +22,14 @@ from huton.kv.queues.fields import (
     Duration,
     IsolationLevel,
     JobKey,
+    JobSettings,
     Payload,
     Priority,
     QueueName,
     Reason,
     ScheduleName,
-    Tries,
 )
+from huton.kv.queues.limit_changes import LIMITS_SINCE, NOT_ADMITTED, Declare, Hold, LimitChange, Put, Release, Start
 from huton.kv.queues.state import (
     DEAD,
     DELAYED,
@@ -58,6 +60,7 @@ from huton.kv.results import (
 from huton.statemachine import ApplyContext, StateWriter
 
 __all__ = [
+    "ChangeLimits",
     "CreateMark",
     "DeleteDeadJobs",
     "DeleteJobs",
@@ -88,21 +91,6 @@ START_MARKS_SINCE: Final = 10
 """The first data version in which a schedule records its start."""
 
 _AtMostBatch: Final = msgspec.Meta(max_length=BATCH_JOBS_MAX)
-
-
-class JobSettings(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The settings that a job keeps from its put. Durations are nanoseconds.
-
-    Attributes:
-        lease: how long a delivery is valid after the take or a renewal.
-        tries: the number of failed deliveries after which the job is dead.
-        backoff_min, backoff_max: the delay after the first failed try, and the limit up to which it doubles.
-    """
-
-    lease: Ttl = 30_000_000_000
-    tries: Tries = 5
-    backoff_min: Duration = 1_000_000_000
-    backoff_max: Duration = 600_000_000_000
 
 
 class Settlement(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -198,6 +186,79 @@ class PutJobs(QueueOperation, frozen=True, tag=54):
             return False
         state.put(key, self.slot.to_bytes(8, "big"))
         return True
+
+
+class ChangeLimits(QueueOperation, frozen=True, tag=70):
+    """Declare limits, and put, start and release the jobs of their holders, in order. The result has the new jobs.
+
+    Each ``Start`` is checked before the first change. See ``huton.kv.queues.gate``.
+    """
+
+    changes: Annotated[tuple[LimitChange, ...], _AtMostBatch]
+
+    since = LIMITS_SINCE
+
+    @property
+    def frees_space(self) -> bool:  # type: ignore[override]  # a constant in the other commands
+        return all(isinstance(change, Start | Release) for change in self.changes)
+
+    @property
+    def key_count(self) -> int:
+        return max(1, len(self.changes))
+
+    def execute(self, context: ApplyContext, state: StateWriter) -> PutResult:
+        last_id = int.from_bytes(state.get_cached(LAST_JOB_ID_KEY) or b"", "big")
+        queue = get_queue(state, self.name) or QueueState.create(state, self.name, last_id + 1)
+        for change in self.changes:
+            if isinstance(change, Start):
+                holder = queue.gate.holders[change.holder.encode()]
+                if holder is None or holder.job != change.job or not queue.gate.may_start(holder):
+                    raise CommandFailed(NOT_ADMITTED, "the job lacks a slot of its limit")
+        if not queue.has_limits and self.frees_space:
+            return PutResult(0, 0)
+        queue.enable_limits()
+        count = 0
+        for change in paced(self.changes):
+            count += isinstance(change, Put)
+            _change_limit(queue, change, last_id + count, context.cluster_time)
+        queue.record.added += count
+        queue.save(context)
+        if (used_id := max(last_id + count, queue.record.number)) > last_id:
+            state.put(LAST_JOB_ID_KEY, used_id.to_bytes(8, "big"))
+        return PutResult(last_id + 1 if count else 0, count)
+
+
+def _change_limit(queue: QueueState, change: LimitChange, job_id: int, now: int) -> None:
+    """Apply *change*. If it adds a job, that gets *job_id*."""
+    gate = queue.gate
+    if isinstance(change, Declare):
+        gate.declare(change.limit, change.rules, change.closed_for and now + change.closed_for)
+        return
+    holder = gate.holders[change.holder.encode()]
+    if isinstance(change, Hold):
+        job = None if holder is None else queue.get(holder.job)
+        if job is not None:
+            queue.detach(job)
+        gate.hold(gate.file(change.holder, change.limit, change.key, change.rules))
+        if job is not None:
+            queue.attach(job, job.state)
+    elif isinstance(change, Put):
+        if holder is not None:
+            queue.remove_job_of(holder, keeps_job=False)
+        holder = gate.file(change.holder, change.limit, change.key, change.rules)
+        if holder.position is None:
+            holder.position = change.position
+        job_state = DELAYED if change.delay or not queue.end_limited_delays(now) else READY
+        settings = msgspec.structs.astuple(change.settings)
+        fields = (job_id, change.value, b"", change.priority, *settings, now, now + change.delay, job_state)
+        job = JobRecord(*fields)
+        job.holder = holder.name
+        queue.add(job)
+    elif holder is not None and isinstance(change, Release):
+        queue.remove_job_of(holder, keeps_job=change.keeps_job)
+        gate.release(holder)
+    elif holder is not None and isinstance(change, Start) and holder.job == change.job and not holder.line:
+        gate.start(holder, now)
 
 
 class SettleJobs(QueueOperation, frozen=True, tag=55):

@@ -6,6 +6,7 @@ from typing import Annotated, Final
 
 import msgspec
 
+from huton.kv.field_types import Ttl
 from huton.kv.limits import TTL_NS_MAX, V9_KEY_BYTES_MAX
 
 __all__ = [
@@ -18,12 +19,14 @@ __all__ = [
     "QUEUES_SINCE",
     "QUEUE_NAME_BYTES_MAX",
     "REASON_CHARACTERS_MAX",
+    "TIME_BIAS",
     "TOGETHER",
     "TRIES_MAX",
     "BatchSize",
     "Duration",
     "IsolationLevel",
     "JobKey",
+    "JobSettings",
     "Payload",
     "Priority",
     "QueueName",
@@ -61,6 +64,9 @@ TRIES_MAX: Final = 1_000_000
 REASON_CHARACTERS_MAX: Final = 2_000
 """The maximum length of the text that says why a job failed."""
 
+TIME_BIAS: Final = 1 << 62
+"""Added to the times in index keys. A restored job became ready before the new cluster's clock started at 0."""
+
 QueueName = Annotated[bytes, msgspec.Meta(min_length=1, max_length=QUEUE_NAME_BYTES_MAX)]
 ScheduleName = Annotated[bytes, msgspec.Meta(max_length=QUEUE_NAME_BYTES_MAX)]
 JobKey = Annotated[bytes, msgspec.Meta(max_length=V9_KEY_BYTES_MAX)]
@@ -71,3 +77,18 @@ Duration = Annotated[int, msgspec.Meta(ge=0, le=TTL_NS_MAX)]
 BatchSize = Annotated[int, msgspec.Meta(ge=1, le=BATCH_JOBS_MAX)]
 IsolationLevel = Annotated[int, msgspec.Meta(ge=TOGETHER, le=ALONE)]
 Reason = Annotated[str, msgspec.Meta(max_length=REASON_CHARACTERS_MAX)]
+
+
+class JobSettings(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The settings that a job keeps from its put. Durations are nanoseconds.
+
+    Attributes:
+        lease: how long a delivery is valid after the take or a renewal.
+        tries: the number of failed deliveries after which the job is dead.
+        backoff_min, backoff_max: the delay after the first failed try, and the limit up to which it doubles.
+    """
+
+    lease: Ttl = 30_000_000_000
+    tries: Tries = 5
+    backoff_min: Duration = 1_000_000_000
+    backoff_max: Duration = 600_000_000_000

@@ -14,6 +14,7 @@ import msgspec
 
 from huton.base.public import public
 from huton.kv.keyspace import prefix_end
+from huton.kv.queues.gate import BLOCKED
 from huton.kv.queues.state import (
     DEAD,
     DELAY_HEADS,
@@ -62,13 +63,14 @@ class QueueCounts(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         ready: the jobs that wait for a worker.
-        delayed: the jobs that wait for their delay or their backoff to end.
+        delayed: the jobs that wait for their delay or their backoff to end, or are blocked.
         leased: the jobs that a worker has taken.
         dead: the jobs in the dead-letter list.
         oldest_age: for how many seconds the longest-waiting ready job has been ready, or 0 if there is none.
         added: the total number of jobs that were put.
         finished: the total number of jobs that were acknowledged.
         failed: the total number of failed tries, including expired leases.
+        blocked: those of the delayed jobs that wait for a task's limit or rate.
     """
 
     ready: int = 0
@@ -79,13 +81,14 @@ class QueueCounts(msgspec.Struct, frozen=True, array_like=True):
     added: int = 0
     finished: int = 0
     failed: int = 0
+    blocked: int = 0
 
 
 class JobInfo(msgspec.Struct, frozen=True, array_like=True):
     """A stored job.
 
     Attributes:
-        state: "ready", "delayed", "leased" or "dead".
+        state: "ready", "delayed", "leased" or "dead". A blocked job is "delayed".
         value: the job's value, or its beginning if the read limited it.
         size: the length of the whole value.
         key: the deduplication key, or b"".
@@ -173,12 +176,12 @@ def _counts(queue: QueueState, now: int) -> QueueCounts:
     position = 0
     while position < len(ready):  # The first job of each priority is its oldest.
         key = ready.at(position)[0]
-        oldest = min(oldest, index_time(key))
+        # A holder's position can be much older than its job.
+        oldest = min(oldest, queue.get_indexed(key).at if queue.has_limits else index_time(key))
         position = ready.rank(key[:2] + b"\xff")
     leased, dead, age = len(queue.index(LEASED)), len(queue.index(DEAD)), (now - oldest) / 1e9
-    return QueueCounts(
-        len(ready) + due, len(delayed) - due, leased, dead, age, record.added, record.finished, record.failed
-    )
+    blocked, totals = queue.count(BLOCKED), (record.added, record.finished, record.failed)
+    return QueueCounts(len(ready) + due, len(delayed) - due + blocked, leased, dead, age, *totals, blocked)
 
 
 def dead_jobs(
@@ -221,7 +224,8 @@ def get_job(reader: StateReader, name: bytes, now: int, id: int) -> JobInfo | No
 
 def _describe(queue: QueueState, job: JobRecord, now: int, value_bytes: int | None) -> JobInfo:
     value = queue.value(job)
-    state = STATE_NAMES[READY if job.state == DELAYED and job.at <= now else job.state]
+    is_due = job.state == DELAYED and job.at <= now
+    state = STATE_NAMES[READY if is_due else DELAYED if job.state == BLOCKED else job.state]
     fields = (job.key, job.priority, job.attempts, job.tries, job.reason)
     return JobInfo(
         job.id, state, value[:value_bytes], len(value), *fields, (now - job.created_at) / 1e9, (now - job.at) / 1e9

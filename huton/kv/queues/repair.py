@@ -12,12 +12,14 @@ from huton.base.text import quote_bytes
 from huton.kv.keyspace import prefix_end, scan_cleared_prefixes
 from huton.kv.keyspace_repair import unused_name
 from huton.kv.queues.due_index import NEXT_DUE_KEY
+from huton.kv.queues.gate import BLOCKED, Holder
 from huton.kv.queues.state import (
     DEAD,
     DELAY_HEADS,
     LAST_JOB_ID_KEY,
     MARK_PREFIX,
     QUEUE_PREFIX,
+    READY,
     QueueState,
     decode_job,
     get_queue,
@@ -70,22 +72,47 @@ def _rebuild(state: StateWriter, old: QueueState, records: Iterable[tuple[bytes,
     queue = QueueState.create(state, old.name, old.record.number)
     queue.record.added, queue.record.finished = old.record.added, old.record.finished
     queue.record.failed, queue.record.swept_at = old.record.failed, old.record.swept_at
-    count = 0
+    count, holders = 0, _rebuild_limits(state, old, queue)
     for state_key, record in records:
         kind = state_key[9:10]
         if kind == b"j":
             job = decode_job(record)
             if job.value is not None or state.get(queue.prefix + b"v" + state_key[10:]) is not None:
                 count += 1
-                queue.attach(job, job.state)
+                if job.holder in holders and holders[job.holder].job == job.id:
+                    _restore_holder(queue, holders[job.holder]).job = job.id
+                else:
+                    job.holder = ""
+                queue.attach(job, READY if job.state == BLOCKED else job.state)
                 if job.state != DEAD:
                     queue.claim_key(job)
                 continue
-        elif kind != b"p" and queue.get(int.from_bytes(record if kind == b"k" else state_key[10:], "big")):
+        elif kind in (b"k", b"v") and queue.get(int.from_bytes(record if kind == b"k" else state_key[10:], "big")):
             continue
         state.delete(state_key)
     queue.save(None)
-    expected = sum(len(old.index(job_state)) for job_state in range(DELAY_HEADS))
+    expected = old.count(*range(DELAY_HEADS), BLOCKED)
     return (
         [f"the queue {quote_bytes(old.name)} has {count:,} of its {expected:,} jobs left"] if count < expected else []
     )
+
+
+def _rebuild_limits(state: StateWriter, old: QueueState, queue: QueueState) -> dict[str, Holder]:
+    """Give *queue* the readable limits and started holders of *old*. Return all holders of those limits by name."""
+    limits, holders = list(old.gate.limits.stored()), list(old.gate.holders.stored())
+    for prefix in (old.prefix + kind for kind in (b"g", b"h", b"s")):
+        for state_key, _ in list(state.scan(prefix, prefix_end(prefix))):
+            state.delete(state_key)
+    for limit in limits:
+        queue.enable_limits()
+        queue.gate.restore_limit(limit.name, limit.rules, is_declared=limit.is_declared)
+    readable = {holder.name: holder for holder in holders if queue.gate.limits[holder.limit] is not None}
+    for holder in readable.values():
+        if holder.has_started:
+            _restore_holder(queue, holder)
+    return readable
+
+
+def _restore_holder(queue: QueueState, old: Holder) -> Holder:
+    limit = queue.gate.limit(old.limit)
+    return queue.gate.restore_holder(old.name, limit, old.key, old.position, has_started=old.has_started)

@@ -1,7 +1,8 @@
 """Delete idle queues, so that a program that uses each name only once does not fill the store.
 
 A queue is *idle* once it has been empty for ``IDLE_NS`` (``huton.kv.queues.state``). Its record then holds only its
-totals. Job ids and the marks of schedules are stored elsewhere, so they never repeat.
+totals. Job ids and the marks of schedules are stored elsewhere, so they never repeat. A queue with limits is never
+idle, because it holds their rules and slots.
 """
 
 from __future__ import annotations
@@ -37,4 +38,4 @@ def delete_idle_queues(state: StateWriter, swept: list[bytes]) -> None:
 
 def _is_idle(state: StateWriter, name: bytes) -> bool:
     queue = get_queue(state, name)
-    return queue is not None and not any(queue.record.roots) and not queue.record.swept_at
+    return queue is not None and not any(queue.record.roots) and not queue.record.swept_at and not queue.has_limits

@@ -1,4 +1,4 @@
-"""The replicated state of work queues, and the moves of a job between its four states.
+"""The replicated state of work queues, and the moves of a job between its states.
 
     state key                           state value
     "j"                                 u64: the last job id assigned, in any queue
@@ -23,6 +23,8 @@ of the lease. A fifth index, DELAY_HEADS, has the time of the first delayed job 
 of all delays, and the priorities that have due jobs, so a take finds the most urgent of a million due jobs without
 moving the others. Times are cluster time.
 
+A job with a *holder* is BLOCKED instead of READY until its limit admits it; see ``huton.kv.queues.gate``.
+
 A queue with delayed or leased jobs has one entry in ``huton.kv.queues.due_index``, so that the leader's ``Sweep`` moves
 the jobs that are due. Consumers therefore need no timers: they watch ``QUEUE_NAMESPACE``, which gets a change for the
 queue's name whenever jobs become ready.
@@ -46,7 +48,8 @@ import msgspec
 from huton.kv.keyspace import discard_prefix
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX
 from huton.kv.queues.due_index import reschedule
-from huton.kv.queues.fields import ALONE, APART, FAIR_TRIES_SINCE, PRIORITY_MAX, TOGETHER
+from huton.kv.queues.fields import ALONE, APART, FAIR_TRIES_SINCE, PRIORITY_MAX, TIME_BIAS, TOGETHER
+from huton.kv.queues.gate import BLOCKED, RATE, TIMERS, Gate, Holder
 from huton.kv.scratch import ScratchState
 from huton.kv.trees.pages import Page, PageStore
 from huton.kv.trees.tree import Tree
@@ -127,8 +130,11 @@ IDLE_NS: int = 600_000_000_000
 IDLE_QUEUES_SINCE: Final = 10
 """The first data version that deletes idle queues."""
 
-_TIME_BIAS: Final = 1 << 62
-"""Added to the times in index keys. A restored job became ready before the new cluster's clock started at 0."""
+_LIMITED_BAND: Final = 0xFFFF
+"""Stands for the priority of all delayed jobs that have a holder, so that they reach the gate in the order of time."""
+
+PUT_DUE_JOBS_MAX: int = 16
+"""A put for a holder first ends this many such delays. If more are due, its job waits behind them."""
 
 _READY_KEY: Final = Struct(">HQQ")
 _TIMED_KEY: Final = Struct(">QQ")
@@ -168,6 +174,7 @@ class JobRecord(msgspec.Struct, array_like=True, gc=False):
         until: when the current lease expires, or 0.
         reason: why the last try failed.
         expired: the expired leases that their workers have not settled, the oldest first. Stored only if there are any.
+        holder, position: the name and the position of the job's holder. Stored only if it has one.
     """
 
     id: int
@@ -186,6 +193,8 @@ class JobRecord(msgspec.Struct, array_like=True, gc=False):
     until: int = 0
     reason: str = ""
     expired: tuple[ExpiredLease, ...] = ()
+    holder: str = ""
+    position: int = 0
 
 
 class QueueRecord(msgspec.Struct, array_like=True):
@@ -216,12 +225,15 @@ decode_job: Final = msgspec.msgpack.Decoder(JobRecord).decode
 
 
 def index_key(job: JobRecord) -> bytes:
-    """Return the key of *job* in the index of its state."""
+    """Return the key of *job* in the index of its state, which must not be ``BLOCKED``."""
     if job.state <= DELAYED:
-        return _READY_KEY.pack(PRIORITY_MAX - job.priority, job.at + _TIME_BIAS, job.id)
+        if job.holder:
+            band, time = (PRIORITY_MAX - job.priority, job.position) if job.state == READY else (_LIMITED_BAND, job.at)
+            return _READY_KEY.pack(band, time + TIME_BIAS, job.id)
+        return _READY_KEY.pack(PRIORITY_MAX - job.priority, job.at + TIME_BIAS, job.id)
     if job.state == DEAD:
         return _ID.pack(job.id)
-    return _TIMED_KEY.pack(job.until + _TIME_BIAS, job.id)
+    return _TIMED_KEY.pack(job.until + TIME_BIAS, job.id)
 
 
 def isolation_level(job: JobRecord) -> int:
@@ -243,12 +255,12 @@ def index_id(key: bytes) -> int:
 
 def index_time(key: bytes) -> int:
     """Return the time in a *key* of any index except that of dead jobs."""
-    return int.from_bytes(key[-16:-8], "big") - _TIME_BIAS
+    return int.from_bytes(key[-16:-8], "big") - TIME_BIAS
 
 
 def _time_bound(time: int) -> bytes:
     """Return bytes that sort after all keys that start with *time* or an earlier time, and before all other keys."""
-    return _ID.pack(time + 1 + _TIME_BIAS)
+    return _ID.pack(time + 1 + TIME_BIAS)
 
 
 def mark_key(name: bytes, schedule: bytes) -> bytes:
@@ -277,8 +289,9 @@ class QueueState:
         self._state = state
         self._pages = PageStore(state, record.number, record.last_page_id)
         self._pages.prefix = self.prefix
-        self._indexes: list[Tree | None] = [None] * len(_KEY_BYTES)
-        self._changed = [False] * len(_KEY_BYTES)
+        self._indexes: list[Tree | None] = [None] * (TIMERS + 1)
+        self._changed = [False] * (TIMERS + 1)
+        self._gate: Gate | None = None
         # The priorities, as the first two bytes of their keys, that ``_restore_heads`` must add to ``DELAY_HEADS``.
         self._removed_heads: dict[bytes, None] = {}
         self._has_new_ready = False
@@ -292,13 +305,30 @@ class QueueState:
 
     # ------------------------------------------------------------------ reading
 
+    @property
+    def has_limits(self) -> bool:
+        """Whether the queue has the indexes ``BLOCKED`` and ``TIMERS``."""
+        return len(self.record.roots) > BLOCKED
+
+    @property
+    def gate(self) -> Gate:
+        """The queue's limits. Call ``enable_limits`` before changing them."""
+        if self._gate is None:
+            self._gate = Gate(self._state, self.prefix, self.index, self._index_to_change)
+        return self._gate
+
+    def count(self, *job_states: int) -> int:
+        """Return the number of jobs in *job_states*."""
+        return sum([len(self.index(each)) for each in job_states if each < len(self.record.roots)])
+
     def index(self, job_state: int) -> Tree:
         """Return the index of the jobs in *job_state*, or the index ``DELAY_HEADS``, for reading."""
         tree = self._indexes[job_state]
         if tree is None:
             encoded = self.record.roots[job_state]
             root = Page(_decode_page(encoded) if encoded else [[], [], [], []])
-            tree = self._indexes[job_state] = Tree(self._pages, self.meter, root, root.count() * _KEY_BYTES[job_state])
+            size = root.count() * _KEY_BYTES[job_state] if job_state < BLOCKED else None
+            tree = self._indexes[job_state] = Tree(self._pages, self.meter, root, size)
         return tree
 
     def first_key(self, job_state: int) -> bytes | None:
@@ -309,10 +339,16 @@ class QueueState:
         return keys[0] if keys else None
 
     def next_due(self) -> int | None:
-        """Return when the next delay or lease ends, or None if there is none."""
+        """Return when the next delay, lease or timer of a limit ends, or None if there is none."""
         self._restore_heads()
         keys = [key for key in (self.first_key(DELAY_HEADS), self.first_key(LEASED)) if key is not None]
-        return index_time(min(keys)) if keys else None
+        due, timer = index_time(min(keys)) if keys else None, self.next_timer()
+        return due if timer is None else min(timer, due or timer)
+
+    def next_timer(self) -> int | None:
+        """Return when the next limit is due, or None if none is."""
+        key = self.first_key(TIMERS) if self.has_limits else None
+        return None if key is None else index_time(key)
 
     def due_delays(self, now: int) -> Iterator[range]:
         """Yield the positions, in the index of delayed jobs, of each priority's due jobs. The highest comes first."""
@@ -358,33 +394,81 @@ class QueueState:
         self.attach(job, job.state)
 
     def attach(self, job: JobRecord, job_state: int) -> None:
-        """Store the detached *job* in *job_state*."""
+        """Store the detached *job* in *job_state*. For a job with a holder, the gate decides whether it is ready."""
+        if job.holder and job_state != LEASED:
+            holder = self.gate.holder(job.holder)
+            holder.job, holder.priority = job.id, job.priority
+            if job_state in (READY, BLOCKED):
+                job_state = READY if self.gate.arrive(holder, job.at) else BLOCKED
+                job.position = holder.position or 0
+            else:
+                self.gate.free(holder, RATE)
+        self._store(job, job_state)
+
+    def _store(self, job: JobRecord, job_state: int) -> None:
         job.state = job_state
         if job_state != LEASED:
             job.fence = job.until = 0
-        key = index_key(job)
-        self._index_to_change(job_state, key).put(key)
-        fields = job if job.expired else msgspec.structs.astuple(job)[:-1]
+        if job_state != BLOCKED:
+            key = index_key(job)
+            self._index_to_change(job_state, key).put(key)
+        fields = job if job.holder else msgspec.structs.astuple(job)[: -2 if job.expired else -3]
         self._state.put(self.prefix + b"j" + _ID.pack(job.id), _encode(fields))
         if job_state == READY:
             self._has_new_ready = True
-        elif job_state != DEAD:
+        elif job_state < DEAD:
             due, record = job.until if job_state == LEASED else job.at, self.record
             if not record.swept_at or due < record.swept_at:
-                record.swept_at = due
+                record.swept_at = max(due, 1)
 
     def detach(self, job: JobRecord) -> JobRecord:
         """Remove *job* from the index of its state, and return it."""
-        key = index_key(job)
-        self._index_to_change(job.state, key).remove(key)
+        if job.state == BLOCKED:
+            self.gate.leave_line(self.gate.holder(job.holder))
+        else:
+            key = index_key(job)
+            self._index_to_change(job.state, key).remove(key)
         return job
 
     def delete(self, job: JobRecord) -> None:
-        """Delete the records of the detached *job*."""
+        """Delete the records of the detached *job*, and its holder unless that has started."""
+        if job.holder:
+            holder = self.gate.holder(job.holder)
+            holder.job = 0
+            if holder.has_started:
+                self.gate.free(holder, RATE)
+            else:
+                self.gate.release(holder)
         self._state.delete(self.prefix + b"j" + _ID.pack(job.id))
         if job.value is None:
             self._state.delete(self.prefix + b"v" + _ID.pack(job.id))
         self._release_key(job)
+
+    def enable_limits(self) -> None:
+        """Add the indexes that limits need, unless the queue has them."""
+        if not self.has_limits:
+            self.record.roots += [b"", b""]
+            self._changed[BLOCKED] = True
+
+    def remove_job_of(self, holder: Holder, *, keeps_job: bool) -> None:
+        """Leave *holder* without a job. See ``Release`` for what happens to that job."""
+        if holder.job and (job := self.get(holder.job)) is not None:
+            self.detach(job)
+            job.holder, holder.job = "", 0
+            if keeps_job or job.state in (LEASED, DEAD):
+                self._store(job, READY if job.state == BLOCKED else job.state)
+            else:
+                self.delete(job)
+
+    def end_limited_delays(self, now: int) -> bool:
+        """End a few due delays of jobs that have a holder, and return whether none is left."""
+        if not 0 < self.record.swept_at <= now:
+            return True
+        delayed, band = self.index(DELAYED), _LIMITED_BAND.to_bytes(2, "big")
+        start, stop = delayed.rank(band), delayed.rank(band + _time_bound(now))
+        for key in list(delayed.keys(start, min(stop, start + PUT_DUE_JOBS_MAX))):
+            self.attach(self.detach(self.get_indexed(key)), READY)
+        return stop - start <= PUT_DUE_JOBS_MAX
 
     def claim_key(self, job: JobRecord) -> None:
         """Let *job* hold its deduplication key, unless it has none or another job holds it."""
@@ -428,6 +512,10 @@ class QueueState:
         keys = chain.from_iterable(self.index(DELAYED).keys(due.start, due.stop) for due in self.due_delays(now))
         for key in list(islice(keys, limit)):
             self.attach(self.detach(self.get_indexed(key)), READY)
+        if (timer := self.next_timer()) is not None and timer <= now:
+            self.gate.fire_timers(now, limit)
+            self._advance_lines()
+            self.gate.save_timers(now)
         # A queue that still has due jobs waits behind the other due queues, so that its backlog does not delay them.
         due = self.next_due()
         self.record.swept_at = 0 if due is None else max(due, now)
@@ -435,6 +523,12 @@ class QueueState:
     def save(self, context: ApplyContext | None) -> None:
         """Write the changes, and wake the consumers if jobs became ready. A restore has no *context*."""
         record = self.record
+        if self._gate is not None:
+            self._advance_lines()
+            self._gate.save(0 if context is None else context.cluster_time)
+            self._gate = None  # It refers to this object.
+            if self._changed[TIMERS] and (timer := self.next_timer()) is not None:
+                record.swept_at = min(timer, record.swept_at or timer)
         if record.swept_at == self._scheduled_at and not any(self._changed) and context is not None:
             return
         self._restore_heads()
@@ -453,7 +547,7 @@ class QueueState:
 
     def purge(self) -> int:
         """Delete the queue with all its jobs, and return their number. ``Sweep`` commands reclaim the space."""
-        count = sum([len(self.index(job_state)) for job_state in (READY, DELAYED, LEASED, DEAD)])
+        count = self.count(READY, DELAYED, LEASED, DEAD, BLOCKED)
         self._state.delete(QUEUE_PREFIX + self.name)
         reschedule(self._state, self.name, self._scheduled_at, 0)
         discard_prefix(self._state, self.prefix)
@@ -465,7 +559,11 @@ class QueueState:
         self._is_swept = True
         self._changed[LEASED] = True  # The record must be written even if no job moves.
 
-    def _index_to_change(self, job_state: int, key: bytes) -> Tree:
+    def _advance_lines(self) -> None:
+        for id in self.gate.advance():
+            self._store(self.get_indexed(_ID.pack(id)), READY)
+
+    def _index_to_change(self, job_state: int, key: bytes = b"") -> Tree:
         """Return the index of *job_state*, to which the caller is about to add *key*, or from which it removes it."""
         self._changed[job_state] = True
         if job_state == DELAYED and (priority := key[:2]) not in self._removed_heads:
@@ -501,7 +599,7 @@ def get_queue(state: StateWriter, name: bytes) -> QueueState | None:
 
 def has_jobs(record: bytes) -> bool:
     """Return whether the queue with the encoded *record* has a job in any state."""
-    return any(_decode_queue(record).roots)
+    return any(_decode_queue(record).roots[:TIMERS])
 
 
 def read_queue(reader: StateReader, name: bytes) -> QueueState | None:

@@ -20,7 +20,9 @@ from huton.kv.commands import Command, TransactionCommand, decode_command, frees
 from huton.kv.conditions import LeaseHeld
 from huton.kv.limits import LIMITS
 from huton.kv.pushes import find_pushes, is_follow_up
-from huton.kv.queues.commands import PutJobs
+from huton.kv.queues.commands import ChangeLimits, PutJobs
+from huton.kv.queues.gate import BLOCKED
+from huton.kv.queues.limit_changes import Put
 from huton.kv.queues.state import DELAYED, LEASED, READY, read_queue
 from huton.kv.redis.calls import Call
 from huton.kv.scripts.operation import ScriptCall
@@ -50,7 +52,7 @@ TRIAL_BYTES: Final = 64 << 20
 COPY_BYTES: Final = LIMITS.written_bytes
 """The most that one write can add. With less space, the node measures each push if the store is half full."""
 
-CHECKED_TAGS: Final = tuple([kind.__struct_config__.tag for kind in (PutJobs, TransactionCommand)])
+CHECKED_TAGS: Final = tuple([kind.__struct_config__.tag for kind in (PutJobs, ChangeLimits, TransactionCommand)])
 """The second byte of the encoded commands that can add jobs to a work queue."""
 
 PUSH_TAGS: Final = tuple([kind.__struct_config__.tag for kind in (Call, ScriptCall, TransactionCommand)])
@@ -200,9 +202,9 @@ def _check_fits(command: bytes, free_bytes: int) -> None:
 
 
 def _check_puts(replica: Replica, command: bytes, space: FreeSpace, unsaved: int) -> None:
-    puts = [part for part in _new_work(command) if isinstance(part, PutJobs)]
+    puts = [part for part in _new_work(command) if isinstance(part, PutJobs | ChangeLimits) and _count_new(part)]
     backlogs = [(put, _count_unfinished(replica, put.name)) for put in puts]
-    added = sum([len(put.values) for put, _ in backlogs])
+    added = sum([_count_new(put) for put, _ in backlogs])
     unsaved += JOB_OVERHEAD_BYTES * added
     for put, backlog in backlogs:
         # An empty queue needs less, so that one queue's backlog does not block all others.
@@ -212,6 +214,13 @@ def _check_puts(replica: Replica, command: bytes, space: FreeSpace, unsaved: int
                 f"the disk or quota has no room for more jobs in the queue {quote_bytes(put.name)}, which has "
                 f"{backlog:,} unfinished; nothing was written: run workers, or free some space"
             )
+
+
+def _count_new(command: PutJobs | ChangeLimits) -> int:
+    """Return how many jobs *command* adds to the backlog. A put with a position only moves one."""
+    if isinstance(command, PutJobs):
+        return len(command.values)
+    return sum([isinstance(change, Put) and change.position is None for change in command.changes])
 
 
 def _new_work(data: bytes) -> tuple[Command, ...]:
@@ -225,4 +234,4 @@ def _new_work(data: bytes) -> tuple[Command, ...]:
 
 def _count_unfinished(replica: Replica, name: bytes) -> int:
     queue = read_queue(replica.state, name)
-    return 0 if queue is None else sum([len(queue.index(state)) for state in (READY, DELAYED, LEASED)])
+    return 0 if queue is None else queue.count(READY, DELAYED, LEASED, BLOCKED)

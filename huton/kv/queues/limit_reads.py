@@ -1,0 +1,86 @@
+"""The reads of the limits of work queues. ``huton.kv.queues.gate`` explains the terms."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from huton.kv.keyspace import prefix_end
+from huton.kv.queues.gate import BLOCKED, ID_BYTES, POOL_BYTES, RATE, Gate, Holder, key_digest, limit_id
+from huton.kv.queues.limit_changes import Rules
+from huton.kv.queues.state import read_queue
+from huton.statemachine import StateReader
+
+__all__ = ["HolderInfo", "HoldersPage", "LimitInfo", "get_holders", "list_holders", "list_limits"]
+
+LIMITS_MAX: Final = 1_000
+
+
+class LimitInfo(msgspec.Struct, frozen=True, array_like=True):
+    """A limit, with the number of its *blocked* jobs. See ``Limit`` for the rest."""
+
+    name: str
+    rules: Rules
+    is_declared: bool
+    is_closed: bool
+    blocked: int
+
+
+class HolderInfo(msgspec.Struct, frozen=True, array_like=True):
+    """A holder. *waits_for* is "slot" or "rate" if its job is blocked, and otherwise "". See ``Holder``."""
+
+    name: str
+    limit: str
+    key: str
+    position: int | None
+    has_started: bool
+    waits_for: str
+
+
+HoldersPage = tuple[list[HolderInfo], bytes]
+"""Holders, and the *after* of the next page, or b"" if this is the last one."""
+
+
+def list_limits(reader: StateReader, name: bytes) -> list[LimitInfo]:
+    """Return up to ``LIMITS_MAX`` limits of the queue *name*, in the order of their names."""
+    if (queue := read_queue(reader, name)) is None:
+        return []
+    found = []
+    for limit in islice(queue.gate.limits.stored(), LIMITS_MAX):
+        lines, id = queue.index(BLOCKED), limit_id(limit.name)
+        blocked = lines.rank(id + b"\xff") - lines.rank(id)
+        found.append(LimitInfo(limit.name, limit.rules, limit.is_declared, bool(limit.closed_until), blocked))
+    return sorted(found, key=lambda limit: limit.name)
+
+
+def get_holders(reader: StateReader, name: bytes, holders: Sequence[str]) -> list[HolderInfo | None]:
+    """Return each of the *holders* in the queue *name*, or None for one that does not exist."""
+    if (queue := read_queue(reader, name)) is None:
+        return [None] * len(holders)
+    found = [queue.gate.holders[each.encode()] for each in holders]
+    return [None if holder is None else _describe(queue.gate, holder) for holder in found]
+
+
+def list_holders(
+    reader: StateReader, name: bytes, after: bytes, count: int, *, limit: str | None = None, key: str | None = None
+) -> HoldersPage:
+    """Return up to *count* holders with a slot, the started ones first. *key* applies only together with *limit*."""
+    if (queue := read_queue(reader, name)) is None:
+        return [], b""
+    base = queue.prefix + b"a"
+    selection = b"" if limit is None else limit_id(limit) + (b"" if key is None else key_digest(key))
+    found: list[bytes] = []
+    for prefix in (base + b"\0" + selection, base + b"\1" + selection):
+        if (start := max(prefix, base + after + b"\0")) < (stop := prefix_end(prefix)):
+            found += [each[len(base) :] for each, _ in islice(reader.scan(start, stop), count + 1 - len(found))]
+    holders = [_describe(queue.gate, queue.gate.holder(each[POOL_BYTES:].decode())) for each in found[:count]]
+    return holders, found[count - 1] if len(found) > count else b""
+
+
+def _describe(gate: Gate, holder: Holder) -> HolderInfo:
+    waits_for = "" if not holder.line else "rate" if holder.line[ID_BYTES] == RATE else "slot"
+    limit = gate.limit(holder.limit).name
+    return HolderInfo(holder.name, limit, holder.key, holder.position, holder.has_started, waits_for)
