@@ -43,6 +43,8 @@ from huton.kv.limits import COMMAND_BYTES_MAX
 from huton.kv.preview import Preview, try_operations
 from huton.kv.queues import reads as queues
 from huton.kv.queues.fields import BATCH_JOBS_MAX, BatchSize, QueueName, ScheduleName
+from huton.kv.queues.limit_changes import HolderName
+from huton.kv.queues.limit_reads import HolderInfo, HoldersPage, LimitInfo, get_holders, list_holders, list_limits
 from huton.kv.queues.reads import JobInfo, JobsPage, QueueCounts, QueuesPage
 from huton.kv.redis.calls import Call, CallWords, evaluate_call
 from huton.kv.redis.replies import decode_reply, encode_reply
@@ -62,7 +64,9 @@ __all__ = [
     "DeadJobsQuery",
     "EntriesQuery",
     "EntryQuery",
+    "HoldersQuery",
     "JobQuery",
+    "LimitsQuery",
     "MarkQuery",
     "Page",
     "PageQuery",
@@ -74,6 +78,7 @@ __all__ = [
     "ReadPoint",
     "ReadyAtQuery",
     "ScanQuery",
+    "SlotHoldersQuery",
     "TransactionQuery",
     "TtlQuery",
     "TurnsQuery",
@@ -597,6 +602,42 @@ class MarkQuery(Query[int | None], frozen=True, tag=30):
 
     def evaluate(self, context: ReadContext) -> int | None:
         return queues.get_mark(context.state, self.name, self.schedule)
+
+
+class LimitsQuery(Query[tuple[list[LimitInfo], int]], frozen=True, tag=35):
+    """Query the limits of the queue *name*, and the cluster time."""
+
+    since: ClassVar[int] = 3
+
+    name: QueueName
+
+    def evaluate(self, context: ReadContext) -> tuple[list[LimitInfo], int]:
+        return list_limits(context.state, self.name), context.now
+
+
+class HoldersQuery(Query[list[HolderInfo | None]], frozen=True, tag=36):
+    """Query *holders* of the limits of the queue *name*."""
+
+    since: ClassVar[int] = 3
+
+    name: QueueName
+    holders: Annotated[tuple[HolderName, ...], msgspec.Meta(max_length=BATCH_JOBS_MAX)]
+
+    def evaluate(self, context: ReadContext) -> list[HolderInfo | None]:
+        return get_holders(context.state, self.name, self.holders)
+
+
+class SlotHoldersQuery(Query[HoldersPage], frozen=True, tag=37):
+    """Query a page of the holders that have a slot in the queue *name*."""
+
+    since: ClassVar[int] = 3
+
+    name: QueueName
+    after: Annotated[bytes, msgspec.Meta(max_length=100)] = b""
+    count: BatchSize = BATCH_JOBS_MAX
+
+    def evaluate(self, context: ReadContext) -> HoldersPage:
+        return list_holders(context.state, self.name, self.after, self.count)
 
 
 # ---------------------------------------------------------------------- remote clients
