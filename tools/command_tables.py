@@ -11,6 +11,7 @@ from msgspec import inspect
 
 from huton.kv.commands import COMMAND_SINCE
 from huton.kv.declarations import LogCommand
+from huton.kv.queues.limit_changes import LimitChange
 from huton.kv.transactions import TransactionPart
 from huton.server.redis.command_table import COMMANDS
 from huton.server.redis.commands.unsupported import UNSUPPORTED_COMMANDS
@@ -84,6 +85,8 @@ def describe(kind: inspect.Type) -> str:  # noqa: PLR0911  # one case for each k
             return f"array of {describe(item_type)}"
         case inspect.TupleType(item_types):
             return f"[{', '.join(map(describe, item_types))}]"
+        case inspect.UnionType([inspect.StructType(cls), *_]) if issubclass(cls, LimitChange):
+            return "[changes](#limits-of-queues)"
         case inspect.UnionType([inspect.StructType(cls), *_]):
             return "commands" if issubclass(cls, LogCommand) else "conditions"
         case inspect.StructType(fields=fields):

@@ -1,0 +1,151 @@
+"""Random commands on a queue with limits, and the promises that each one must keep."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, TypeVar
+
+from huton.kv.queues.audit import audit_queues
+from huton.kv.queues.commands import (
+    ChangeLimits,
+    DeleteJobs,
+    PurgeQueue,
+    QueueCommand,
+    ReviveDeadJobs,
+    SettleJobs,
+    Settlement,
+    TakeJobs,
+)
+from huton.kv.queues.gate import ID_BYTES, KEY, Holder
+from huton.kv.queues.limit_changes import Declare, Hold, JobSettings, LimitChange, Put, Release, Rules, Start
+from huton.kv.queues.state import DELAYED, LEASED, JobRecord, read_queue
+from huton.sim.options import MS
+from huton.statemachine import StateReader
+
+__all__ = ["LIMITED_QUEUE", "LimitPromises", "random_limit_command"]
+
+T = TypeVar("T")
+
+LIMITED_QUEUE: Final = b"limited"
+HOLDERS: Final = 12
+
+
+def random_limit_command(state: StateReader, draw: Callable[[int], int]) -> QueueCommand:
+    """Return a command that is likely to have an effect on *state*. *draw* returns a number below its argument."""
+
+    def pick(*options: T) -> T:
+        return options[draw(len(options))]
+
+    def change() -> LimitChange:
+        holder, limit, key = f"h{draw(HOLDERS)}", pick("a", "a", "a", "a", "b"), pick("x", "x", "y")
+        rules, kind = Rules(pick(0, 1, 2), pick(0, 1, 3), pick(0, 0, 1, 2, 20), 600 * MS, not draw(2)), draw(24)
+        if kind < 2:
+            return Declare(limit, pick(rules, rules, None), pick(0, 0, 0, 200 * MS))
+        if kind < 10:
+            return Hold(holder, limit, key, rules) if kind == 2 else Release(pick(holder, *started), not draw(5))
+        settings = JobSettings(400 * MS, pick(1, 3), 0, 50 * MS)
+        return Put(holder, limit, key, rules, b"%d" % draw(10_000), settings, pick(0, 0, 1, 80 * MS), pick(0, 0, 5))
+
+    started = [holder.name for holder in _holders(state).values() if holder.has_started]
+    leased, choice = _jobs(state, LEASED), draw(200)
+    if leased and choice < 90:
+        job = pick(*leased)
+        if job.holder and choice < 60:
+            return ChangeLimits(LIMITED_QUEUE, (Start(job.holder, job.id),))
+        action: Any = pick("ack", "retry", "retry", "release", "fail")
+        settle = SettleJobs(LIMITED_QUEUE, (Settlement(job.id, job.fence, action),))
+        return settle if draw(6) else DeleteJobs(LIMITED_QUEUE, (job.id + draw(3),))
+    if choice >= 194:
+        return PurgeQueue(LIMITED_QUEUE) if choice == 199 else ReviveDeadJobs(LIMITED_QUEUE)
+    if choice % 3 == 0:
+        return TakeJobs(LIMITED_QUEUE, 4)
+    return ChangeLimits(LIMITED_QUEUE, tuple([change() for _ in range(pick(1, 3, 6))]))
+
+
+class LimitPromises:
+    """Follows the commands on ``LIMITED_QUEUE`` from *state* on. It counts slots and starts itself."""
+
+    def __init__(self, state: StateReader) -> None:
+        queue = read_queue(state, LIMITED_QUEUE)
+        self._holders = _holders(state)
+        self._rules = {} if queue is None else {limit.name: limit.rules for limit in queue.gate.limits.stored()}
+        self._places: dict[str, tuple[str, str]] = (
+            {}
+            if queue is None
+            else {name: (queue.gate.limit(holder.limit).name, holder.key) for name, holder in self._holders.items()}
+        )
+        self._started = {name: None for name, holder in self._holders.items() if holder.has_started}
+        self._closed_until: dict[str, int] = {}
+        self._starts: dict[str, list[tuple[int, str]]] = {}
+
+    def follow(self, command: object, state: StateReader, now: int) -> list[str]:
+        """Return the promises that *command* has broken. It has succeeded at the time *now*, and has left *state*."""
+        if isinstance(command, PurgeQueue):
+            self._rules, self._started, self._closed_until, self._starts = {}, {}, {}, {}
+        changes = command.changes if isinstance(command, ChangeLimits) else ()
+        problems = [*audit_queues(state), *[problem for change in changes for problem in self._apply(change, now)]]
+        before, self._holders = self._holders, _holders(state)
+        if sorted(self._started) != [name for name, holder in self._holders.items() if holder.has_started]:
+            problems.append(f"expected the started holders {sorted(self._started)}, got {self._holders}")
+        return [*problems, *self._check_order(before, changes, state)]
+
+    def _apply(self, change: LimitChange, now: int) -> Iterator[str]:
+        if isinstance(change, Declare):
+            if change.rules is not None and change.rules != self._rules.get(change.limit):
+                self._rules[change.limit], self._starts[change.limit] = change.rules, []
+            if change.limit in self._rules:
+                self._closed_until[change.limit] = now + change.closed_for
+        elif isinstance(change, Release):
+            self._started.pop(change.holder, None)
+        elif isinstance(change, Start):
+            yield from self._check_start(change.holder, now)
+        else:
+            self._rules.setdefault(change.limit, change.rules)
+            self._places[change.holder] = change.limit, change.key
+        if isinstance(change, Start | Hold):
+            self._started[change.holder] = None
+
+    def _check_start(self, holder: str, now: int) -> Iterator[str]:
+        limit, key = self._places[holder]
+        rules, starts = self._rules[limit], self._starts.setdefault(limit, [])
+        keys = [self._places[each][1] for each in self._started if self._places[each][0] == limit]
+        is_full = 0 < rules.total <= len(keys) or 0 < rules.per_key <= keys.count(key)
+        if holder not in self._started and (is_full or now < self._closed_until.get(limit, 0)):
+            yield f"{holder} starts although its limit is closed or full: {rules}, with the keys {keys}"
+        recent = [at for at, other in starts if at > now - rules.period and (other == key or not rules.is_rate_per_key)]
+        if 0 < rules.starts <= len(recent):
+            yield f"{holder} exceeds the rate of {rules}, after starts at {recent}"
+        starts.append((now, key))
+
+    def _check_order(
+        self, before: dict[str, Holder], changes: Sequence[LimitChange], state: StateReader
+    ) -> Iterator[str]:
+        changed = [change.holder for change in changes if not isinstance(change, Declare)]
+        released = [change.holder for change in changes if isinstance(change, Release)]
+        waiting = [each for name, each in self._holders.items() if each.line and each == before.get(name)]
+        delayed = [job.at for job in _jobs(state, DELAYED) if job.holder and self._holders[job.holder].position is None]
+        for name, holder in self._holders.items():
+            old = before.get(name)
+            if old is not None and old.position is not None:
+                if holder.position != old.position and name not in released:
+                    yield f"{name} has lost its position"
+            elif holder.position is not None and holder.position > min(delayed, default=holder.position) + MS:
+                yield f"{name} has a position ahead of an overdue job"
+            for other in () if name in changed and (holder.has_started or changed.count(name) > 1) else waiting:
+                has_gained = other.line in holder.slots and (old is None or other.line not in old.slots)
+                if has_gained and _rank(other, other.line) < _rank(holder, other.line):
+                    yield f"{holder} has overtaken {other}"
+
+
+def _rank(holder: Holder, pool: bytes) -> tuple[int, int]:
+    return 0 if pool[ID_BYTES] == KEY else -holder.priority, holder.position or 0
+
+
+def _holders(state: StateReader) -> dict[str, Holder]:
+    queue = read_queue(state, LIMITED_QUEUE)
+    return {} if queue is None else {holder.name: holder for holder in queue.gate.holders.stored()}
+
+
+def _jobs(state: StateReader, job_state: int) -> list[JobRecord]:
+    queue = read_queue(state, LIMITED_QUEUE)
+    return [] if queue is None else list(map(queue.get_indexed, queue.index(job_state).keys()))

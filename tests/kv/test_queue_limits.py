@@ -1,0 +1,141 @@
+"""The limits of work queues: their promises under random commands, their backups, and their cost."""
+
+from __future__ import annotations
+
+import random
+from contextlib import suppress
+from unittest import mock
+
+import pytest
+
+from huton.errors import CommandFailed
+from huton.kv.commands import Sweep, encode_command, frees_space
+from huton.kv.queries import HoldersQuery, LimitsQuery, QueueCountsQuery, SlotHoldersQuery
+from huton.kv.queues import gate
+from huton.kv.queues import state as queue_state
+from huton.kv.queues.audit import audit_queues
+from huton.kv.queues.commands import ChangeLimits, DeleteJobs, TakeJobs
+from huton.kv.queues.limit_changes import Declare, Put, Release, Rules, Start
+from huton.kv.queues.repair import repair_queues
+from huton.kv.trees import tree
+from huton.sim.workloads.queues.limits import LIMITED_QUEUE as Q
+from huton.sim.workloads.queues.limits import LimitPromises, random_limit_command
+from tests.kv.call_harness import CallHarness
+from tests.kv.test_queues import SECOND, ask, restored
+
+
+def change(harness, *changes):
+    return harness.apply(ChangeLimits(Q, changes))
+
+
+def put(name, rules, key="", **fields):
+    return Put(name, "api", key, rules, name.encode(), **fields)
+
+
+def start_all(harness):
+    """Start the ready jobs, and return the names of their holders."""
+    starts = [Start(job.value.decode(), job.id) for job in harness.apply(TakeJobs(Q, 100)).jobs]
+    change(harness, *starts)
+    return "".join(start.holder for start in starts)
+
+
+def pass_time(harness, duration):
+    harness.state.cluster_time += duration
+    harness.sweep()
+
+
+def play(seed, steps):
+    harness, rng = CallHarness(), random.Random(seed)
+    promises = LimitPromises(harness.state)
+    with (
+        mock.patch.object(gate, "ADVANCE_STEPS_MAX", rng.choice([1, 2, 256])),
+        mock.patch.object(queue_state, "PUT_DUE_JOBS_MAX", rng.choice([1, 16])),
+        mock.patch.object(tree, "PAGE_ENTRIES_MAX", 4),
+    ):
+        for _ in range(steps):
+            harness.state.cluster_time += rng.choice([1, SECOND // 100, SECOND // 10])
+            command = random_limit_command(harness.state, rng.randrange) if rng.randrange(6) else Sweep()
+            with suppress(CommandFailed):
+                harness.apply(command)
+                assert promises.follow(command, harness.state, harness.state.cluster_time) == [], (seed, command)
+    return harness, rng
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(12))
+def test_random_commands_keep_the_promises_and_survive_a_restore_and_a_repair(seed):
+    harness, rng = play(seed, 200)
+    copy = restored(harness)
+    assert audit_queues(copy.state) == []
+    pass_time(copy, 1)
+    assert audit_queues(copy.state) == []
+
+    damaged = harness.state.begin()
+    for key, _ in list(damaged.scan(b"j\0", b"k")):
+        if not rng.randrange(8):
+            damaged.delete(key)
+    repair_queues(damaged)
+    damaged.commit()
+    assert audit_queues(harness.state) == []
+
+
+def test_a_restore_keeps_slots_positions_and_cool_downs():
+    harness, rules = CallHarness(), Rules(total=2, starts=1, period=9 * SECOND)
+    change(harness, put("a", rules), put("c", rules, delay=1), put("b", rules))
+    assert start_all(harness) == "a"
+    harness.apply(DeleteJobs(Q, (1,)))
+    pass_time(harness, SECOND)
+
+    harness, started = restored(harness), []
+    for seconds in (7, 2, 10):
+        pass_time(harness, seconds * SECOND)
+        started.append(start_all(harness))
+
+    assert started == ["", "b", ""]
+
+
+def test_a_closed_limit_opens_by_itself_in_the_order_of_positions():
+    harness, rules = CallHarness(), Rules(per_key=1, total=2)
+    change(harness, Declare("api", rules, SECOND), *[put(name, rules, name, position=ord(name)) for name in "dcbeaf"])
+    assert start_all(harness) == ""
+
+    pass_time(harness, SECOND)
+
+    assert start_all(harness) == "ab"
+
+
+def test_readers_see_blocked_jobs_and_the_holders_of_slots():
+    harness = CallHarness()
+    change(harness, *[put(name, Rules(per_key=2)) for name in "abc"])
+
+    counts, (first, after) = ask(harness, QueueCountsQuery(Q)), ask(harness, SlotHoldersQuery(Q, count=1))
+    second, end = ask(harness, SlotHoldersQuery(Q, after))
+
+    assert (counts.ready, counts.delayed, counts.blocked, ask(harness, LimitsQuery(Q))[0][0].blocked) == (2, 1, 1, 1)
+    assert ([each.name for each in first + second], end) == (["a", "b"], b"")
+    assert [each and each.waits_for for each in ask(harness, HoldersQuery(Q, ("a", "c", "d")))] == ["", "slot", None]
+
+
+def test_limits_need_data_version_11_and_only_drain_on_a_full_disk():
+    changes = [put("a", Rules()), Start("a", 1), Release("a")]
+
+    assert [frees_space(encode_command(ChangeLimits(Q, (each,)))) for each in changes] == [False, True, True]
+    with pytest.raises(CommandFailed):
+        change(CallHarness(10), changes[0])
+
+
+@pytest.mark.parametrize(
+    "count", [pytest.param(5_000, marks=pytest.mark.slow), pytest.param(100_000, marks=pytest.mark.long)]
+)
+@pytest.mark.parametrize("has_distinct_keys", [False, True])
+def test_blocked_jobs_do_not_delay_another_key(count, has_distinct_keys):
+    harness, rules = CallHarness(), Rules(per_key=1, total=2)
+    for first in range(0, count, 1_000):
+        change(harness, *[put(str(n), rules, str(n * has_distinct_keys)) for n in range(first, first + 1_000)])
+    start_all(harness)
+
+    with mock.patch.object(tree.Tree, "_search", autospec=True, side_effect=tree.Tree._search) as search:
+        change(harness, put("x", rules, "other", priority=1), Release("1"))
+        assert start_all(harness) == "x"
+
+    assert search.call_count < 15
