@@ -26,6 +26,7 @@ from huton.bench.django_cache import format_django_cache, measure_django_cache
 from huton.bench.embedded import format_embedded, measure_embedded
 from huton.bench.growth import measure_growth
 from huton.bench.queues import IDLE_WORKERS, format_queues, measure_backlog, measure_idle_workers, measure_queues
+from huton.bench.reads import format_reads, measure_reads
 from huton.bench.report import REGRESSION_PERCENT, format_cases, format_regressions, plot_cases, plot_timeline
 from huton.bench.rpc import measure_rpc_clients
 from huton.bench.set_many import measure_set_many
@@ -180,6 +181,22 @@ def django_(rounds: int, seconds: float, directory: Path | None, json_file: Path
     with _work_directory(directory) as work_dir:
         cases = measure_django_cache(work_dir, rounds, seconds)
     click.echo("\n".join(format_django_cache(cases)))
+    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
+
+
+@main.command("reads", epilog="\b\nExample:\n  python -m huton.bench reads --rounds 15")
+@rounds_option(default=9)
+@seconds_option(default=0.1)
+@directory_option
+@json_option
+def reads_(rounds: int, seconds: float, directory: Path | None, json_file: Path | None) -> None:
+    """Compare small reads and cache hits with diskcache, SQLite and Redis.
+
+    Requires redis-server, and the packages from `pip install --group bench`.
+    """
+    with _work_directory(directory) as work_dir:
+        cases = measure_reads(work_dir, rounds, seconds)
+    click.echo("\n".join(format_reads(cases)))
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
 
 
