@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, ParamSpec, Protocol, TypeVar, cast
 
 from huton.api.bucket import Bucket
 from huton.api.bucket_view import BucketView
+from huton.api.collections.access import ViewAccess
 from huton.api.node import Node
 from huton.api.open import open_or_connect
 from huton.api.queues.transaction_queue import TransactionQueue
@@ -36,7 +37,7 @@ __all__ = ["Attachment", "NodeAttachment", "NodeLoop", "pin_to_process"]
 P = ParamSpec("P")
 T = TypeVar("T")
 
-BLOCKING_CLASSES: Final = (Bucket, BucketView, Node, Transaction, TransactionQueue, View)
+BLOCKING_CLASSES: Final = (Bucket, BucketView, Node, Transaction, TransactionQueue, View, ViewAccess)
 """The classes whose synchronous methods block for a round trip if the node is in another process.
 
 These methods then run in the calling thread, so that they do not block the trio event loop. So do those that only

@@ -57,6 +57,17 @@ def test_a_remote_transaction_needs_no_task_to_begin(tmp_path, monkeypatch):
         check_that_no_task_begins(client, monkeypatch)
 
 
+def test_remote_reads_of_collections_do_not_block_the_event_loop(tmp_path):
+    """The member runs in the same event loop as its client, so it could not reply."""
+    with (
+        huton.sync.open(tmp_path, shared=False, bind="127.0.0.1:0", request_timeout=DEADLINE_S) as node,
+        huton.sync.connect(node.address, request_timeout=DEADLINE_S) as client,
+    ):
+        node.bucket("b").as_dict("d").set("field", b"1")
+        with client.view() as view, client.transaction() as transaction:
+            assert [each.bucket("b").as_dict("d").get("field") for each in (view, transaction)] == [b"1", b"1"]
+
+
 def check_that_no_task_begins(node, monkeypatch):
     calls, begin = [], TransactionBuffer.begin
     monkeypatch.setattr(TransactionBuffer, "begin", lambda self: calls.append(None) or begin(self))

@@ -153,7 +153,10 @@ class ViewAccess:
         return attrs.evolve(self, run=run)
 
     def read(self, command: Command) -> Any:
-        return self.run(self.reader.query_local, self.target.query(command))
+        return self.run(self._query, command)
+
+    def _query(self, command: Command) -> Any:
+        return self.reader.query_local(self.target.query(command))
 
     def iterate(self, pager: Pager, decode: Callable[[Any], T]) -> Iterator[T]:
         return ElementIterator(self.read, pager, decode)
