@@ -1,0 +1,5 @@
+"""The ``real_time`` tests in this directory run with long default timeouts and leases."""
+
+from tests.support.long_timeouts import pytest_runtest_setup, pytest_runtest_teardown
+
+__all__ = ["pytest_runtest_setup", "pytest_runtest_teardown"]
