@@ -21,9 +21,9 @@ from typing import Any, Final, NoReturn, TypeVar
 
 import trio
 
-from huton.bridge.observed_loop import ObservedLoop, Scheduled, observer
 from huton.runs.records import Step
 from huton.runs.store import Waits
+from huton.system.observed_loop import ObservedLoop, Scheduled, observer
 from huton.tasks.attempt import Attempt
 from huton.tasks.blocks import Block, Blocks, first_due
 from huton.tasks.endings import Ending

@@ -18,8 +18,8 @@ import attrs
 import trio
 
 import huton
-from huton.bridge.observed_loop import new_event_loop
 from huton.system.lifeline import end_with_parent
+from huton.system.observed_loop import new_event_loop
 from huton.system.signals import STOP_SIGNALS
 from huton.tasks.application import Application
 from huton.tasks.errors import TaskError

@@ -17,15 +17,12 @@ An entry can have a *cause*, which is a saved step. It is void once ``Run.retry`
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from huton.runs.records import State, Step, evolve, is_timeout, journal_name
+from huton.runs.records import State, Step, StepKind, evolve, is_timeout, journal_name
 from huton.runs.store import RunStore
-
-if TYPE_CHECKING:
-    from huton.tasks.history import History
 
 __all__ = ["INTERRUPTED", "Journal"]
 
@@ -38,7 +35,7 @@ PAGE_ENTRIES: Final = 50
 
 
 class Journal:
-    """The journal of the run *run_id* in one replay.
+    """The journal of the run *run_id* in one replay. *find* is ``History.find``.
 
     Attributes:
         latest: the last outcome or expiry that the workflow has seen.
@@ -46,17 +43,17 @@ class Journal:
         changes, saved_changes: how many changes this replay has made, and how many of them are committed.
     """
 
-    def __init__(self, run_id: str, history: History) -> None:
+    def __init__(self, run_id: str, find: Callable[[StepKind, str], tuple[object, Step] | None]) -> None:
         self.latest: Step | None = None
         self.changes = self.saved_changes = 0
         self.repeated: Final[set[str]] = set()
         self._id: Final = run_id
-        self._history: Final = history
+        self._find: Final = find
         self._pages: Final[list[dict[str, Any]]] = []
         self._changed_at: Final[dict[int, int]] = {}
         self._timers: Final[dict[str, float | None]] = {}
         for number in count():
-            if (found := history.find("sleep", journal_name(number))) is None:
+            if (found := find("sleep", journal_name(number))) is None:
                 break
             self._pages.append(found[1].value)
         self._numbers: Final = {key: number for number, page in enumerate(self._pages) for key in page}
@@ -66,7 +63,7 @@ class Journal:
         if (number := self._numbers.get(key)) is None:
             return None
         value, *cause = self._pages[number][key]
-        if cause and ((found := self._history.find(*cause[:2])) is None or found[1].at != cause[2]):
+        if cause and ((found := self._find(*cause[:2])) is None or found[1].at != cause[2]):
             return None
         return value
 

@@ -29,7 +29,7 @@ import trio
 
 import huton.aio
 import huton.sync
-from huton.bridge.observed_loop import new_event_loop
+from huton.system.observed_loop import new_event_loop
 
 __all__ = [
     "ASYNCIO",

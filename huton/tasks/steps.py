@@ -82,7 +82,7 @@ class BaseContext:
         self._children: Final[dict[str, str]] = {}
         self._repeats: Final = Counter[str]()  # The calls of ``result`` after the first, by child.
         self._enqueues: Final = Enqueues(history)
-        self._journal: Final = Journal(attempt.id, history)
+        self._journal: Final = Journal(attempt.id, history.find)
         self._blocks: Final = Blocks(attempt, history, self._journal, self._timers)
         self._block_names: Final[set[str]] = set()
         self._began: Final[dict[str, float]] = {}

@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator
 from typing import Any
 
 from huton.backend.simulation_hook import ErrorWatcher, simulated_process
-from huton.bridge.observed_loop import ObservedLoop
+from huton.system.observed_loop import ObservedLoop
 
 __all__ = ["WatchedFuture", "WatchedLoop", "watch_submission"]
 
