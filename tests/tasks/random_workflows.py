@@ -9,7 +9,8 @@ A workflow is a list of instructions, which ``Interpreter`` executes and ``expec
     refused      a step that always fails; the workflow catches that, and compensates
     transact     an increment inside huton
     enqueue      a call of ``Task.enqueue`` in the workflow's body
-    sleep, event, timeout
+    sleep, event
+    timeout      an event that never arrives, with its own timeout or within ``Context.timeout``
     child LIST   a child workflow
     doomed       a child that fails; the workflow catches that
     first        the first of a child and an event that never arrives
@@ -195,9 +196,13 @@ class Interpreter:
             await resolved(context.sleep(name, argument / 4))
         elif kind == "event":
             return await resolved(context.event(name, str))
+        elif kind == "timeout" and argument:
+            with suppress(TimeoutError), context.timeout(name, argument / 4):
+                await resolved(context.step(f"{name} ask", int))
+                return ["unexpected", await resolved(context.event(name))]
         elif kind == "timeout":
             with suppress(EventTimeout):
-                return ["unexpected", await resolved(context.event(name, timeout=argument / 4))]
+                return ["unexpected", await resolved(context.event(name, timeout=len(name) % 3 / 4))]
         elif kind == "child":
             return await resolved(
                 context.result(await resolved(context.start(name, self.flows[argument[0]], argument[1])))
