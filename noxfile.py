@@ -58,6 +58,7 @@ VERSION_SENSITIVE = """
     tests/api/test_slots.py tests/bridge/test_aio.py tests/bridge/test_processes.py tests/bridge/test_sync.py
     tests/bridge/test_interrupts.py tests/server/http/test_server.py tests/server/test_authentication.py
     tests/node/test_tls.py tests/storage/test_forks.py tests/storage/test_kill.py tests/storage/test_lmdb.py
+    tests/tasks/test_timeouts.py tests/tasks/test_deployments.py
     tests/wire/test_codec.py tests/base/test_keys.py
     tests/bridge/test_deferred_start.py::test_annotations_and_attributes_need_no_earlier_import
     tests/cli/commands/test_redis_copy.py::test_a_closed_idle_connection_is_reopened
@@ -447,6 +448,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         nightly=Form(lambda number: f"--seed {number} --images 1000", 15),
     ),
     "macos": Check(PYTEST, release=Form("tests/cluster/macos_check.py", 0.4)),
+    "random-deployments": Check("python -m tests.tasks.random_deployments", nightly=Form(seeds(300), 10)),
     "random-workflows": Check("python -m tests.tasks.random_workflows", nightly=Form(seeds(8), 10)),
     "trials": Check("python -m tests.trials", nightly=Form(str, 10), default="0"),
     "mistakes": Check("python -m tests.testing.mistakes", nightly=Form("", 40)),
