@@ -153,7 +153,7 @@ class _Handler:
         # The interrupted code may also be waking a loop. Until it continues, no worker thread can deliver its result.
         is_blocking = interrupts_loop or (bool(embedded) and _outlasts(partial(_wake_loops, embedded), WAKE_TIMEOUT_S))
         # A later handler, or one of asyncio, would get a repeated signal twice.
-        may_repeat = signal.getsignal(number) is self and (interrupts_loop or not callable(self.previous))
+        may_repeat = (interrupts_loop or not callable(self.previous)) and signal.getsignal(number) is self
         if is_blocking and may_repeat and _start_thread(self._back_up_and_repeat):
             return
         try:
