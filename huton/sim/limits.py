@@ -70,6 +70,8 @@ class LimitOptions:
     # Work queues
     take_bytes: int = _limit("TAKE_BYTES_MAX", "kv.queues.commands")
     take_due_jobs: int = _limit("TAKE_DUE_JOBS_MAX", "kv.queues.commands")
+    advance_steps: int = _limit("ADVANCE_STEPS_MAX", "kv.queues.gate")
+    put_due_jobs: int = _limit("PUT_DUE_JOBS_MAX", "kv.queues.state")
     inline_job_bytes: int = _limit("INLINE_VALUE_BYTES_MAX", "kv.queues.state")
     dead_page_bytes: int = _limit("PAGE_VALUE_BYTES", "kv.queues.reads")
     queues_page_work: int = _limit("PAGE_WORK", "kv.queues.reads")

@@ -15,7 +15,7 @@ from huton.sim.options import MS
 from huton.sim.workloads.datatypes.observer import read_value
 from huton.sim.workloads.datatypes.store import STATE
 from huton.sim.workloads.kv import BUCKET as KV_BUCKET
-from huton.sim.workloads.queues.stored import differences, stored_queues
+from huton.sim.workloads.queues.stored import differences, stored_queues, without_admissions
 from huton.sim.workloads.ttl import CLEAR_COMMAND, TTL_BUCKET
 from huton.storage.interface import ClusterInfo
 from huton.storage.memory import DurableContents, MemoryState
@@ -105,8 +105,9 @@ class DisasterRecovery(Check):
             receipts = [list(scan_receipts(MemoryState(each))) for each in (state, records)]
             if receipts[0] != receipts[1] and not tail:
                 raise self.violation(f"{member.name} had the receipts {receipts[0]}, but the new cluster {receipts[1]}")
-            queues = stored_queues(MemoryState(state)).restored(cluster_time)
-            for difference in () if any(tail) else differences(stored_queues(MemoryState(records)), queues):
+            queues = without_admissions(stored_queues(MemoryState(state)).restored(cluster_time))
+            found_queues = without_admissions(stored_queues(MemoryState(records)))
+            for difference in () if any(tail) else differences(found_queues, queues):
                 raise self.violation(f"in the cluster started from {member.name}'s data at index {index}, {difference}")
             for bucket_key in (*expected, *found):
                 had, has = expected.get(bucket_key), found.get(bucket_key)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from huton.backend.submit import submit
 from huton.errors import NotUpgraded, RequestError
-from huton.kv.queues.commands import Settlement, TakeJobs
+from huton.kv.queues.commands import ChangeLimits, Settlement, TakeJobs
 from huton.kv.results import Delivery, TakeResult
 from huton.sim.options import MS
 from huton.sim.workloads.locks import LockClient
@@ -62,6 +62,8 @@ class JobClient(LockClient):
         try:
             await user.inspect()
             await actions[numbers[1] % len(actions)]()
+            if user is direct and process.data_version >= ChangeLimits.since:
+                await direct.use_limits()
         except NotUpgraded:
             pass
         except RequestError as error:

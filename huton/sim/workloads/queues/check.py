@@ -19,6 +19,7 @@ from huton.kv.results import FailureResult, TakeResult, TransactionResult
 from huton.sim.base_check import Check, decode_outcome
 from huton.sim.reference_replay import ReferenceReplay
 from huton.sim.run_state import RunState
+from huton.sim.workloads.queues.limits import LIMITED_QUEUE, LimitPromises
 from huton.sim.workloads.queues.model import QueuesModel
 from huton.sim.workloads.queues.stored import differences, stored_queues
 from huton.statemachine import ApplyContext, StateReader
@@ -39,6 +40,7 @@ class JobsCheck(Check):
 
     The model loses no job, and puts each slot once. The check also requires that a job has at most one valid lease,
     that its effect is written once, and that every job is finished or dead at the end of the run.
+    For ``LIMITED_QUEUE``, it checks ``LimitPromises``, and the model only copies the state.
 
     Attributes:
         acknowledged: the fence with which each finished job was acknowledged, by the job's id.
@@ -52,6 +54,7 @@ class JobsCheck(Check):
         super().__init__(world, run_state)
         initial_state = MemoryState(run_state.initial_state)
         self._replay = ReferenceReplay(run_state.initial_state)
+        self._limits = LimitPromises(initial_state)
         self._last_revision = 0
         # The model after each revision that may have changed it. A node that has not joined yet is at revision 0.
         self._revisions, self._models = [0, 1], [QueuesModel(), stored_queues(initial_state)]
@@ -76,13 +79,20 @@ class JobsCheck(Check):
             return
         state, before = self._replay.newest_state(), self._models[-1]
         found, model = stored_queues(state), before.copy()
+        is_limited = getattr(decoded := decode_command(command), "name", None) == LIMITED_QUEUE
+        if is_limited or (command == ENCODED_SWEEP and LIMITED_QUEUE in model.queues):
+            for problem in self._limits.follow(decode_outcome(result) and decoded, state, context.cluster_time):
+                raise self.violation(f"after {decoded} at time {context.cluster_time}, {problem}")
+            _copy_limited_queue(model, found)
         if command == ENCODED_SWEEP:
             _follow_sweep(model, found, context.cluster_time, context.version)
             self._follow_deletions(model, found, context)
         else:
             self._results.setdefault(command, []).append(result)
             self.check_count(command)
-            model = self._execute(model, context, command, decode_outcome(result), state) or before
+            model = (
+                model if is_limited else self._execute(model, context, command, decode_outcome(result), state) or before
+            )
         self._revisions.append(context.revision)
         self._models.append(model)
         for name, queue in before.queues.items():
@@ -211,6 +221,8 @@ class JobsCheck(Check):
     def check_query(self, query: Query[Any], result: Any, revision: int, now: int) -> None:
         """Check the *result* of *query*, which read the state as of *revision* at the time *now*."""
         expected: Any = self.model_at(revision).evaluate(query, now)
+        if isinstance(query, QueuesQuery) and (limited := dict(result[0]).get(LIMITED_QUEUE)):
+            expected = [(name, limited if name == LIMITED_QUEUE else counts) for name, counts in expected]
         if isinstance(query, QueuesQuery | DeadJobsQuery):
             limits = self.world.options.limits
             may_end_early = limits.queues_page_work if isinstance(query, QueuesQuery) else limits.dead_page_bytes
@@ -230,9 +242,16 @@ class JobsCheck(Check):
     def pending_work(self) -> str:
         for name, queue in self._models[-1].queues.items():
             for job in queue.jobs.values():
-                if job.state != "dead":
+                if job.state != "dead" and name != LIMITED_QUEUE:
                     return f"job {job.id} of {name!r} is still {job.state}"
         return ""
+
+
+def _copy_limited_queue(model: QueuesModel, found: QueuesModel) -> None:
+    model.last_id = max(model.last_id, found.last_id)
+    model.queues.pop(LIMITED_QUEUE, None)
+    if LIMITED_QUEUE in found.queues:
+        model.queues[LIMITED_QUEUE] = found.queues[LIMITED_QUEUE]
 
 
 def _follow_sweep(model: QueuesModel, found: QueuesModel, now: int, version: int) -> None:

@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 from huton.backend.submit import submit, submit_transaction
 from huton.errors import CommandFailed
 from huton.kv import queries
-from huton.kv.commands import Increment, Set, TransactionCommand
+from huton.kv.commands import Increment, Set, TransactionCommand, encode_command
 from huton.kv.conditions import LeaseHeld
 from huton.kv.queues import commands
 from huton.kv.queues.commands import JobSettings, PutJobs, SettleJobs, Settlement, TakeJobs
@@ -19,6 +19,7 @@ from huton.kv.results import ChangeResult, DeleteResult, Delivery, JobsResult, P
 from huton.sim.options import MS
 from huton.sim.workloads.queues.backend import JobBackend, JobProcess
 from huton.sim.workloads.queues.check import EFFECTS_BUCKET
+from huton.sim.workloads.queues.limits import random_limit_command
 
 __all__ = ["FENCED_BUCKET", "QUEUE_NAMES", "CommandUser", "QueueUser", "wait_for_jobs"]
 
@@ -169,6 +170,12 @@ class CommandUser(QueueUser):
         otherwise = self._pick((), follow_up, (SettleJobs(name, (self._settlement(job),)),))
         with suppress(CommandFailed):
             await submit_transaction(self._process, TransactionCommand((held,), (*then, *follow_up), otherwise))
+
+    async def use_limits(self) -> None:
+        """Submit a few commands on the queue that has limits."""
+        for _ in range(self._pick(2, 4, 8)):
+            with suppress(CommandFailed):
+                await self._process.submit(encode_command(random_limit_command(self._process.state(), self._draw)))
 
     # ------------------------------------------------------------------ operators
 

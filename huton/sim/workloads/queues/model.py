@@ -67,7 +67,7 @@ class JobModel:
     settings: JobSettings
     created_at: int
     at: int
-    state: Literal["ready", "delayed", "leased", "dead"]
+    state: Literal["ready", "delayed", "leased", "dead", "blocked"]
     attempts: int = 0
     fence: int = 0
     until: int = 0

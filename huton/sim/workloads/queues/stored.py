@@ -10,11 +10,13 @@ import msgspec
 
 from huton.kv.keyspace import prefix_end
 from huton.kv.queues.commands import JobSettings
+from huton.kv.queues.gate import BLOCKED
 from huton.kv.queues.state import LAST_JOB_ID_KEY, MARK_PREFIX, QUEUE_PREFIX, STATE_NAMES, decode_job, read_queue
+from huton.sim.workloads.queues.limits import LIMITED_QUEUE
 from huton.sim.workloads.queues.model import ExpiryModel, JobModel, QueueModel, QueuesModel
 from huton.statemachine import StateReader
 
-__all__ = ["differences", "stored_queues"]
+__all__ = ["differences", "stored_queues", "without_admissions"]
 
 
 def stored_queues(state: StateReader) -> QueuesModel:
@@ -34,7 +36,7 @@ def _stored_queue(state: StateReader, name: bytes) -> QueueModel:
     jobs = {}
     for key, record in _records(state, queue.prefix + b"j"):
         job = decode_job(record)
-        job_state: Any = STATE_NAMES[job.state]  # Any: the model's type is a literal.
+        job_state: Any = "blocked" if job.state == BLOCKED else STATE_NAMES[job.state]  # Any: a literal in the model
         jobs[job.id] = JobModel(
             id=job.id,
             value=values.get(key, b"(missing)") if job.value is None else job.value,
@@ -52,6 +54,15 @@ def _stored_queue(state: StateReader, name: bytes) -> QueueModel:
         )
     owners = {key: int.from_bytes(id, "big") for key, id in _records(state, queue.prefix + b"k")}
     return QueueModel(jobs, owners, queue.record.added, queue.record.finished, queue.record.failed)
+
+
+def without_admissions(model: QueuesModel) -> QueuesModel:
+    """Mark the due jobs behind limits in the restored *model* as ready. A restore sends them through the gate again."""
+    jobs = model.queue(LIMITED_QUEUE).jobs
+    for job in list(jobs.values()):
+        if job.state == "blocked" or (job.state == "delayed" and job.at <= 0):
+            jobs[job.id] = attrs.evolve(job, state="ready")
+    return model
 
 
 def _records(state: StateReader, prefix: bytes) -> list[tuple[bytes, bytes]]:
