@@ -1,4 +1,6 @@
-"""``Slots``: which runs may use a limit, and which wait for it. Each change is part of one transaction.
+"""The *old line*: the limits of version 0.5, made of client transactions.
+
+It is in use until all members and workers know ``huton.runs.gates``, and can go with the support for data version 10.
 
     key                     value
     limit/LIMIT             JSON: the number of slots, of those in use and of waiting runs, the latest ticket, and the
@@ -53,6 +55,10 @@ class Slots:
             (1, 0, 0, 0, {}) if entry is None else json.loads(entry.value)
         )
         self.size, self._used, self._waiting, self._ticket, self.moves = fields
+
+    @property
+    def has_free(self) -> bool:
+        return self._used < self.size
 
     def take(self, run_id: str) -> bool:
         """Give the run a slot and return True, or else a place at the end of the line."""

@@ -18,6 +18,7 @@ from huton.tasks.errors import (
     WorkerLost,
 )
 from huton.tasks.hooks import FailedRun
+from huton.tasks.limits import Limit
 from huton.tasks.options import TaskOptions
 from huton.tasks.run import Run
 from huton.tasks.task import Task
@@ -31,6 +32,7 @@ __all__ = [
     "EventTimeout",
     "Fail",
     "FailedRun",
+    "Limit",
     "Progress",
     "ReplayMismatch",
     "Retry",

@@ -22,7 +22,8 @@ from huton.tasks.connection import Connection, Location
 from huton.tasks.context import AsyncContext, Context
 from huton.tasks.errors import TaskError, UnknownRun
 from huton.tasks.hooks import check_hook, failure_task
-from huton.tasks.options import QUEUE_BYTES_MAX, Options, Seconds, TaskOptions, check_integer, check_name
+from huton.tasks.limits import Limit
+from huton.tasks.options import QUEUE_BYTES_MAX, Options, Seconds, TaskOptions, check_integer, check_name, to_rate
 from huton.tasks.registered import RegisteredTasks
 from huton.tasks.run import Run
 from huton.tasks.runtimes import BLOCKING, Runtime, complete, current_runtime
@@ -37,6 +38,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 MESSAGE_CHARACTERS_MAX: Final = 1_000
 RUNS_MAX: Final = 10_000
+PAGE_RUNS: Final = 500
 
 # Any, throughout this module: the arguments and results of tasks, and the settings that huton checks.
 
@@ -101,6 +103,35 @@ class Tasks:
 
     # ------------------------------------------------------------------ declarations
 
+    def limit(
+        self,
+        name: str,
+        *,
+        per_key: int | None = None,
+        total: int | None = None,
+        rate: tuple[int, Seconds] | None = None,
+    ) -> Limit:
+        """Return a limit for several tasks of one queue. Pass it as their option *limit*; see ``TaskOptions``.
+
+        A run needs a slot of its key, then one of the total, and then the rate. The last two go by priority. A child
+        that needs the total or the key of an ancestor is refused. Until all members and workers run huton 0.6,
+        ``enqueue`` raises ``NotUpgraded``.
+
+        Args:
+            name: identifies the limit in stored runs. A task's own limit has the name of the task.
+            per_key: how many runs with the same key of ``limit_by`` may be under way at once, up to 10,000.
+            total: how many runs may be under way at once, whatever their keys, up to 10,000.
+            rate: how many tries may start within which duration, whatever their keys.
+        """
+        if per_key is None and total is None and rate is None:
+            raise huton.InvalidRequest("a limit needs per_key, total or rate")
+        return Limit(
+            check_name("name", name),
+            None if per_key is None else check_integer("per_key", per_key, 1, 10_000),
+            None if total is None else check_integer("total", total, 1, 10_000),
+            to_rate(rate),
+        )
+
     @overload
     def task(self, function: Callable[P, Coroutine[Any, Any, R]], /, **options: Unpack[TaskOptions]) -> Task[P, R]: ...
 
@@ -154,6 +185,9 @@ class Tasks:
             path = _path(known.function)
             if path != _path(function) or "<" in path:
                 raise huton.InvalidRequest(f"the task name {task.name!r} belongs to {path}: pass another name=")
+        for other in self._registered.values() if task._gate else ():
+            if other is not known:
+                _check_shared_limit(task, other)
         self._registered[task.name] = task
         return task
 
@@ -240,7 +274,9 @@ class Tasks:
             raise huton.InvalidRequest(f"status is {status!r:.50}: expected one of {', '.join(STATUSES)}")
         limit, node = check_integer("limit", limit, 1, RUNS_MAX), await self._connection.node_for(runtime)
         keys: set[str] = set()
-        for each in STATUSES if status is None else (status,):
+        if status in ("ready", "waiting"):
+            keys.update(await runtime.offload(partial(self._ready_keys, limit, are_blocked=status == "waiting")))
+        for each in STATUSES if status is None else () if status == "ready" else (status,):
             entries = await runtime.call(node.bucket(self.bucket).scan, index_prefix(each), limit=limit, reverse=True)
             keys.update(entry.key.decode().removeprefix(index_prefix(each)) for entry in entries)
         runs = []
@@ -248,6 +284,19 @@ class Tasks:
             with suppress(UnknownRun):
                 runs.append(await self.run(key.partition("/")[2])._info(runtime))
         return [run for run in runs if status in (None, run.status)]
+
+    def _ready_keys(self, limit: int, *, are_blocked: bool) -> list[str]:
+        """Return ``TIME/ID`` of the latest runs that are stored as ready, and that *are_blocked* or are not."""
+        found: list[str] = []
+        if are_blocked and not any(counts.blocked for counts in self.node.queues().values()):
+            return found
+        scan, prefix, stop = self.node.bucket(self.bucket).scan, index_prefix("ready"), None
+        while len(found) < limit and (page := scan(prefix, stop=stop, limit=PAGE_RUNS, reverse=True)):
+            stop, keys = page[-1].key, [entry.key.decode().removeprefix(prefix) for entry in page]
+            holders = self._connection.holders(self._connection.states([key[-32:] for key in keys]))
+            blocked = {name for name, holder in holders.items() if holder.waits_for}
+            found += [key for key in keys if (key[-32:] in blocked) == are_blocked]
+        return found
 
     def current(self) -> CurrentRun:
         """Return the run that the calling task, step or hook is part of. Raises ``TaskError`` outside a worker."""
@@ -354,6 +403,16 @@ async def _report_progress(runtime: Runtime, done: object, total: object, messag
             raise huton.InvalidRequest(f"expected done and total to be finite numbers, got {number!r:.50}")
     if (attempt := current_attempt.get()) is not None:
         await attempt.update(runtime, progress=[done, total, str(message)[:MESSAGE_CHARACTERS_MAX]])
+
+
+def _check_shared_limit(task: Task[..., Any], other: Task[..., Any]) -> None:
+    if task._gate and other._gate and (name := task._gate.limit) == other._gate.limit:
+        if task.options.shared_limit != other.options.shared_limit:
+            raise huton.InvalidRequest(f"the task {other.name} has another limit with the name {name!r}: rename one")
+        if task.options.queue != other.options.queue:
+            raise huton.InvalidRequest(
+                f"all tasks with the limit {name!r} need one queue, and {other.name} uses {other.options.queue!r}"
+            )
 
 
 def _path(function: object) -> str:

@@ -13,6 +13,7 @@ import attrs
 import huton
 import huton.aio
 import huton.sync
+from huton.runs.gates import Gate
 from huton.runs.records import Call, State
 from huton.runs.store import RunStore
 from huton.tasks.attempt import Attempt
@@ -78,6 +79,7 @@ class Application(ABC):
         library: runs the async functions, unless the worker has an event loop already.
         blocks: whether the methods block, so that an async worker must call them in a thread.
         warned_at: when this process has last warned of the backlog of each schedule.
+        declared: the tasks that this process knows to have left the old line.
     """
 
     blocks = False
@@ -90,6 +92,7 @@ class Application(ABC):
         self.log: Final = log
         self.library: Final = library
         self.warned_at: Final[dict[str, float]] = {}
+        self.declared: Final[set[str]] = set()
 
     # ------------------------------------------------------------------ declarations
 
@@ -104,6 +107,18 @@ class Application(ABC):
     @abstractmethod
     def queue_of(self, call: Call) -> str | None:
         """Return the queue that the task of *call* uses today, or None if this worker does not know the task."""
+
+    def gates(self, queues: Collection[str]) -> Mapping[str, Gate | None]:  # a default
+        """Return the gate of each task in *queues*, without a key, or None for a task without a limit."""
+        return {}
+
+    def gate_for(self, call: Call, stored: Gate | None) -> Gate | None:  # a default
+        """Return where the run of *call*, which is filed as *stored*, belongs today."""
+        return None
+
+    def needs_gate(self, call: Call) -> bool:  # a default
+        """Return whether the task has a named limit, which the old line cannot enforce."""
+        return False
 
     @abstractmethod
     def schedules(self) -> Mapping[str, Schedule]: ...
@@ -123,7 +138,7 @@ class Application(ABC):
         """Return for how long the run must wait without using a try, if at all. This is part of a transaction."""
 
     def rate(self, call: Call) -> tuple[int, float] | None:  # a default
-        """Return how many tries of the task may start within how many seconds."""
+        """Return how many tries of the task may start within how many seconds, for the old line."""
         return None
 
     @abstractmethod

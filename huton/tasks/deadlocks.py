@@ -8,6 +8,7 @@ from typing import Any, Final
 import attrs
 
 import huton
+from huton.runs.gates import Gate
 from huton.runs.records import State, index_prefix, keys_of, pause_key
 from huton.runs.store import RunStore
 from huton.tasks.attempt import Attempt
@@ -30,9 +31,12 @@ class DeadlockCheck:
 
     async def check(self, node: Any, state: State) -> None:  # Any: see ``Runtime.adapt``
         """Raise ``InvalidRequest`` if this call and the previous one find a deadlock. *state* is the awaited one."""
-        limit = self._attempt.limit
+        limit, gate = self._attempt.limit, self._attempt.gate
         has_only_slot = limit is not None and limit.slots == 1 and not limit.is_for_rate
-        if has_only_slot and state.is_in_line and state.limit == list(limit or ()):
+        needs_it = (
+            gate.shared_slots(Gate.of(state)) == 1 if gate else has_only_slot and state.limit == list(limit or ())
+        )
+        if needs_it and state.is_in_line:
             message = f"{self._attempt} waits for {state.name}[{self._id}], which has the same limit and needs its slot"
             raise self._attempt.final(huton.InvalidRequest(message))
         if not self._is_announced:

@@ -10,6 +10,7 @@ from typing import Any, Final, Literal, TypeAlias, TypedDict, cast
 import attrs
 
 import huton
+from huton.tasks.limits import Limit
 
 __all__ = [
     "DURATION_MAX_S",
@@ -24,6 +25,7 @@ __all__ = [
     "check_priority",
     "check_retry_if",
     "to_backoff",
+    "to_rate",
     "to_seconds",
 ]
 
@@ -43,22 +45,25 @@ DURATION_MAX_S: Final = 36_500 * DAY_S
 class TaskOptions(TypedDict, total=False):
     """The keyword arguments of ``Tasks.task`` and ``Tasks.workflow``. Durations are seconds or a ``timedelta``.
 
-    If you change an option, stored runs get the new *timeout*, *retry_if*, *rate*, *own_loop* and *codec*, so keep the
-    codec. Their other options stay as they were at ``enqueue``. Workers move ready runs to a changed *queue* once no
-    task uses the old one. A schedule continues in the new queue, and each slot runs once, also while old and new
-    workers overlap.
+    If you change an option, stored runs get the new *timeout*, *retry_if*, *limit*, *rate*, *limit_by*, *own_loop* and
+    *codec*, so keep the codec. Their other options stay as they were at ``enqueue``. Workers move ready runs to a
+    changed *queue* once no task uses the old one, or at once with a limit or a rate. A schedule continues in the new
+    queue, and each slot runs once, also while old and new workers overlap.
 
     With a *limit*, runs get their slots in the order of enqueueing, whatever their priority. A delayed run joins the
-    line when it is due, and a failed one after ``Run.retry``. Each key gets a changed *limit* with its next run. A
-    child with the task and key of an ancestor is refused, because it could wait forever. A thread that outlives its
-    time limit or ``Run.cancel`` keeps the slot until it ends or its worker dies. A worker that is cut off from the
-    cluster cannot stop its threads, so fence their writes with ``CurrentRun.token``.
+    line when it is due, and a failed one after ``Run.retry``. A child with the task and key of an ancestor is refused,
+    because it could wait forever. A thread that outlives its time limit or ``Run.cancel`` keeps the slot until it ends
+    or its worker dies. A worker that is cut off from the cluster cannot stop its threads, so fence their writes with
+    ``CurrentRun.token``.
 
     A *rate* spaces the starts evenly, in the cluster's time, and also counts retries and a workflow's replays. Up to a
-    tenth of the starts can come at once, and the average is lower by that share. Busy workers do not make up for the
-    starts that they miss. Each function begins one commit later, so leave a margin below a strict limit of another
-    service. Waiting runs start in the order of enqueueing. A changed rate reaches them within a twentieth of the old
-    period, or within 10 s if that is longer.
+    tenth of the starts can come at once. Busy workers do not make up for the starts that they miss. Each function
+    begins one commit later, so leave a margin below a strict limit of another service. Waiting runs start by priority,
+    and then in the order of enqueueing.
+
+    The worker that started last decides the limit and the rate. If no worker has that declaration for about 20 s,
+    another one restores its own. A run that has started keeps its slot. After a change of more than the numbers, the
+    task starts no new run until a worker has moved the stored ones.
 
     Attributes:
         name: identifies the task in stored runs. The default is the function's name, within its module. A worker
@@ -80,7 +85,8 @@ class TaskOptions(TypedDict, total=False):
             excluded or private fields, so the value may not arrive equal. "exact-json" is like "json", but stores those
             fields without a warning. You can switch between these three. "pickle" accepts any picklable value, but lets
             anyone who can write to the bucket run code in its workers and callers.
-        limit: how many runs may be under way at once, in all workers, up to 10,000. Any number can wait.
+        limit: how many runs may be under way at once, in all workers, up to 10,000. Any number can wait. Or a
+            ``Limit`` that the task shares with others.
         rate: how many tries may start, in all workers, within which duration, such as (10, 1).
         limit_by: applies *limit* and *rate* to each key: the name of a parameter, or a function of the arguments. A key
             is a ``str``, ``int``, ``UUID``, enum, None or a tuple of those.
@@ -103,7 +109,7 @@ class TaskOptions(TypedDict, total=False):
     lease: Seconds
     retention: Seconds | None
     codec: Literal["json", "plain-json", "exact-json", "pickle"]
-    limit: int | None
+    limit: int | Limit | None
     rate: tuple[int, Seconds] | None
     limit_by: str | Callable[..., object] | None
     every: Seconds
@@ -128,6 +134,7 @@ class Options:
     retention: float | None
     codec: str
     limit: int | None
+    shared_limit: Limit | None
     limit_by: str | Callable[..., object] | None
     rate: tuple[int, float] | None
     schedule: dict[str, Any]
@@ -157,6 +164,10 @@ class Options:
             raise huton.InvalidRequest("limit_by needs a limit or a rate")
         if not isinstance(cast("object", limit_by), str | None) and not callable(limit_by):
             raise huton.InvalidRequest(f"limit_by is {limit_by!r:.50}: expected a parameter's name or a function")
+        if (shared := limit if isinstance(limit, Limit) else None) and given.get("rate") is not None:
+            raise huton.InvalidRequest(f"a task has only one limit: pass the rate to tasks.limit({shared.name!r})")
+        if shared and shared.per_key and limit_by is None:
+            raise huton.InvalidRequest(f"the limit {shared.name!r} has per_key, so its tasks need limit_by")
         to_seconds("every", given.get("every", 1), 0.1)
         timeout, retention = given.get("timeout"), given.get("retention", 7 * DAY_S)
         return cls(
@@ -170,9 +181,10 @@ class Options:
             lease=to_seconds("lease", given.get("lease", 30), 1),
             retention=None if retention is None else to_seconds("retention", retention, 1),
             codec=codec,
-            limit=None if limit is None else check_integer("limit", limit, 1, 10_000),
+            shared_limit=shared,
+            limit=None if limit is None or shared else check_integer("limit", limit, 1, 10_000),
             limit_by=limit_by,
-            rate=_to_rate(given.get("rate")),
+            rate=to_rate(given.get("rate")),
             schedule=schedule,
             overlap=given.get("overlap", True),
             own_loop=given.get("own_loop", False),
@@ -188,7 +200,7 @@ def to_seconds(name: str, value: object, lowest: float = 0) -> float:
     return seconds
 
 
-def _to_rate(value: object) -> tuple[int, float] | None:
+def to_rate(value: object) -> tuple[int, float] | None:
     if value is None:
         return None
     if not isinstance(value, tuple) or len(value) != 2:

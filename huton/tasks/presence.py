@@ -39,7 +39,10 @@ def presence(application: Application, queues: Sequence[str], concurrency: int) 
                 stop.wait(RETRY_S)
 
     try:
-        subscription = connection.node().subscribe(*[each.channel(connection.bucket) for each in channels])
+        subscription = connection.node().subscribe(
+            *[each.gates_channel(connection.bucket) for each in channels[:1]],
+            *[each.channel(connection.bucket) for each in channels],
+        )
     except huton.InvalidRequest:  # There are too many queues, or ``Queue.work`` will refuse the concurrency.
         yield
         return

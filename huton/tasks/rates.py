@@ -1,4 +1,4 @@
-"""``RateCheck``: the request that a try of a task with a ``rate`` needs before it starts."""
+"""``RateCheck``: the request that a try needs for its ``rate`` while the old line is in use."""
 
 from __future__ import annotations
 

@@ -10,6 +10,8 @@ from functools import partial
 from math import inf
 from typing import Any, Final, Generic, TypeVar
 
+import attrs
+
 from huton.backend.simulation_hook import report_failure_read
 from huton.runs import trees
 from huton.runs.records import RUN_ID, Exact, RunInfo, State, Step, debounce_key, describe_error, keys_of, run_info
@@ -156,8 +158,12 @@ class Run(Generic[R_co]):
 
     async def _info(self, runtime: Runtime) -> RunInfo:
         await self._find(runtime)
-        if (info := run_info(self.id, await self._connection.records(runtime, self.id))) is None:
+        if (info := run_info(self.id, records := await self._connection.records(runtime, self.id))) is None:
             raise self._unknown()
+        if info.status == "ready":
+            stored = next(State.decode(each.value) for each in records if each.key == keys_of(self.id)[1].encode())
+            if (shown := await self._connection.shown_state(runtime, self.id, stored)).waiting and shown.is_in_line:
+                info = attrs.evolve(info, status="waiting", waiting_for=shown.waiting[1])
         if info.errors or any(step.error for step in info.steps):
             self._report_read()
         return info
@@ -239,14 +245,14 @@ class Run(Generic[R_co]):
                         job, error = (self.id, state.turn, state.job), describe_error(WorkerLost(reason))
                         await self._connection.transact(runtime, partial(_lose, *job, error))
                     if deadlock is not None:
-                        await deadlock.check(node, state)
+                        await deadlock.check(node, await self._connection.shown_state(runtime, self.id, state))
                     suspected, check_at = state if reason else None, time.monotonic() + dead_check_interval.get()
                 with suppress(TimeoutError):
                     batch = await runtime.next_batch(watch, max(min(deadline, check_at) - now, WAIT_MIN_S))
                     batch.update(known)
                     if batch.complete:
                         state = self._decode(known.get(key))
-        return state
+        return await self._connection.shown_state(runtime, self.id, state)
 
     def _decode(self, data: bytes | None) -> State:
         if data is None:

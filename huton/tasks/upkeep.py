@@ -15,7 +15,8 @@ import attrs
 import huton
 import huton.sync
 from huton.runs import trees
-from huton.runs.limits import slot_key
+from huton.runs.gates import Gate
+from huton.runs.limits import slot_key, ticket_key
 from huton.runs.records import (
     UNFINISHED,
     Call,
@@ -31,6 +32,7 @@ from huton.runs.store import RunStore
 from huton.tasks.application import SCHEDULED, Application, Delivery, Outcome
 from huton.tasks.connection import TEMPORARY_ERRORS
 from huton.tasks.presence import presence
+from huton.tasks.refiling import Declarations
 from huton.tasks.run import DEAD_CHECK_S, why_lost
 from huton.tasks.runtimes import BLOCKING, complete
 from huton.tasks.schedules import Schedules, try_scheduled
@@ -46,6 +48,9 @@ MOVED_PAGE_RUNS: Final = 500
 PAGE_SLOTS: Final = 500
 """How many slots of limits a round examines."""
 
+FIRST_REFILED_PAGES: Final = 4
+"""How many pages a starting worker refiles before it takes jobs. It does the rest in the background."""
+
 FOREIGN_JOBS_MAX: Final = 100
 """How many jobs of unknown tasks a round passes, in a queue that no task uses any more."""
 
@@ -57,25 +62,41 @@ IGNORED_ERRORS: Final = (huton.RequestError, ValueError, TypeError)
 
 
 @contextmanager
-def upkeep(application: Application, queues: Sequence[str], concurrency: int) -> Iterator[None]:
+def upkeep(application: Application, queues: Sequence[str], concurrency: int, *, is_burst: bool) -> Iterator[None]:
     """Look after *queues* in the background for the duration of the block. Entering it blocks the thread."""
     schedules = Schedules(application, queues)
     keeper, stop = _Keeper(application, queues, schedules), threading.Event()
+    declarations = Declarations(application, queues)
+
+    def keep_limits() -> None:
+        for step in (declarations.check, refile, declarations.reclaim_slots):
+            with suppress(*IGNORED_ERRORS):
+                step()
+
+    def refile() -> None:
+        declarations.refile(
+            lambda pages: not stop.is_set() if thread.is_alive() else is_burst or pages < FIRST_REFILED_PAGES
+        )
 
     def check_regularly() -> None:
         with suppress(huton.Closed):
+            with suppress(*IGNORED_ERRORS):
+                refile()
             while not stop.wait(DEAD_CHECK_S):
+                keep_limits()
                 keeper.look(is_first=False)
 
+    thread = threading.Thread(target=check_regularly, name="huton-tasks-upkeep", daemon=True)
     with ExitStack() as stack:
         stack.enter_context(presence(application, queues, concurrency))
         stack.callback(schedules.close)
         with suppress(*TEMPORARY_ERRORS):  # The next round tries again.
             schedules.start()
         application.on_start()
+        keep_limits()
         keeper.look(is_first=True)
         stack.callback(stop.set)
-        threading.Thread(target=check_regularly, name="huton-tasks-upkeep", daemon=True).start()
+        thread.start()
         yield
 
 
@@ -137,7 +158,9 @@ class _Keeper:
                     complete(trees.propagate(self._connection.access(BLOCKING), entry.key[-32:].decode()))
 
     def _reclaim_slots(self) -> None:
-        """Pass on the slots that version 0.4 has left, or a worker that has died with a stray function."""
+        """In the old line, pass on the slots that version 0.4, a refiling or a dead worker has left."""
+        waiting = self._next_page("tickets", ticket_key(""), PAGE_RUNS)
+        complete(trees.in_batches(self._connection.access(BLOCKING), RunStore.resume_line, waiting))
         if not (ids := self._next_page("slots", slot_key(""), PAGE_SLOTS)):
             return
         entries = self._bucket.get_many([key for each in ids for key in (keys_of(each)[1], busy_key(each))])
@@ -235,13 +258,18 @@ class _Keeper:
         is_new = call.enqueued_at > max(self._started_at, time.time() - NEW_QUEUE_S)
         if is_new or (queue := self._application.queue_of(call)) is None or self._prefix + queue == job.queue:
             return False
-        complete(self._connection.transact(BLOCKING, partial(_move, job, *parsed, self._prefix + queue), job.token))
+        move = partial(_move, job, *parsed, self._prefix + queue, gate=self._application.gate_for(call.join(), None))
+        complete(self._connection.transact(BLOCKING, move, job.token))
         return True
 
 
-def _move(job: huton.sync.Job[bytes], run_id: str, turn: int, queue: str, store: RunStore) -> None:
+def _move(
+    job: huton.sync.Job[bytes], run_id: str, turn: int, queue: str, store: RunStore, *, gate: Gate | None
+) -> None:
     state = store.state(run_id)
     if state is not None and not state.is_finished and (state.turn, state.queue) == (turn, job.queue):
         moved = attrs.evolve(state if state.waiting else state.ready(), queue=queue)
+        if state.gate is not None:
+            moved = store.refile(run_id, moved, gate)
         store.move_line(state, queue)
         store.next_turn(run_id, state, moved, 0, max(1, min(job.tries, state.tries) - job.attempt + 1))

@@ -81,7 +81,7 @@ class Worker:
         self._queues: Final = queues
         self._full_names: Final = [f"{application.connection.bucket}/{name}" for name in queues]
         self._options: Final[dict[str, Any]] = {"concurrency": concurrency, "grace": grace, "burst": burst}
-        self._upkeep: Final = partial(upkeep, application, queues, concurrency)
+        self._upkeep: Final = partial(upkeep, application, queues, concurrency, is_burst=burst)
         self._lock: Final = threading.Lock()
         self._running: Final[dict[Delivery, None]] = {}
         self._paused_at: Final[dict[str, float]] = {}  # When each queue was last seen to be paused.

@@ -13,6 +13,8 @@ from uuid import UUID
 import pytest
 
 import huton
+from huton.bridge.gates import list_holders
+from huton.runs.announcements import Announcement
 from huton.runs.store import RunStore
 from huton.tasks import TaskFailed, Tasks, UnknownRun
 from tests.tasks.simulated import WORKERS, simulated, start_worker, start_worker_on
@@ -21,7 +23,9 @@ pytestmark = pytest.mark.slow
 
 
 def leftovers(tasks):
-    return [entry.key for prefix in ("limit/", "slot/", "ticket/") for entry in tasks.node.bucket("tasks").scan(prefix)]
+    scan = tasks.node.bucket("tasks").scan
+    holders = [each for queue in tasks.node.queues() for each in list_holders(tasks.node, queue, b"", 10)[0]]
+    return holders + [entry.key for prefix in ("limit/", "slot/", "ticket/", "stray/") for entry in scan(prefix)]
 
 
 @pytest.mark.parametrize(("limit", "worker"), [(1, "asyncio"), pytest.param(2, "trio", marks=pytest.mark.long)])
@@ -77,7 +81,7 @@ def test_a_changed_rate_reaches_the_backlog(tasks, new_rate):
 
     runs = [send.enqueue() for _ in range(3)]
     tasks.work(burst=True)
-    assert [run.info().status for run in runs] == ["successful", "ready", "waiting"]
+    assert [run.info().status for run in runs] == ["successful", "waiting", "waiting"]
     deployed = Tasks(tasks.node)
     deployed.task(rate=new_rate)(send.function)
 
@@ -176,6 +180,7 @@ def test_a_slot_is_free_again_after_the_worker_of_such_a_thread_has_died():
 
 @simulated
 def test_workers_free_the_slots_and_places_that_an_older_version_has_left(tasks):
+    tasks.node.subscribe(Announcement("old", 1, 1, "default").channel("tasks")).__enter__()
     work = tasks.task(lambda: None, limit=1)
     runs = [work.enqueue() for _ in range(8)]
     with mock.patch.object(RunStore, "release_slot"):
@@ -190,17 +195,17 @@ def test_workers_free_the_slots_and_places_that_an_older_version_has_left(tasks)
 
 
 @simulated
-def test_a_purge_fails_only_the_run_that_has_a_job(tasks):
+def test_a_purge_also_fails_the_runs_that_wait_for_a_slot(tasks):
     work = tasks.task(lambda: None, limit=1)
     runs = [work.enqueue() for _ in range(2)]
 
     tasks.node.queue("tasks/default").purge()
 
-    assert [run.info().status for run in runs] == ["failed", "ready"]
+    assert [run.info().status for run in runs] == ["failed", "failed"]
 
 
 @simulated
-def test_the_latest_run_decides_the_number_of_slots(tasks):
+def test_a_producer_does_not_change_the_number_of_slots(tasks):
     def work():
         pass
 
@@ -208,7 +213,7 @@ def test_the_latest_run_decides_the_number_of_slots(tasks):
 
     runs = [before.enqueue() for _ in range(4)] + [after.enqueue()]
 
-    assert [run.info().status for run in runs] == ["ready"] * 3 + ["waiting"] * 2
+    assert [run.info().status for run in runs] == ["ready"] + ["waiting"] * 4
 
 
 @pytest.mark.parametrize("how", ["child", "grandchild", "result"])
@@ -278,7 +283,7 @@ def test_each_key_has_its_own_rate(tasks):
 
     tasks.work(burst=True)
 
-    assert [run.info().status for run in runs] == ["successful", "ready", "waiting", "successful"]
+    assert [run.info().status for run in runs] == ["successful", "waiting", "waiting", "successful"]
     assert runs[2].info().waiting_for == "the rate of <lambda> for 'a'"
 
 

@@ -21,7 +21,8 @@ from huton.eventloop.slices import TaskRunner
 from huton.kv.commands import COMMAND_DECODER, check_bucket_name, check_key, encode_command
 from huton.kv.machine import KeyValue
 from huton.kv.queries import Query, ReadContext
-from huton.kv.queues.commands import DeleteJobs, JobSettings, PurgeQueue, PutJobs
+from huton.kv.queues.commands import ChangeLimits, DeleteJobs, JobSettings, PurgeQueue, PutJobs
+from huton.kv.queues.limit_changes import LimitChange
 from huton.kv.results import DeleteResult, JobsResult
 from huton.runs import trees
 from huton.runs.store import RunStore
@@ -30,7 +31,7 @@ from huton.statemachine import StateReader
 __all__ = ["LocalRuns", "purge_queue"]
 
 T = TypeVar("T")
-C = TypeVar("C", PutJobs, DeleteJobs)
+C = TypeVar("C", PutJobs, DeleteJobs, ChangeLimits)
 
 DAMAGE_ERRORS: Final = (
     ValueError,
@@ -91,7 +92,7 @@ class _Runs:
 
     def _apply(self, change: Callable[[RunStore], T], buffer: TransactionBuffer) -> T:
         with _reporting_damage():
-            return change(RunStore(_Transaction(buffer), self._bucket, self._now))
+            return change(RunStore(_Transaction(buffer), self._bucket, self._now, _Transaction.change_limit))
 
 
 class LocalRuns(_Runs):
@@ -151,6 +152,9 @@ class _Transaction:
 
     def bucket(self, name: str) -> _Bucket:
         return _Bucket(self.buffer, check_bucket_name(name.encode()))
+
+    def change_limit(self, queue: str, change: LimitChange) -> None:
+        self.buffer.change_limit(_checked(ChangeLimits(queue.encode(), (change,))).name, change)
 
     def queue(self, name: str, *, lease: float, tries: int, backoff: tuple[float, float]) -> _Queue:
         shortest, longest = (ttl_ns(seconds, allow_zero=True, name="backoff") for seconds in backoff)

@@ -31,7 +31,8 @@ from huton.errors import (
 )
 from huton.kv.commands import Delete, SetMany, SetWithOptions, TransactionCommand
 from huton.kv.conditions import Condition
-from huton.kv.queues.commands import JobSettings, PutJobs, SettleJobs, Settlement
+from huton.kv.queues.commands import ChangeLimits, JobSettings, PutJobs, SettleJobs, Settlement
+from huton.kv.queues.limit_changes import LimitChange
 
 __all__ = ["CLOSED_MESSAGE", "Proposal", "propose", "propose_and_wait"]
 
@@ -80,6 +81,7 @@ class Proposal:
     scanned: bytes | None = None
     writes: dict[bytes, tuple[bytes, int | None] | None] = attrs.Factory(dict)
     jobs: list[tuple[JobOptions, bytes]] = attrs.Factory(list)
+    limit_changes: list[tuple[bytes, LimitChange]] = attrs.Factory(list)
     wake: Callable[[], object] = tuple  # Unlike a lambda, this can be pickled.
     is_withdrawn: bool = False
     is_committed: bool = False
@@ -274,6 +276,7 @@ def _merge(proposals: list[Proposal], leases: dict[Proposal, Lease]) -> Transact
     deleted: list[bytes] = []
     items: dict[int | None, list[tuple[bytes, bytes]]] = {}
     jobs: dict[JobOptions, list[bytes]] = {}
+    limit_changes: dict[bytes, list[LimitChange]] = {}
     for each in proposals:
         conditions += each.conditions
         if each.ending is not None and each in leases:
@@ -285,11 +288,14 @@ def _merge(proposals: list[Proposal], leases: dict[Proposal, Lease]) -> Transact
                 items.setdefault(write[1], []).append((key, write[0]))
         for options, value in each.jobs:
             jobs.setdefault(options, []).append(value)
+        for name, change in each.limit_changes:
+            limit_changes.setdefault(name, []).append(change)
     operations = (
         *[SettleJobs(name, tuple(settlements)) for name, settlements in endings.items()],
         *([Delete(bucket, tuple(deleted))] if deleted else ()),
         *([SetMany(bucket, tuple(items.pop(None)))] if None in items else ()),
         *[SetWithOptions(bucket, tuple(pairs), ttl) for ttl, pairs in items.items()],
         *[PutJobs(options[0], tuple(values), *options[1:]) for options, values in jobs.items()],
+        *[ChangeLimits(name, tuple(changes)) for name, changes in limit_changes.items()],
     )
     return TransactionCommand(tuple(conditions), operations)

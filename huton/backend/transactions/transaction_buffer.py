@@ -55,7 +55,9 @@ from huton.kv.queries import (
     TtlQuery,
     ValueQuery,
 )
-from huton.kv.queues.commands import PutJobs, QueueOperation, SettleJobs, Settlement
+from huton.kv.queues.commands import ChangeLimits, PutJobs, QueueOperation, SettleJobs, Settlement
+from huton.kv.queues.fields import BATCH_JOBS_MAX
+from huton.kv.queues.limit_changes import LimitChange
 from huton.kv.results import CommandResult, FailureResult, SettleResult
 
 __all__ = ["PendingPut", "TransactionBuffer", "build_operations"]
@@ -551,6 +553,16 @@ class TransactionBuffer:
         if command.values:
             self._queue_operations.append(command)
             self._count_writes(len(command.values))
+
+    def change_limit(self, name: bytes, change: LimitChange) -> None:
+        """Buffer a change to a limit of the queue *name*."""
+        self.check_open()
+        last = self._queue_operations[-1] if self._queue_operations else None
+        if isinstance(last, ChangeLimits) and last.name == name and len(last.changes) < BATCH_JOBS_MAX:
+            self._queue_operations[-1] = ChangeLimits(name, (*last.changes, change))
+        else:
+            self._queue_operations.append(ChangeLimits(name, (change,)))
+        self._count_writes(1)
 
     def finish_job(self, lease: Lease) -> None:
         """Make the commit depend on *lease*, and acknowledge its job. Call this before any write.

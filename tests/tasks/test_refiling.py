@@ -1,0 +1,179 @@
+"""Named limits, changed declarations and the upgrade from the old line, on virtual time."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import Counter
+from unittest import mock
+
+import pytest
+
+import huton
+from huton.runs.announcements import Announcement
+from huton.tasks import TaskFailed, Tasks, refiling
+from tests.tasks.simulated import simulated, start_worker
+from tests.tasks.test_limits import leftovers
+
+pytestmark = pytest.mark.slow
+
+
+class Probe:
+    """Records the order of its calls, and the most that overlap for each tenant and for "all"."""
+
+    def __init__(self):
+        self.order, self.most, self._running = [], Counter(), Counter()
+
+    def work(self, tenant: str, number: int, seconds: float = 0.3):
+        self.order.append(number)
+        self._running.update([tenant, "all"])
+        self.most |= self._running
+        time.sleep(seconds)
+        self._running.subtract([tenant, "all"])
+
+    def deploy(self, tasks, **options):
+        """Return a new version of the application, and its task."""
+        version = Tasks(tasks.node)
+        return version, version.task(self.work, name="work", **options)
+
+
+def wait_for(runs):
+    for run in runs:
+        run.result(timeout=100)
+
+
+def old_worker(tasks):
+    """Return a context manager that announces a worker as version 0.5 does."""
+    return tasks.node.subscribe(Announcement("old", 1, 1, "default").channel("tasks"))
+
+
+@simulated
+def test_tasks_share_a_named_limit(tasks):
+    probe, api = Probe(), tasks.limit("api", per_key=2, total=3)
+    both = [tasks.task(probe.work, name=name, limit=api, limit_by="tenant") for name in ("read", "write")]
+    runs = [both[number % 2].enqueue(tenant, number) for number, tenant in enumerate("aaaabbbb")]
+    assert [len(tasks.runs(status)) for status in ("ready", "waiting")] == [3, 5]
+    assert (runs[2].info().waiting_for, tasks.node.queues()["tasks/default"].blocked) == ("a slot of api for 'a'", 5)
+
+    tasks.work(burst=True, concurrency=8)
+
+    assert (probe.most, len(probe.order), leftovers(tasks)) == ({"a": 2, "b": 2, "all": 3}, 8, [])
+
+
+@simulated
+def test_a_child_cannot_need_the_total_of_its_parent(tasks):
+    api = tasks.limit("api", total=5)
+    child = tasks.task(lambda: None, name="child", limit=api)
+    run = tasks.workflow(lambda context: context.start("child", child), name="parent", limit=api).enqueue()
+
+    tasks.work(burst=True)
+
+    with pytest.raises(TaskFailed, match="same limit"):
+        run.result()
+
+
+@pytest.mark.parametrize(
+    ("numbers", "options", "message"),
+    [
+        ({}, {}, "needs per_key, total or rate"),
+        ({"total": 0}, {}, "total is 0"),
+        ({"total": 2}, {}, "another limit"),
+        ({"per_key": 1}, {}, "need limit_by"),
+        ({"total": 1}, {"rate": (1, 1)}, "only one limit"),
+        ({"total": 1}, {"queue": "other"}, "one queue"),
+    ],
+)
+def test_contradictory_limits_are_refused(numbers, options, message):
+    tasks = Tasks("unused")
+    tasks.task(lambda: None, name="first", limit=tasks.limit("api", total=1))
+
+    with pytest.raises(huton.InvalidRequest, match=message):
+        tasks.task(lambda: None, name="second", limit=tasks.limit("api", **numbers), **options)
+
+
+@pytest.mark.parametrize("before", [{}, {"limit": 4}, {"limit": 1, "limit_by": "number"}, {"limit": 1, "queue": "old"}])
+@simulated
+def test_a_new_declaration_governs_running_and_waiting_runs(tasks, before):
+    probe, stop = Probe(), threading.Event()
+    old, work = probe.deploy(tasks, **before)
+    runs = [work.enqueue("a", 0, 3), work.using(delay=8).enqueue("a", 6), *[work.enqueue("a", n) for n in range(1, 6)]]
+    start_worker(old, stop=stop)
+    time.sleep(1)
+    stop.set()
+
+    start_worker(probe.deploy(tasks, limit=1)[0], concurrency=4)
+
+    wait_for(runs)
+    assert (probe.most["a"], probe.order, leftovers(tasks)) == (1, list(range(7)), [])
+    assert runs[1].info().started_at - runs[1].info().enqueued_at > 7.9
+
+
+@simulated
+def test_a_worker_restores_its_numbers_once_no_other_defends_the_stored_ones(tasks):
+    probe, stop = Probe(), threading.Event()
+    stable, work = probe.deploy(tasks, limit=3)
+    start_worker(stable, concurrency=4)
+    time.sleep(1)
+    start_worker(probe.deploy(tasks, limit=1)[0], stop=stop)
+    peaks = []
+
+    for _ in range(2):
+        time.sleep(26)
+        wait_for(work.enqueue_many([("a", 0)] * 4))
+        peaks.append(probe.most["a"])
+        stop.set()
+
+    assert peaks == [1, 3]
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+@simulated
+def test_the_old_line_serves_until_the_last_old_worker_has_gone(tasks, is_interrupted):
+    probe, refile_run, failures = Probe(), refiling.Declarations._refile_run, [False, False, False, is_interrupted]
+    version, work = probe.deploy(tasks, limit=1)
+    named = version.task(lambda: None, name="named", limit=version.limit("api", total=1))
+
+    def fail_once(*arguments):
+        if failures and failures.pop(0):
+            raise huton.NoLeader("an outage")
+        refile_run(*arguments)
+
+    with (
+        mock.patch.object(refiling, "PAGE_RUNS", 2),
+        mock.patch.object(refiling.Declarations, "_refile_run", fail_once),
+    ):
+        with old_worker(tasks):
+            runs = [work.enqueue("a", number, 3) for number in range(7)]
+            with pytest.raises(huton.NotUpgraded, match="workers"):
+                named.enqueue()
+            start_worker(version, concurrency=3)
+            time.sleep(1)
+            assert tasks.node.bucket("tasks").scan("ticket/")
+        time.sleep(6)
+        assert is_interrupted or not tasks.node.bucket("tasks").scan("ticket/")
+        wait_for([*runs, work.enqueue("a", 7), named.enqueue()])
+
+    assert (probe.most["a"], probe.order, leftovers(tasks), failures) == (1, list(range(8)), [], [])
+
+
+@simulated
+def test_a_key_that_varies_does_not_keep_a_run_from_starting(tasks):
+    run = tasks.task(lambda: 1, limit=1, limit_by=lambda: time.time_ns()).enqueue()  # a signature
+
+    tasks.work(burst=True)
+
+    assert run.result(timeout=0) == 1
+
+
+@simulated
+def test_a_purge_leaves_a_running_function_its_slot(tasks):
+    probe = Probe()
+    version, work = probe.deploy(tasks, limit=1)
+    work.enqueue("a", 0, 3)
+    start_worker(version, concurrency=2)
+    time.sleep(1)
+
+    tasks.node.queue("tasks/default").purge()
+
+    work.enqueue("a", 1).result()
+    assert probe.most["a"] == 1
