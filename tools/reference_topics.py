@@ -87,7 +87,8 @@ such as `aenqueue`. For a guide, see [Tasks and workflows](../../guide/tasks.md)
 
 {contents}
 
-::: huton.tasks Tasks TaskOptions Task Run CurrentRun FailedRun RunInfo Progress Context AsyncContext Steps AsyncSteps
+::: huton.tasks Tasks TaskOptions Limit Task Run CurrentRun FailedRun RunInfo Progress
+Context AsyncContext Steps AsyncSteps
 Child Step TaskError Retry Fail TaskFailed TaskCancelled UnknownRun StepFailed EventTimeout TaskTimeout WorkerLost
 ReplayMismatch
 """,

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from huton.backend.submit import WatchBackend, linearizable_state, require_version
 from huton.errors import NoLeader, RequestError
 from huton.kv.values.messages import CHANNEL_BYTES_MAX
 from huton.replica.census import QUERY_NAMES_MAX, Count
+from huton.runs.announcements import CHANNELS_PATTERN, Announcement
 from huton.wire import member_name
 from huton.wire.census import CENSUS_SINCE, CensusKind
 
-__all__ = ["ReceiverEstimate", "count_subscribers"]
+__all__ = ["ReceiverEstimate", "count_subscribers", "has_old_workers"]
 
 
 async def count_subscribers(backend: WatchBackend, kind: CensusKind, names: Sequence[bytes] = ()) -> dict[bytes, int]:
@@ -36,6 +38,15 @@ async def count_subscribers(backend: WatchBackend, kind: CensusKind, names: Sequ
             raise RequestError(f"cannot count the cluster's subscribers: no reply from {silent}; try again later")
         totals |= count.totals
     return totals
+
+
+async def has_old_workers(backend: WatchBackend, bucket: str) -> bool | None:
+    """Return whether *bucket* has a task worker of version 0.5, or None if the members cannot all be asked."""
+    with suppress(RequestError):
+        channels = await count_subscribers(backend, CensusKind.CHANNELS, [CHANNELS_PATTERN])
+        workers = filter(None, [Announcement.parse(bucket, channel) for channel in channels])
+        return any(each.gates_channel(bucket).encode() not in channels for each in workers)
+    return None
 
 
 class ReceiverEstimate:

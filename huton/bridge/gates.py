@@ -87,7 +87,7 @@ async def _may_use_gates(backend: Any, bucket: str) -> bool | None:
     if backend.is_remote:
         has_old = msgspec.msgpack.decode(await backend.connection.call("old_workers", bucket.encode()))
     else:
-        from huton.backend.runs.workers import has_old_workers  # slow to import
+        from huton.backend.subscriber_counts import has_old_workers  # slow to import
 
         has_old = await has_old_workers(backend.replica, bucket)
     return None if has_old is None else not has_old

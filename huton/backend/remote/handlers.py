@@ -28,9 +28,9 @@ from huton.backend.remote.polling import WAIT_NS_MAX, WatchPosition, position_af
 from huton.backend.remote.subscriptions import MessagePoll, ServedSubscription
 from huton.backend.remote.waiters import ServedWaiters
 from huton.backend.restricted import restrict_metrics
-from huton.backend.runs.workers import has_old_workers
 from huton.backend.server_context import NodeAdmin
 from huton.backend.submit import linearizable_state
+from huton.backend.subscriber_counts import has_old_workers
 from huton.backend.waiting.job_waiter import JobWaiter
 from huton.backend.waiting.waiters import Waiter
 from huton.backend.waiting.watch_cursor import KEEP_ALIVE_NS, WatchCursor

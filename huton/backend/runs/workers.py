@@ -17,7 +17,7 @@ from huton.kv.queues.reads import list_queues
 from huton.runs.announcements import CHANNELS_PATTERN, Announcement
 from huton.wire.census import CensusKind
 
-__all__ = ["UnservedQueue", "find_unserved_queues", "has_old_workers", "list_workers"]
+__all__ = ["UnservedQueue", "find_unserved_queues", "list_workers"]
 
 WAITED_S: Final = 10.0
 """A queue is not reported until a job has been ready for this long, so that a worker can restart."""
@@ -51,14 +51,6 @@ async def list_workers(backend: WatchBackend, bucket: str) -> list[dict[str, obj
             found, lambda it: (it.name, it.started_at, it.concurrency)
         )
     ]
-
-
-async def has_old_workers(backend: WatchBackend, bucket: str) -> bool | None:
-    """Return whether *bucket* has a worker of version 0.5, or None if the members cannot all be asked."""
-    with suppress(RequestError):
-        channels = await count_subscribers(backend, CensusKind.CHANNELS, [CHANNELS_PATTERN])
-        return any(each.gates_channel(bucket).encode() not in channels for each in _parse(bucket, channels))
-    return None
 
 
 async def find_unserved_queues(backend: WatchBackend, buckets: Iterable[str]) -> list[UnservedQueue]:
