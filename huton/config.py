@@ -360,7 +360,7 @@ class Config:
             lowers this value if ``map_size_bytes`` is small or space is low.
         log_entries_kept, log_bytes_kept: how much of the log to retain before the last checkpoint; the smaller limit
             applies. A lagging member can catch up from these entries instead of a snapshot. The node retains less if
-            ``map_size_bytes`` is small.
+            ``map_size_bytes`` is small. By default, a sole member without continuous backup retains 4 MiB.
     """
 
     name: str = attrs.field(converter=_convert_name)

@@ -182,6 +182,7 @@ ROUTE_RULES: Final[Mapping[str, Rule]] = {
     "DELETE /v1/members/*": ADMIN,
     "PUT /v1/members/*/vote": ADMIN,
     "PUT /v1/leader": ADMIN,
+    "PUT /v1/members/*/compaction": ADMIN,
     "PUT /v1/verification": ADMIN,
 }
 """The rules for HTTP routes that do not just read or write a bucket. A rule checks the first ``*`` of the path."""

@@ -111,7 +111,10 @@ async def open_embedded(
 
                 backups = NodeBackups(backend, config, origin)
             prepare(core)
-            async with backend.run(wrap_tls(core.tls, listeners), None if backups is None else backups.finish):
+            async with (
+                _compacting_afterwards(core),
+                backend.run(wrap_tls(core.tls, listeners), None if backups is None else backups.finish),
+            ):
                 if is_on_disk:
                     core.start_soon(_watch_directory, core)
                 core.start_soon(serve_inspection_socket, backend, node)
@@ -141,6 +144,18 @@ async def open_embedded(
         # All worker threads have ended, so the storage is no longer in use.
         with trio.CancelScope(shield=True):
             await env.offload.run_sync(storage.close)
+
+
+@asynccontextmanager
+async def _compacting_afterwards(core: NodeCore) -> AsyncIterator[None]:
+    """Compact the files after a block that ends normally or is cancelled, which is how an agent stops."""
+    try:
+        yield
+    except BaseException as error:
+        if BaseExceptionGroup("", [error]).split(trio.Cancelled)[1] is None:
+            await core.compact_at_close()
+        raise
+    await core.compact_at_close()
 
 
 async def _remove_after_restore(backend: LocalBackend, env: Env, download: Path) -> None:

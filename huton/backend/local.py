@@ -215,6 +215,7 @@ class LocalBackend(InProcessBackend):
             self._is_in_contact,
             partial(setattr, core, "is_broker", True),
             redis_ports=core.redis_ports,
+            compact_member=core.compact_member,
         )
 
     def _is_in_contact(self) -> bool:

@@ -88,6 +88,7 @@ class ServerContext:
         is_in_contact: returns whether the node is open and has recently heard from its cluster.
         become_broker: makes the node keep space for the results of the jobs in Redis collections.
         redis_ports: the Redis ports of the other members.
+        compact_member: has the named member compact its files, and returns their size before and after.
     """
 
     admin: NodeAdmin
@@ -108,3 +109,4 @@ class ServerContext:
     is_in_contact: Callable[[], bool] = lambda: True
     become_broker: Callable[[], None] = lambda: None
     redis_ports: OtherRedisPorts = attrs.field(kw_only=True)
+    compact_member: Callable[[str], Awaitable[tuple[int, int]]] = attrs.field(kw_only=True)

@@ -16,6 +16,7 @@ from huton.base.keys import CLIENT_KEY, CLUSTER_KEY, variable_of
 from huton.cli.commands.agent import agent
 from huton.cli.commands.backup import backup
 from huton.cli.commands.buckets import buckets
+from huton.cli.commands.compact import compact
 from huton.cli.commands.import_export import export, import_
 from huton.cli.commands.keygen import keygen
 from huton.cli.commands.keys import delete, get, scan, set_, stat
@@ -103,6 +104,6 @@ def demo(once: bool) -> None:
 
 for command in (
     *(agent, keygen, status, get, stat, set_, delete, scan, watch, buckets, size_limit),
-    *(import_, export, backup, restore, recover, locks, queues, tasks, members, transfer, verify, ui, worker),
+    *(import_, export, backup, restore, recover, locks, queues, tasks, members, transfer, verify, compact, ui, worker),
 ):
     main.add_command(command)

@@ -455,17 +455,17 @@ class MembershipAdmin:
 
     async def remove(self, name: str) -> None:
         """Remove the member *name*."""
-        await self._change_members(remove=(self._find_member(await self._read_changeable_configuration(), name).id,))
+        await self._change_members(remove=(self.find_member(await self._read_changeable_configuration(), name).id,))
 
     async def promote(self, name: str) -> None:
         """Promote the learner *name* to a voter as soon as it has caught up."""
-        member = self._find_member(await self._read_changeable_configuration(), name)
+        member = self.find_member(await self._read_changeable_configuration(), name)
         await self._change_members(put=(attrs.evolve(member, part=MemberRole.JOINING),))
 
     async def replace(self, name: str, by: str) -> None:
         """Remove the member *name* and make *by* a voter, in one configuration change."""
         configuration = await self._read_changeable_configuration()
-        previous, replacement = self._find_member(configuration, name), self._find_member(configuration, by)
+        previous, replacement = self.find_member(configuration, name), self.find_member(configuration, by)
         if previous == replacement:
             raise InvalidRequest(f"cannot replace {name} with itself")
         put = () if replacement.part is MemberRole.VOTER else (attrs.evolve(replacement, part=MemberRole.VOTER),)
@@ -475,7 +475,7 @@ class MembershipAdmin:
         """Transfer leadership to the member *to*, or to the most up-to-date member if *to* is None."""
         if to is None:
             await self._driver.confirm_read()  # This node may not know the current leader yet.
-        node = None if to is None else self._find_member(await self._read_changeable_configuration(), to).id
+        node = None if to is None else self.find_member(await self._read_changeable_configuration(), to).id
         await self._admin_requests.transfer(node)
 
     async def query_progress(self) -> AdminReply:
@@ -497,7 +497,8 @@ class MembershipAdmin:
         return configuration
 
     @staticmethod
-    def _find_member(configuration: Configuration, name: str) -> Member:
+    def find_member(configuration: Configuration, name: str) -> Member:
+        """Return the member *name* of *configuration*, or raise ``InvalidRequest``."""
         found = [member for member in configuration.members if member_name(member.id) == name]
         if not found:
             names = ", ".join(sorted(member_name(member.id) for member in configuration.members))

@@ -18,8 +18,10 @@ from huton.errors import (
     CorruptRecord,
     MemberRemoved,
     NoLeader,
+    OrderRefused,
     Overloaded,
     RemoteError,
+    StorageError,
 )
 from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
@@ -28,6 +30,7 @@ from huton.node.admin import AdminRequests, MembershipAdmin
 from huton.node.backups.restore import Origin
 from huton.node.bootstrap import BootstrapDriver, bootstrap_protocol_for
 from huton.node.clock_store import ClockStore, StateAt
+from huton.node.compaction import Compactor, compact_at_close
 from huton.node.cross_thread import CrossThreadReader, GuardedStorage
 from huton.node.direct_reads import DirectReads
 from huton.node.driver import ReplicaDriver
@@ -147,6 +150,7 @@ class NodeCore:
         self._snapshot_transfers: SnapshotTransfers
         self._admin_requests: AdminRequests
         self.members: MembershipAdmin
+        self._compactor: Compactor | None = None
         self.event_log: Final = EventLog(env.clock)
         self.redis_ports: Final[RedisPorts] = RedisPorts(env.clock, lambda: (self.peers, self.transport))
         self._failed = False
@@ -405,6 +409,22 @@ class NodeCore:
         async with self._storage_lock:
             return await self.env.offload.run_sync(self._storage.free_space)
 
+    async def compact_member(self, name: str) -> tuple[int, int]:
+        """Have the member *name* compact its files; see ``Compactor.request``."""
+        driver = await self.wait_for_driver()
+        if self._compactor is None:
+            raise OrderRefused("only a running member can compact its files: start its program or agent")
+        return await self._compactor.request(self.members.find_member(driver.replica.status().configuration, name).id)
+
+    async def compact_at_close(self) -> None:
+        """Compact the files if that is worthwhile. The node must have stopped without an error."""
+        if self.driver is None or self._failed or self.is_handing_over or self._has_own_storage or self._refusal:
+            return
+        with trio.CancelScope(shield=True), suppress(StorageError):
+            self.check_directory()
+            compact = partial(compact_at_close, self.driver.replica, self._storage, self.guard.read_lock)
+            await self.env.offload.run_sync(compact)
+
     def _checked_state(self) -> LiveState:
         if self._refusal is not None:
             raise NoLeader(self._refusal)
@@ -573,13 +593,17 @@ class NodeCore:
                 self.hold_data_version(True)
         else:
             nursery.start_soon(self._resume_serving, self.driver, driver)
-        self._peer_callbacks.attach_replica(driver, self._admin_requests)
+        self._compactor = Compactor(
+            self.env, self._storage, driver, send=self.transport.send_admin, timeout_s=self.config.request_timeout
+        )
+        self._peer_callbacks.attach_replica(driver, self._admin_requests, self._compactor)
         self._on_configuration_changed(replica.status().configuration)
         nursery.start_soon(self._run_driver, driver)
         nursery.start_soon(self._snapshot_transfers.run)
         outages = OutageLogger(self.env.clock, replica.raft, self.peers.is_reachable, voters_only=self.config.autopilot)
         nursery.start_soon(outages.run)
         nursery.start_soon(clock_store.run)
+        nursery.start_soon(self._compactor.run)
         nursery.start_soon(scrub, self.env.clock, driver.disk)
         if self.ship_log is not None:
             nursery.start_soon(self.ship_log, driver, self._storage)

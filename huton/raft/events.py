@@ -195,9 +195,13 @@ class CaughtUp:
 
 @attrs.frozen
 class Checkpointed:
-    """A synced checkpoint covers the log up to ``index``, which may be dropped (rule R11 in docs/internals/disk.md)."""
+    """A synced checkpoint covers the log up to ``index``, which may be dropped (rule R11 in docs/internals/disk.md).
+
+    With ``trims_log``, the entries beyond the retention limits are dropped at once, instead of with later appends.
+    """
 
     index: Index
+    trims_log: bool = attrs.field(default=False, repr=False)
 
 
 @attrs.frozen

@@ -43,6 +43,8 @@ It runs earlier if the size of the droppable entries exceeds 1/4 of ``log_bytes_
 def handle_checkpointed(state: RaftState, now: int, event: Checkpointed) -> None:
     """Record a durable checkpoint. A checkpoint that is older than a restored snapshot has no effect."""
     state.checkpoint_index = max(state.checkpoint_index, event.index)
+    if event.trims_log and state.restoring is None and (upto := _compaction_target(state)) > state.log.base_index:
+        _drop_entries(state, upto)
 
 
 def compact(state: RaftState) -> None:
@@ -66,6 +68,10 @@ def compact(state: RaftState) -> None:
     upto = min(_compaction_target(state), Index(base + max(step, 2 * appended)))
     if not _is_worth_compacting(state, upto):
         return
+    _drop_entries(state, upto)
+
+
+def _drop_entries(state: RaftState, upto: Index) -> None:
     state.log.compact(upto)
     term = state.log.term_at(upto)
     assert term is not None, "the log must know the term of its base index"
@@ -77,8 +83,13 @@ def compact(state: RaftState) -> None:
             progress.reading_from = None
 
 
+def _bytes_kept(state: RaftState) -> int:
+    alone = state.config.log_bytes_kept_alone
+    return state.config.log_bytes_kept if alone is None or len(state.configuration.members) > 1 else alone
+
+
 def _is_log_large(state: RaftState) -> bool:
-    return state.log.size >= state.config.log_bytes_kept // LARGE_LOG_DIVISOR
+    return state.log.size >= _bytes_kept(state) // LARGE_LOG_DIVISOR
 
 
 def _is_worth_compacting(state: RaftState, upto: Index) -> bool:
@@ -86,17 +97,17 @@ def _is_worth_compacting(state: RaftState, upto: Index) -> bool:
     entries, config = upto - state.log.base_index, state.config
     if entries >= config.compact_entries or entries <= 0:
         return entries > 0
-    return state.disk_full or state.log.size_up_to(upto) > config.log_bytes_kept // LARGE_LOG_DIVISOR
+    return state.disk_full or state.log.size_up_to(upto) > _bytes_kept(state) // LARGE_LOG_DIVISOR
 
 
 def _retention_limit(state: RaftState) -> Index:
-    return state.log.compaction_limit(state.config.log_entries_kept, state.config.log_bytes_kept)
+    return state.log.compaction_limit(state.config.log_entries_kept, _bytes_kept(state))
 
 
 def _compaction_target(state: RaftState) -> Index:
     if state.disk_full:
         return state.checkpoint_index
-    entries, size = state.config.log_entries_kept, state.config.log_bytes_kept
+    entries, size = state.config.log_entries_kept, _bytes_kept(state)
     upto = _retention_limit(state)
     if upto <= state.log.base_index:
         return upto

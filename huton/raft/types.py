@@ -330,6 +330,7 @@ class RaftConfig:
         log_entries_kept: number of recent entries that compaction retains, so that lagging members need no snapshot.
             A leader retains up to 4 times more while a follower needs them.
         log_bytes_kept: the same limit in payload bytes; the lower limit applies.
+        log_bytes_kept_alone: if set, replaces ``log_bytes_kept`` while the cluster has one member.
         compact_entries: number of entries that one compaction drops.
         data_version: the newest data version that this node can read.
         absent_ns: how long a follower may be silent before the leader upgrades the cluster's data version (the format
@@ -351,6 +352,7 @@ class RaftConfig:
     window_bytes_max: int = 16 << 20
     log_entries_kept: int = 50_000
     log_bytes_kept: int = 64 << 20
+    log_bytes_kept_alone: int | None = None
     compact_entries: int = 512
     data_version: int = 1
     absent_ns: int = 600_000_000_000

@@ -61,6 +61,10 @@ FIRST_CHANGES_MAX: int = 1 << 10
 After that, each completed checkpoint reports how many changes fit on the disk.
 """
 
+SKIPS_MIN: Final = 8192
+SKIPS_PER_CHANGE: Final = 4
+"""A checkpoint is also due once scans have spent about as long on deleted keys as the checkpoint would take."""
+
 ENTRY_BYTES: Final = 64
 """The fixed overhead in bytes that is added to each log entry's size when estimating what a restart must replay."""
 
@@ -273,6 +277,11 @@ class AppliedState:
             or CHECKPOINT_DIVISOR * replay.steps >= self._steps_max
             or (disk_full and replay.size > 0)
         )
+
+    @property
+    def slows_scans(self) -> bool:
+        """Whether scans keep passing deleted keys, which stay in the overlay until the next checkpoint."""
+        return self.overlay.skipped_deletions > SKIPS_MIN + SKIPS_PER_CHANGE * self.overlay.changes_active
 
     def start_checkpoint(self, log: RaftLog) -> Checkpoint:
         """Start a checkpoint, and return the ``Checkpoint`` effect, which includes a summary of *log*.

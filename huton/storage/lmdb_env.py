@@ -174,6 +174,19 @@ class LmdbEnvironment:
         pages: int = stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
         return pages * self.page_bytes
 
+    @property
+    def records(self) -> int:
+        """The number of records."""
+        return int(self.lmdb.stat()["entries"])
+
+    @property
+    def disk_bytes(self) -> int:
+        """The space that the file takes on the disk, without the spare end that closing removes on Windows."""
+        if MAP_EXTENDS_FILE and self._growing is not None:
+            with self._growing.lock:
+                return self._growing.used_bytes()
+        return files.allocated_bytes(self._fd)
+
     def free_space(self) -> int:
         """Return how many bytes can be added before the map or the file system is full."""
         return min(self._capacity - self.used_bytes, files.free_disk_bytes(self.path))

@@ -135,16 +135,17 @@ class GrowingMap:
             except lmdb.MapFullError:
                 self._was_full = True
                 raise
-            self._committed_bytes = self._used_bytes()
+            self._committed_bytes = self.used_bytes()
 
-    def _used_bytes(self) -> int:
+    def used_bytes(self) -> int:
+        """Return the size up to the last page that was ever used. The map must not be growing."""
         return (self._environment.info()["last_pgno"] + 1) * self._environment.stat()["psize"]
 
     def _grow_if_due(self) -> None:
         size = self._wanted_size()
         if MAP_EXTENDS_FILE and size > self._size:
             # Without sparse files, the unused part takes disk space too.
-            size = min(size, self._used_bytes() + free_disk_bytes(self._file.parent) // 2)
+            size = min(size, self.used_bytes() + free_disk_bytes(self._file.parent) // 2)
         if size <= self._size:
             return
         with self.lock:
@@ -158,7 +159,7 @@ class GrowingMap:
         if self._was_full:
             urgent = self._size + min(SPARE_BYTES, free_address_space(URGENT_MARGIN))
             return min(2 * self._size, max(self.capacity, urgent), self._bytes_max)
-        used = self._used_bytes()
+        used = self.used_bytes()
         spare = max(SPARE_BYTES, used // 2)
         return self._size if used + spare <= self._size else min(used + 2 * spare, self.capacity)
 

@@ -59,6 +59,7 @@ class LmdbState:
     Attributes:
         checkpoint: the latest checkpoint's metadata. Set by ``load`` and ``write``.
         pinned_records: the open ``PinnedRecords``. Any thread may add or remove one.
+        changed_keys: if this is a set, ``write`` adds the stored keys that it changes.
     """
 
     def __init__(self, path: Path, generation: int, map_size_bytes: int, *, is_read_only: bool = False) -> None:
@@ -70,6 +71,7 @@ class LmdbState:
         self.reader = LmdbStateReader(self.environment, generation)
         self.checkpoint: Snapshot
         self.pinned_records: set[PinnedRecords] = set()
+        self.changed_keys: set[bytes] | None = None
         # The index of the last log entry covered by the summary (cached log metadata) that this process last saved.
         self._summary_index = 0
 
@@ -114,6 +116,8 @@ class LmdbState:
             with self.environment.write() as transaction:
                 put, delete = transaction.put, transaction.delete
                 for key, value in stored_changes(self.reader.get_slot, changes):
+                    if self.changed_keys is not None:
+                        self.changed_keys.add(key)
                     if value is None:
                         delete(prefix + key)
                     else:

@@ -97,7 +97,8 @@ class Overlay:
     Attributes:
         cluster_time: see ``StateReader``. The code that applies log entries sets it.
         change_count: the total number of record changes so far, counting repeated changes to a key.
-        base_count: a counter that increases at each ``drop_sealed`` and ``restore``, that is, when *base* has changed.
+        base_count: a counter that increases whenever *base* has changed or was replaced.
+        skipped_deletions: how many deleted keys scans have passed since the last checkpoint.
         recorded, unhashed: if one of these is a dict, each commit also adds its changes to it.
         between_chunks: called regularly while transactions read or add keys, so that other work can run.
     """
@@ -106,6 +107,7 @@ class Overlay:
         self.cluster_time = base.cluster_time
         self.change_count = 0
         self.base_count = 0
+        self.skipped_deletions = 0
         self.recorded: dict[bytes, bytes | None] | None = None
         self.unhashed: dict[bytes, bytes | None] | None = None
         self.between_chunks: Callable[[], object] | None = None
@@ -196,6 +198,8 @@ class Overlay:
                 raise RuntimeError("the state changed during a scan")
             if value is not None:
                 yield key, value
+            else:
+                self.skipped_deletions += 1
 
     def pin(self) -> PinnedState:
         """Return a point-in-time view of the state.
@@ -203,7 +207,7 @@ class Overlay:
         While the view is open, it keeps the buffered changes in memory and makes writes slightly slower.
         """
         generations = (self._active,) if self._sealed is None else (self._active, self._sealed)
-        return _PinnedOverlay(self._base.pin(), generations, self.cluster_time)
+        return _PinnedOverlay(self, generations)
 
     def begin(self) -> OverlayTransaction:
         """Start a transaction. Only one may be in use at a time."""
@@ -234,13 +238,20 @@ class Overlay:
         if self._sealed is None:
             raise RuntimeError("cannot drop the changes of a checkpoint: seal() has not frozen any changes")
         self.base_count += 1
+        self.skipped_deletions = 0
         self._sealed = None
         self._sealed_changes = {}
+
+    def rebase(self, base: LiveState) -> None:
+        """Read from *base*, which must equal the current base, and keep the buffered changes."""
+        self._base, self._base_get = base, base.get
+        self.base_count += 1
 
     def restore(self, base: LiveState) -> None:
         """Discard all buffered changes, and read from the state *base* from now on."""
         self._base = base
         self.base_count += 1
+        self.skipped_deletions = 0
         self._cache.clear()
         self._commits += 1
         self._active = _Generation()
@@ -344,12 +355,13 @@ class OverlayTransaction:
 class _PinnedOverlay:
     """A point-in-time view of an ``Overlay``, the in-memory write buffer.
 
-    Reads look in the layers of buffered changes (*generations*, newest first), and then in the stored state *base*.
+    Reads look in the layers of buffered changes (*generations*, newest first), and then in the stored state.
     """
 
-    def __init__(self, base: PinnedState, generations: tuple[_Generation, ...], cluster_time: int) -> None:
-        self.cluster_time = cluster_time
-        self._base = base
+    def __init__(self, overlay: Overlay, generations: tuple[_Generation, ...]) -> None:
+        self.cluster_time = overlay.cluster_time
+        self._overlay, self._base_count = overlay, overlay.base_count
+        self._base = overlay.base.pin()
         self._cache: dict[bytes, bytes | None] = {}
         self._layers: list[tuple[_Generation, dict[bytes, bytes | _Missing | None]]] = []
         for generation in generations:
@@ -375,7 +387,15 @@ class _PinnedOverlay:
         merged: Iterator[KeyChange] = self._base.scan(max(start, FIRST_KEY), stop, reverse=reverse)
         for generation, undo_log in reversed(self._layers):
             merged = merge_changes(_scan_pinned(generation, undo_log, start, stop, reverse), merged, reverse)
-        return _skip_deletions(merged)
+        return self._values(merged)
+
+    def _values(self, merged: Iterator[KeyChange]) -> Iterator[tuple[bytes, bytes]]:
+        overlay = self._overlay
+        for key, value in merged:
+            if value is not None:
+                yield key, value
+            elif overlay.base_count == self._base_count:  # Another checkpoint would not help an older view.
+                overlay.skipped_deletions += 1
 
     def close(self) -> None:
         for generation, undo_log in self._layers:

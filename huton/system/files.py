@@ -23,6 +23,7 @@ from typing import Final
 
 __all__ = [
     "STDIN_PATH",
+    "allocated_bytes",
     "disable_readahead",
     "discard_tree",
     "drop_cached_pages",
@@ -153,6 +154,14 @@ def free_disk_bytes(directory: Path) -> int:
         return shutil.disk_usage(directory).free
     stats = os.statvfs(directory)
     return stats.f_bavail * stats.f_frsize
+
+
+def allocated_bytes(fd: int) -> int:
+    """Return the size of the file *fd* without its holes."""
+    found = os.fstat(fd)
+    if sys.platform == "win32":
+        return found.st_size
+    return min(found.st_size, found.st_blocks * 512)
 
 
 def pin_inode(path: str) -> int | None:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import errno
 import mmap
+import os
 import sys
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import Final
 
 if sys.platform != "win32":
     import resource
 
-__all__ = ["MAP_EXTENDS_FILE", "can_map", "free_address_space", "map_for_random_reads"]
+__all__ = ["MAP_EXTENDS_FILE", "can_map", "free_address_space", "map_for_random_reads", "punch_holes"]
 
 MAP_EXTENDS_FILE: Final = sys.platform == "win32"
 """Whether a file becomes as long as its map. Other systems can map beyond the end of a file."""
@@ -43,6 +46,16 @@ def can_map(size: int) -> bool:
                 return False
             raise
     return True
+
+
+def punch_holes(path: os.PathLike[str], ranges: Iterable[tuple[int, int]]) -> None:
+    """Free the disk space of the byte *ranges* (start, stop) of a file, if the system can. They then read as zeros."""
+    if sys.platform == "linux":
+        with suppress(OSError), open(path, "r+b") as file, mmap.mmap(file.fileno(), 0) as data:  # noqa: PTH123  # as above
+            for start, stop in ranges:
+                first, end = start + -start % mmap.PAGESIZE, min(stop, len(data))
+                if (size := end - end % mmap.PAGESIZE - first) > 0:
+                    data.madvise(mmap.MADV_REMOVE, first, size)
 
 
 def map_for_random_reads(fd: int) -> mmap.mmap:

@@ -1,6 +1,6 @@
 """Admin requests and replies. A follower forwards an operator's request to the leader, which replies.
 
-The same frames carry the announcements of Redis ports.
+The same frames carry the announcements of Redis ports, and requests to compact a member's files.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from huton.wire.codec import Codec
 from huton.wire.handshake import MEMBER_ADDRESSES_MAX, ValidNodeId, is_valid_member
 
 __all__ = [
+    "COMPACTION_SINCE",
+    "ERROR_CHARACTERS_MAX",
     "REDIS_PORT_VERSION_MIN",
     "AdminChangeMembers",
     "AdminMessage",
@@ -23,6 +25,8 @@ __all__ = [
     "AdminReply",
     "AdminRequest",
     "AdminTransferLeadership",
+    "Compact",
+    "CompactionStatus",
     "RedisPort",
     "decode_admin",
     "encode_admin",
@@ -102,6 +106,30 @@ class RedisPort:
     has_sentinel_clients: bool = False
 
 
+COMPACTION_SINCE: Final = 11
+"""The first data version at which all members know ``Compact``. An older member would disconnect."""
+
+ERROR_CHARACTERS_MAX: Final = 500
+
+
+@attrs.frozen(kw_only=True)
+class Compact:
+    """Asks the recipient to compact its files. The sender repeats it with the same random ``id`` until that is done."""
+
+    id: _Id
+
+
+@attrs.frozen(kw_only=True)
+class CompactionStatus:
+    """The reply to each ``Compact``. Once ``is_done``, it has an ``error`` or the sizes of the member's files."""
+
+    id: _Id
+    is_done: bool = False
+    error: Annotated[str, msgspec.Meta(max_length=ERROR_CHARACTERS_MAX)] = ""
+    bytes_before: _Id = 0
+    bytes_after: _Id = 0
+
+
 ASSIGNABLE_ROLES: Final = (MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING)
 """The member roles that an admin request may assign.
 
@@ -109,11 +137,19 @@ The other roles exist only during a joint-consensus change of voters.
 """
 
 AdminRequest = AdminChangeMembers | AdminTransferLeadership | AdminQueryProgress
-AdminMessage = AdminRequest | AdminReply | RedisPort
+AdminMessage = AdminRequest | AdminReply | RedisPort | Compact | CompactionStatus
 
 _CODEC: Final = Codec[AdminMessage](
     "admin message",
-    {1: AdminChangeMembers, 2: AdminTransferLeadership, 3: AdminQueryProgress, 4: AdminReply, 5: RedisPort},
+    {
+        1: AdminChangeMembers,
+        2: AdminTransferLeadership,
+        3: AdminQueryProgress,
+        4: AdminReply,
+        5: RedisPort,
+        6: Compact,
+        7: CompactionStatus,
+    },
     {
         AdminChangeMembers: lambda change: all(is_valid_member(m) and m.part in ASSIGNABLE_ROLES for m in change.put),
         RedisPort: lambda port: is_address(port.address) and port.address == port.address.strip(),

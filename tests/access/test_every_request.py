@@ -95,6 +95,7 @@ ROUTES = {
     "DELETE /v1/members/*": "admin",
     "PUT /v1/members/*/vote": "admin",
     "PUT /v1/leader": "admin",
+    "PUT /v1/members/*/compaction": "admin",
     "PUT /v1/verification": "admin",
 }
 """What each route needs, apart from the routes of a bucket."""

@@ -57,6 +57,7 @@ STEPS: Final[list[tuple[str, str, dict[str, Any]]]] = [
     ("queues delete mail 2", "deleted 1 job\n", {"deleted": 1}),
     ("queues purge mail --yes", "deleted 2 jobs\n", {"deleted": 2}),
     ("verify", "a  equal ", {}),
+    ("compact", " MiB -> ", {}),
     ("tasks list", "tasks       0", {"bucket": "tasks"}),
     ("tasks runs", "  mail  failed", {"task": "mail"}),
     ("tasks retry --all", "retried 1 run\n", {"retried": 1}),

@@ -53,6 +53,7 @@ COMMANDS: Final = [
     "members",
     "transfer",
     "verify",
+    "compact",
     "size-limit",
     "ui",
 ]

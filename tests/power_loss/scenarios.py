@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from random import Random
@@ -16,8 +17,10 @@ from huton.cli import main
 from huton.config import Config
 from huton.kv.backup import BackupReader
 from huton.kv.keyspace import scan
+from huton.node import compaction
 from huton.node.recovery.rejoin import required_cluster_id, set_data_aside
 from huton.node.system import system_env
+from huton.storage import compaction as storage_compaction
 from tests.power_loss.disk import ACKNOWLEDGEMENT
 from tests.support.agents import free_addresses
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -74,6 +77,13 @@ def command(*arguments, unless=None):
     assert result.exit_code == 0 or (unless and unless in result.output), result.output
 
 
+def write_zeros(path, ranges):
+    """Imitate ``punch_holes`` with calls that the model of the disk knows."""
+    with path.open("r+b") as file:
+        for start, stop in ranges:
+            os.pwrite(file.fileno(), bytes(stop - start), start)
+
+
 def acknowledge():
     os.write(1, ACKNOWLEDGEMENT)
 
@@ -128,6 +138,25 @@ class Writes(Scenario):
 
     def check(self, image, acknowledged):
         assert read_all(image / "data") in self.states[acknowledged : acknowledged + 2], "wrong data"
+
+
+class Compact(Writes):
+    """A sole member compacts its files on request while it writes, and again when it closes."""
+
+    def run(self):
+        storage_compaction.STEP_BYTES, compaction.GAIN_BYTES_MIN, compaction.SIZE_FACTOR = 30_000, 0, 1
+        storage_compaction.punch_holes = write_zeros
+        with open_node(path := self.disk / "data") as node, ThreadPoolExecutor(1) as pool:
+            for number in range(40):
+                if number == 20:
+                    request = pool.submit(command, "compact", "--data-dir", path)
+                    wait_until(lambda request=request: request.done() or (path / "snapshots/compact").exists())
+                if number == 30:
+                    request.result()
+                    fill_log(node)
+                self.write(node, [number])
+                acknowledge()
+        assert (path / "state.2").exists(), "a compaction is missing"
 
 
 class Backup(Scenario):
@@ -258,4 +287,4 @@ class Rejoin(Member):
             assert read_checkpoint(image / "data/former") == self.old, "wrong former data"
 
 
-SCENARIOS = {each.__name__.lower(): each for each in (Writes, Snapshot, Restore, Recover, Rejoin, Backup)}
+SCENARIOS = {each.__name__.lower(): each for each in (Writes, Compact, Snapshot, Restore, Recover, Rejoin, Backup)}

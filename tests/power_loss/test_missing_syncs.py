@@ -16,6 +16,7 @@ from tests.support.releases import ROOT
     ("scenario", "pattern"),
     [
         ("writes", "journal"),
+        ("compact", "compact/data.mdb"),
         ("snapshot", "state.*/data.mdb"),
         ("restore", "state.1/data.mdb"),
         ("recover", "successor.new/log"),

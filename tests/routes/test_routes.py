@@ -320,6 +320,11 @@ class Routes(RuleBasedStateMachine):
                 stop.set()
             writer.result()
 
+    @rule(then=reads)
+    def compact(self, then: Call) -> None:
+        self.store.http.http.put("/v1/members/main/compaction").raise_for_status()
+        self.read([then])
+
     @precondition(lambda self: self.history)
     @rule()
     def watch(self) -> None:

@@ -43,6 +43,18 @@ def files_grow_with_the_data_and_reach_a_new_member() -> None:
     assert largest_file_bytes("a") < 30 * MIB
 
 
+def closing_returns_the_space_of_deleted_keys() -> None:
+    keys = [str(number) for number in range(60)]
+    with open_embedded("aged") as node:
+        node.bucket("b").set_many(dict.fromkeys(keys, VALUE))
+        wait_until(lambda: node.metrics().data > 15 * MIB)
+    with open_embedded("aged") as node:
+        node.bucket("b").delete(*keys[1:])
+    assert sum(file.stat().st_size for file in Path("aged").glob("state.*/data.mdb")) < 2 * MIB
+    with open_embedded("aged") as node:
+        assert dict(node.bucket("b").items()) == {b"0": VALUE}
+
+
 def truncated_file_is_refused_at_each_start() -> None:
     create_environment(Path("cut"), MIB, {b"key": VALUE})
     os.truncate("cut/data.mdb", len(VALUE) // 2)
@@ -89,6 +101,7 @@ async def virtual_timers_are_exact(cluster) -> None:
 
 if __name__ == "__main__":
     files_grow_with_the_data_and_reach_a_new_member()
+    closing_returns_the_space_of_deleted_keys()
     truncated_file_is_refused_at_each_start()
     replacement_waits_for_a_reader()
     leftovers_wait_for_a_reader()

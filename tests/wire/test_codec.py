@@ -92,7 +92,7 @@ from huton.wire import (
     encode_relay,
     encode_snapshot_message,
 )
-from huton.wire.admin import RedisPort
+from huton.wire.admin import Compact, CompactionStatus, RedisPort
 from huton.wire.autopilot import Phase, PhaseApproved, PhaseReport
 from huton.wire.census import CensusKind, CensusQuery, CensusReply
 from huton.wire.comparison import ScanResult, StateReport
@@ -270,6 +270,8 @@ CLASSES: dict[type[Any], st.SearchStrategy[Any]] = {
         remove=tuples_of(node_ids),
     ),
     AdminTransferLeadership: st.builds(AdminTransferLeadership, id=counts, to=st.none() | node_ids),
+    Compact: st.builds(Compact, id=st.integers(0, 2**63 - 1)),
+    CompactionStatus: st.builds(CompactionStatus, id=st.just(1), is_done=st.booleans(), error=st.text(max_size=9)),
     RedisPort: st.builds(RedisPort, address=st.sampled_from(["h:1", "[::1]:7421"]), has_sentinel_clients=st.booleans()),
     AdminQueryProgress: st.builds(AdminQueryProgress, id=counts),
     AdminReply: st.builds(
@@ -560,6 +562,8 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
     (AdminTransferLeadership(id=1, to=MEMBER.id), 2, {"id": 1, "to": MEMBER.id}),
     (AdminQueryProgress(id=1), 3, {"id": 1}),
     (RedisPort(address="h:1"), 5, {"address": "h:1", "has_sentinel_clients": False}),
+    (Compact(id=1), 6, {"id": 1}),
+    (CompactionStatus(id=1), 7, {"id": 1, "is_done": False, "error": "", "bytes_before": 0, "bytes_after": 0}),
     (
         AdminReply(
             id=1,

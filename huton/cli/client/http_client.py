@@ -571,6 +571,12 @@ class NodeClient:
         patient = attrs.evolve(self, timeout=self.timeout + timeout_s)
         return self._parse_json(patient._request("PUT", f"/v1/verification?timeout={timeout_s}"), "index", "members")
 
+    def compact(self, name: str, timeout_s: int) -> dict[str, Any]:
+        """Have the member *name* compact its files, and return their ``bytes_before`` and ``bytes_after``."""
+        patient = attrs.evolve(self, timeout=self.timeout + timeout_s)
+        target = f"/v1/members/{quote(name, safe='')}/compaction?timeout={timeout_s}"
+        return self._parse_json(patient._request("PUT", target), "bytes_before", "bytes_after")
+
     def _get_json(self, target: str, *fields: str) -> dict[str, Any]:
         """Request the URL path *target*, and return the JSON object in the response, which must contain *fields*."""
         return self._parse_json(self._request("GET", target), *fields)

@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from huton.config import Config
+from huton.config import Config, DirectoryConfig
 from huton.eventloop.env import Env
 from huton.kv.commands import frees_space
 from huton.kv.machine import KeyValueMachine
@@ -54,6 +54,9 @@ The whole log can grow to 4 times this limit, plus 8 times the size that trigger
 adds up to half of the quota, so the log never fills the quota, however small the quota is.
 """
 
+LOG_BYTES_KEPT_ALONE: Final = 4 << 20
+"""The default of ``log_bytes_kept`` while a cluster has one member, and no continuous backup reads old entries."""
+
 
 async def verify_state(env: Env, storage: Storage) -> None:
     """Check the key-value state on disk for corruption. Stop after ``VERIFY_BUDGET_NS`` nanoseconds at the latest.
@@ -83,6 +86,7 @@ async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage
         ),
         log_entries_kept=config.log_entries_kept,
         log_bytes_kept=_cap_to_quota(config, "log_bytes_kept", LOG_SIZE_DIVISOR),
+        log_bytes_kept_alone=_log_bytes_kept_alone(config),
         data_version=DATA_VERSION,
         was_admitted=True,
         counts_downtime=not config.pause_time_while_down,
@@ -104,6 +108,15 @@ async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage
         epoch=env.random.getrandbits(63),
         frees_space=frees_space,
     )
+
+
+def _log_bytes_kept_alone(config: Config) -> int | None:
+    is_default = config.log_bytes_kept == attrs.fields(Config).log_bytes_kept.default
+    # A pickled node passes all of its limits, whether or not its program had set them.
+    is_given = isinstance(config, DirectoryConfig) and "log_bytes_kept" in config.given and not config.is_from_handle
+    if is_given or not is_default or config.backup_log_interval is not None:
+        return None
+    return min(LOG_BYTES_KEPT_ALONE, config.map_size_bytes // LOG_SIZE_DIVISOR)
 
 
 def _autopilot_config(config: Config) -> AutopilotConfig | None:

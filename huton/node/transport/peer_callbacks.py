@@ -10,13 +10,14 @@ import trio
 from huton.errors import NameTaken, OutdatedCopy, RemoteError, RunsElsewhere
 from huton.node.admin import AdminRequests
 from huton.node.bootstrap import BootstrapDriver
+from huton.node.compaction import Compactor
 from huton.node.driver import ReplicaDriver
 from huton.node.logs.events import EventLog
 from huton.node.transport.handshake_policy import HandshakePolicy
 from huton.node.transport.redis_ports import RedisPorts
 from huton.raft.types import NodeId
 from huton.wire import AdminMessage, BootstrapMessage, DurableState, Hello, PeerMessage
-from huton.wire.admin import RedisPort
+from huton.wire.admin import Compact, CompactionStatus, RedisPort
 
 __all__ = ["NodePeerCallbacks"]
 
@@ -48,10 +49,11 @@ class NodePeerCallbacks:
         self._waits_for_name = waits_for_name
         self._driver: ReplicaDriver | None = None
         self._admin_requests: AdminRequests
+        self._compactor: Compactor
 
-    def attach_replica(self, driver: ReplicaDriver, admin_requests: AdminRequests) -> None:
+    def attach_replica(self, driver: ReplicaDriver, admin_requests: AdminRequests, compactor: Compactor) -> None:
         """Start routing messages to the replica, now that the node belongs to a cluster."""
-        self._driver, self._admin_requests = driver, admin_requests
+        self._driver, self._admin_requests, self._compactor = driver, admin_requests, compactor
 
     @property
     def cluster_id(self) -> bytes | None:
@@ -117,7 +119,11 @@ class NodePeerCallbacks:
     def receive_admin(self, sender: NodeId, message: AdminMessage) -> None:
         if isinstance(message, RedisPort):
             self._redis_ports.receive(sender, message)
-        elif self._driver is not None:
+        elif self._driver is None:
+            return
+        elif isinstance(message, Compact | CompactionStatus):
+            self._compactor.handle_message(sender, message)
+        else:
             self._admin_requests.handle_message(sender, message)
 
     def on_peer_reachable(self, peer: NodeId) -> None:

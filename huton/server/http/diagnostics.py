@@ -230,7 +230,7 @@ def _diagnose_disk(metrics: Metrics, reports: Mapping[str, MemberReport]) -> Ite
     limited_by_disk = metrics.disk < metrics.quota - used
     limit_name = "disk" if limited_by_disk else "quota"
     remedy = (
-        "Free up space on the disk. The node's own files do not shrink."
+        "Free up space on the disk, or delete keys and run 'huton compact'."
         if limited_by_disk
         else "Delete keys, or restart this node with a larger --quota-mib."
     )

@@ -10,12 +10,13 @@ import trio
 
 from huton.backend.monitoring.status import AutopilotStatus, MemberReport
 from huton.backend.server_context import ServerContext
-from huton.errors import RequestError
+from huton.errors import OutcomeUnknown, RequestError
 from huton.server.http.messages import HttpProblem, QueryParameters, Request, Response, json_response
 
 __all__ = [
     "add_member",
     "autopilot_json",
+    "compact_member",
     "fetch_member_reports",
     "get_members",
     "promote_member",
@@ -96,6 +97,16 @@ async def verify_members(context: ServerContext, request: Request) -> Response:
     timeout_s = request.query.pop_int("timeout", default=600, maximum=86_400)
     request.query.reject_unknown()
     return json_response(200, attrs.asdict(await context.verify_members(timeout_s)))
+
+
+async def compact_member(context: ServerContext, request: Request) -> Response:
+    (name,) = request.path_parameters
+    timeout_s = request.query.pop_int("timeout", default=3600, maximum=86_400)
+    request.query.reject_unknown()
+    with trio.move_on_after(timeout_s):
+        before, after = await context.compact_member(_decode(name))
+        return json_response(200, {"bytes_before": before, "bytes_after": after})
+    raise OutcomeUnknown(f"the compaction has not finished within {timeout_s} s; it continues while the member runs")
 
 
 def _pop_only_parameter(query: QueryParameters, parameter: str) -> str | None:

@@ -24,6 +24,7 @@ from huton.server.http.locks import delete_lock, describe_lock, list_locks, put_
 from huton.server.http.members import (
     add_member,
     autopilot_json,
+    compact_member,
     fetch_member_reports,
     get_members,
     promote_member,
@@ -303,6 +304,7 @@ ROUTES: Final[Sequence[Route]] = (
     Route((b"v1", b"members"), {b"GET": get_members, b"PUT": add_member}),
     Route((b"v1", b"members", None), {b"DELETE": remove_member}),
     Route((b"v1", b"members", None, b"vote"), {b"PUT": promote_member}),
+    Route((b"v1", b"members", None, b"compaction"), {b"PUT": compact_member}),
     Route((b"v1", b"leader"), {b"PUT": transfer_leadership}),
     Route((b"v1", b"verification"), {b"PUT": verify_members}),
 )
