@@ -18,6 +18,7 @@ import click
 import trio
 
 from huton.base.cli_output import OutputCheckedGroup
+from huton.bench.ageing import format_ageing, measure_ageing
 from huton.bench.backup import measure_backups_and_scrapes
 from huton.bench.clusters import parse_agent_command
 from huton.bench.compare import FAILURE_SIGNALS, compare, compare_with_redis
@@ -294,6 +295,20 @@ def tasks(
             systems = (measure_cluster if cluster else measure_tasks)(work_dir, rounds, runs)
     click.echo("\n".join(format_tasks(systems)))
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "runs": runs, "systems": systems})
+
+
+@main.command("ageing", epilog="\b\nExample:\n  python -m huton.bench ageing --limit-mib 320")
+@rounds_option(default=5)
+@seconds_option(default=0.2)
+@click.option("--limit-mib", type=click.IntRange(1, 512), default=32, show_default=True, help="The cache's size limit.")
+@directory_option
+@json_option
+def ageing(rounds: int, seconds: float, limit_mib: int, directory: Path | None, json_file: Path | None) -> None:
+    """Measure the disk use of a full and a cleared cache, and scans after many deletes."""
+    with _work_directory(directory) as work_dir:
+        ratios = measure_ageing(work_dir, rounds, seconds, limit_mib << 20)
+    click.echo("\n".join(format_ageing(ratios)))
+    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "limit_mib": limit_mib, "ratios": ratios})
 
 
 @main.command("size-limit", epilog="\b\nExample:\n  python -m huton.bench size-limit --rounds 1 --limit-mib 4")
