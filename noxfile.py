@@ -410,7 +410,7 @@ def read_cost(session: nox.Session, keys: str) -> None:
 SIM = "python -m huton.sim"
 PYTEST = f"pytest --numprocesses={JOBS}"
 OLDEST_AND_NEWEST = (PYTHONS[0], NEWEST_PYTHON)
-BENCHMARKS = ("embedded", "collections", "transactions", "size-limit", "watch", "programs", "chores")
+BENCHMARKS = ("embedded", "collections", "transactions", "size-limit", "ageing", "watch", "programs", "chores")
 CLUSTER = "tests/cluster/test_embedded.py tests/cluster/test_recover.py"
 ARGUMENTS = "tests/api/test_arguments.py -k 'each_parameter and embedded'"
 RARE_SCHEDULES = "sim/schedules/7-full-follower.jsonl specs/schedules"
@@ -444,12 +444,13 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "workers": Check("python -m tests.workers", release=Form("--seconds 20", 0.2), nightly=Form("", 3), default=""),
     "power-loss": Check(
         "python -m tests.power_loss",
-        release=Form("", 1.2),
+        release=Form("", 1.5),
         nightly=Form(lambda number: f"--seed {number} --images 1000", 15),
     ),
     "macos": Check(PYTEST, release=Form("tests/cluster/macos_check.py", 0.4)),
     "random-deployments": Check("python -m tests.tasks.random_deployments", nightly=Form(seeds(300), 10)),
     "random-workflows": Check("python -m tests.tasks.random_workflows", nightly=Form(seeds(8), 10)),
+    "routes": Check(PYTEST, nightly=Form("tests/routes/search_check.py", 10)),
     "trials": Check("python -m tests.trials", nightly=Form(str, 10), default="0"),
     "mistakes": Check("python -m tests.testing.mistakes", nightly=Form("", 40)),
     "hypothesis-mistakes": Check(

@@ -1,6 +1,6 @@
 """Every route to a bucket gives the results, errors and watch events of a dict.
 
-Each write takes one route, and each read takes them all. ``ROUTES_EXAMPLES`` sets the length of the search.
+Each write takes one route, and each read takes them all. ``search_check.py`` is the long form.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ from tests.support.waiting import DEADLINE_S, wait_until
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 APIS = {"threads": huton.sync, "asyncio": huton.aio, "trio": huton}
+MODES = ["shared", *APIS]
 KEYS = [b"a", b"ab", b"b", "é".encode(), b"a" * 600, b"many-100"]
 END = b"the last change"
 
@@ -406,11 +407,12 @@ def replay(state: Model, changes: list[tuple[str, bytes, Any]]) -> dict[bytes, A
     return contents
 
 
-@pytest.mark.parametrize("mode", ["shared", *APIS])
-def test_all_routes_agree_with_a_dict(tmp_path: Path, mode: str) -> None:
-    with closing(Store(tmp_path / "data", mode)) as store:
+def search(path: Path, mode: str, **options: Any) -> None:
+    with closing(Store(path / "data", mode)) as store:
         store.open()
-        examples = int(os.environ.get("ROUTES_EXAMPLES", "6" if mode == "shared" else "3"))
-        run_state_machine_as_test(
-            lambda: Routes(store), settings=settings(max_examples=examples, stateful_step_count=25)
-        )
+        run_state_machine_as_test(lambda: Routes(store), settings=settings(stateful_step_count=25, **options))
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_all_routes_agree_with_a_dict(tmp_path: Path, mode: str) -> None:
+    search(tmp_path, mode, max_examples=5 if mode == "shared" else 3)
