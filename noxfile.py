@@ -670,6 +670,7 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
         default="-m 'not long'",
     ),
     "forks": Check(PYTEST, release=Form("-m 'slow and not long' tests/bridge/test_processes.py", 0.4)),
+    "timeouts": Check(PYTEST, release=Form("-m slow tests/tasks/test_timeouts.py", 0.3, PYTHONS[1:])),
     "cost": Check("python -m tests.cost", gate=Form("", 0.2)),
     "project": Check(
         sample_project,

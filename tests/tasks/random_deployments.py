@@ -141,7 +141,7 @@ def source(program, style):
         if part.kind == "step":
             return [f"{wait}context.step({name!r}, act, {name!r})"]
         if part.kind == "enqueue":
-            return [f"{wait}notify.{'a' * bool(wait)}enqueue(Order({name!r}))"]
+            return [f"{wait}{name}.{'a' * bool(wait)}enqueue(Order('{name} {number}'))" for number in range(2)]
         if part.kind == "function":
             return [*block(f"{define} {name}()", inner), f"{wait}{name}()"]
         if part.kind == "fork":
@@ -190,7 +190,10 @@ class World:
 
         notify.__annotations__["order"] = order
         names = {"asyncio": asyncio, "trio": trio, "suppress": suppress, "concurrently": concurrently, "Order": order}
-        names |= {"observing": self.observing, "act": self.act, "notify": tasks.task(notify)}
+        names |= {"observing": self.observing, "act": self.act}
+        # Each place has its own task, because skipping a saved call fails the next new one; see ``Task.enqueue``.
+        places = [part.name for _, part in program.root.walk() if part.kind == "enqueue"]
+        names |= {name: tasks.task(notify, name=name) for name in places}
         self.log.append(source(program, self.style))
         exec(self.log[-1], names)  # generated above
         return tasks, tasks.workflow(names["flow"], name="flow", tries=1), order
