@@ -28,7 +28,7 @@ pytestmark = pytest.mark.real_time
 NO_RUNNING_NODE: Final = {"agent", "demo", "keygen", "recover", "restore"}
 """The commands that start nodes, need none, or that need them to be stopped."""
 
-TESTED_ELSEWHERE: Final = {"ui", "worker", "tasks workers", "tasks schedules"}
+TESTED_ELSEWHERE: Final = {"ui", "worker", "tasks workers", "tasks schedules", "tasks limits"}
 """The commands that serve until they are interrupted, or that need a running worker."""
 
 PATIENT: Final = {"request_timeout": DEADLINE_S, "election_timeout": DEADLINE_S}

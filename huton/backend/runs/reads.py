@@ -12,7 +12,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from itertools import islice, product
+from itertools import islice
 from operator import itemgetter
 from typing import Annotated, Any, Final, TypeVar
 
@@ -21,10 +21,12 @@ import msgspec
 import trio
 
 from huton.access.policy import Permissions, Role
+from huton.backend.runs.limits import count_unstarted, find_holder, key_text, stored_keys
 from huton.errors import NoLeader, WrongType
 from huton.kv.keyspace import bucket_counts, get_record, record_value, scan_range
 from huton.kv.queues.fields import QUEUE_NAME_BYTES_MAX
 from huton.kv.queues.reads import get_mark, scan_queue_names
+from huton.runs.gates import Gate, as_waiting
 from huton.runs.records import (
     RUN_ID,
     STATUSES,
@@ -118,12 +120,27 @@ async def count_runs(
     with suppress(NoLeader):  # The node has no cluster yet, or is receiving a snapshot.
         for bucket in list(islice(_find_buckets(get_state(), permissions), BUCKETS_MAX)):
             runs: dict[str, int] = {status: await _count(get_state, bucket, status, limit) for status in STATUSES}
+            _count_blocked_as_waiting(get_state(), bucket, runs, limit)
             running, _ = _summarize_slice(
                 get_state(), bucket, _index(get_state(), bucket, "running", reverse=False), now
             )
             longest = max([run["duration"] or 0.0 for run in running], default=0.0)
             found.append(RunCounts(bucket, runs, limit, sum(run["overdue"] for run in running), longest))
     return found
+
+
+def _count_blocked_as_waiting(reader: StateReader, bucket: str, runs: dict[str, int], limit: int) -> None:
+    """Correct the counts *runs*, because a run that waits for a limit is stored as ready.
+
+    This uses the queues' counts instead of reading each run, so it can mistake a workflow's timer for a ready run.
+    """
+    blocked, others = count_unstarted(reader, bucket)
+    if runs["ready"] < limit:
+        blocked = min(blocked, runs["ready"])
+        runs["ready"] -= blocked
+    elif blocked:
+        runs["ready"] = min(limit, max(0, limit - blocked, others - runs["sleeping"]))
+    runs["waiting"] = min(limit, runs["waiting"] + blocked)
 
 
 @attrs.define
@@ -140,6 +157,7 @@ class _Timing(msgspec.Struct):
     name: str
     started_at: float | None
     finished_at: float | None
+    gate: Gate | None = None
 
 
 async def count_by_task(
@@ -150,28 +168,35 @@ async def count_by_task(
     found: dict[tuple[str, str], TaskCounts] = {}
     named = 0
     with suppress(NoLeader):
-        for each, status in product(counts, STATUSES):
-            left, limit = each.runs[status], min(SLICE_RECORDS, TASK_RUNS_MAX // len(counts))
-            for run in _read_timings(get_state(), each.bucket, status, min(left, limit)):
-                if (key := (each.bucket, _cut(run.name))) not in found:
-                    if (named := named + 1) > TASKS_MAX:
+        for each in counts:
+            left, limit = Counter(each.runs), min(SLICE_RECORDS, TASK_RUNS_MAX // len(counts))
+            for index in STATUSES:
+                for status, run in _read_timings(get_state(), each.bucket, index, limit):
+                    if not left[status]:
                         continue
-                    found[key] = TaskCounts()
-                found[key].runs[status], left = found[key].runs[status] + 1, left - 1
-                if status == "successful" and run.started_at is not None and run.finished_at is not None:
-                    found[key].durations.append(max(0.0, run.finished_at - run.started_at))
-            found.setdefault((each.bucket, OTHER_TASKS), TaskCounts()).runs[status] += left
-            await trio.lowlevel.checkpoint()
+                    if (key := (each.bucket, _cut(run.name))) not in found:
+                        if (named := named + 1) > TASKS_MAX:
+                            continue
+                        found[key] = TaskCounts()
+                    found[key].runs[status] += 1
+                    left[status] -= 1
+                    if status == "successful" and run.started_at is not None and run.finished_at is not None:
+                        found[key].durations.append(max(0.0, run.finished_at - run.started_at))
+                await trio.lowlevel.checkpoint()
+            found.setdefault((each.bucket, OTHER_TASKS), TaskCounts()).runs.update(left)
     return found
 
 
-def _read_timings(reader: StateReader, bucket: str, status: str, limit: int) -> Iterator[_Timing]:
+def _read_timings(reader: StateReader, bucket: str, index: str, limit: int) -> Iterator[tuple[str, _Timing]]:
+    """Yield the newest runs in the *index* of a status, each with the status to show."""
     size = 0
-    for key, _ in islice(_index(reader, bucket, status), limit):
-        record = get_record(reader, bucket.encode(), keys_of(key[-32:].decode())[1].encode())
+    for key, _ in islice(_index(reader, bucket, index), limit):
+        record = get_record(reader, bucket.encode(), keys_of(run_id := key[-32:].decode())[1].encode())
         if record is not None:
             with suppress(ValueError, RecursionError, WrongType, msgspec.DecodeError):
-                yield msgspec.json.decode(record_value(record), type=_Timing)
+                run = msgspec.json.decode(record_value(record), type=_Timing)
+                holder = find_holder(reader, bucket, run.gate.queue, run_id) if run.gate and index == "ready" else None
+                yield "waiting" if holder and holder.waits_for else index, run
             if (size := size + len(record)) >= SLICE_BYTES:
                 return
 
@@ -213,20 +238,29 @@ def list_runs(
     statuses: Sequence[str],
     task: str | None,
     key: str | None,
+    limit_name: str | None = None,
+    limit_key: str | None = None,
     overdue: bool,
     cursor: bytes | None,
     limit: int,
 ) -> tuple[list[dict[str, Any]], bytes | None]:
     """Return a page of runs, the newest first, and the cursor of the next page. With a filter, a page may be empty."""
+    limit_keys = [] if limit_key is None else list(map(key_text, stored_keys(limit_key)))
 
     def matches(run: dict[str, Any]) -> bool:
+        if limit_name not in (None, run["limit_name"]) or (limit_keys and run["limit_key"] not in limit_keys):
+            return False
+        if run["status"] not in (*statuses, "damaged"):
+            return False
         has_key = key is None or run["id"] in _ids_with_key(reader, bucket, run["task"], key)
         return has_key and task in (None, run["task"]) and (run["overdue"] or not overdue)
 
     if task is not None and key is not None:
         runs = [_read_summary(reader, bucket, each, now)[0] for each in _ids_with_key(reader, bucket, task, key)]
         return [run for run in runs if run and run["status"] in statuses and matches(run)], None
-    indexes = [_index(reader, bucket, each, cursor) for each in statuses if each == "running" or not overdue]
+    has_blocked = "waiting" in statuses and count_unstarted(reader, bucket)[0] > 0
+    stored = {*statuses, "ready"} if has_blocked else statuses
+    indexes = [_index(reader, bucket, each, cursor) for each in stored if each == "running" or not overdue]
     keys, text = heapq.merge(*indexes, reverse=True), b"" if task is None else json.dumps(task).encode()
     return _summarize_slice(reader, bucket, keys, now, limit=limit, matches=matches, containing=text)
 
@@ -338,8 +372,10 @@ def _summarize_slice(
         size += len(record)
         if containing not in record:  # This is much cheaper than decoding.
             continue
-        run = _summarize_record(run_id, record, now)
-        if run["status"] in (status, "damaged") and matches(run):  # A worker of version 0.3 leaves stale entries.
+        run = _summarize_record(reader, bucket, run_id, record, now)
+        is_blocked = (status, run["status"]) == ("ready", "waiting") and run["limit_name"] is not None
+        # A worker of version 0.3 leaves stale entries.
+        if (is_blocked or run["status"] in (status, "damaged")) and matches(run):
             runs.append(run)
     return runs, None
 
@@ -347,14 +383,21 @@ def _summarize_slice(
 def _read_summary(reader: StateReader, bucket: str, run_id: str, now: float) -> tuple[dict[str, Any] | None, int]:
     """Return the run whose id is *run_id*, which may be any text, and the size of its record."""
     record = get_record(reader, bucket.encode(), keys_of(run_id)[1].encode()) if RUN_ID.fullmatch(run_id) else None
-    return (None, 0) if record is None else (_summarize_record(run_id, record, now), len(record))
+    return (None, 0) if record is None else (_summarize_record(reader, bucket, run_id, record, now), len(record))
 
 
-def _summarize_record(run_id: str, record: bytes, now: float) -> dict[str, Any]:
+def _summarize_record(reader: StateReader, bucket: str, run_id: str, record: bytes, now: float) -> dict[str, Any]:
     try:
-        return _summarize(run_id, _decode(State, record), now)
+        return _summarize(run_id, _shown_state(reader, bucket, run_id, record), now)
     except ValueError as error:
         return _summarize(run_id, State(status="FAILED"), now) | {"status": "damaged", "error": _cut(str(error))}
+
+
+def _shown_state(reader: StateReader, bucket: str, run_id: str, record: bytes) -> State:
+    state = _decode(State, record)
+    if state.gate is None or state.status != "READY":
+        return state
+    return as_waiting(state, find_holder(reader, bucket, _convert(state.gate, Gate).queue, run_id))
 
 
 def _summarize(run_id: str, state: State, now: float) -> dict[str, Any]:
@@ -369,6 +412,7 @@ def _summarize(run_id: str, state: State, now: float) -> dict[str, Any]:
     if state.waiting:
         kind, name = _convert(state.waiting_for or state.waiting, tuple[str, str])
         waiting = {"kind": _cut(kind), "name": _cut(name), "until": state.wakes_at}
+    gate = None if state.gate is None else _convert(state.gate, Gate)
     limit = OVERDUE_S if state.timeout is None else state.timeout + OVERDUE_GRACE_S
     return {
         "id": run_id,
@@ -383,6 +427,8 @@ def _summarize(run_id: str, state: State, now: float) -> dict[str, Any]:
         "has_handled_failures": bool(state.handled),
         "progress": progress,
         "waiting": waiting,
+        "limit_name": gate and _cut(gate.limit),
+        "limit_key": gate and key_text(_cut(gate.key)),
         "error": _headline(state.errors[-1]) if state.errors and state.status in ("READY", "FAILED") else None,
     }
 
@@ -394,7 +440,7 @@ async def describe_run(
     call_record, state_record = (get_record(get_state(), bucket.encode(), key.encode()) for key in keys_of(run_id))
     if call_record is None or state_record is None:
         return None
-    call, state = _decode(Call, call_record), _decode(State, state_record)
+    call, state = _decode(Call, call_record), _shown_state(get_state(), bucket, run_id, state_record)
     steps: list[dict[str, Any]] = []
     start = None
     for _ in range(STEP_SLICES_MAX):

@@ -496,6 +496,8 @@ class NodeClient:
         task: str | None,
         *,
         key: str | None = None,
+        limit_name: str | None = None,
+        limit_key: str | None = None,
         overdue: bool = False,
         group: bool = False,
         page_runs: int = PAGE_KEYS,
@@ -504,10 +506,7 @@ class NodeClient:
         query: dict[str, object] = {"limit": min(page_runs, PAGE_KEYS), "overdue": str(overdue).lower()}
         if status := ",".join(statuses):
             query["status"] = status
-        if task is not None:
-            query["task"] = encode_argument(task)
-        if key is not None:
-            query["key"] = encode_argument(key)
+        query |= _filters(task=task, key=key, limit_name=limit_name, limit_key=limit_key)
         if group:
             query["group"] = "true"
         while True:
@@ -542,6 +541,11 @@ class NodeClient:
     def schedules(self, bucket: str) -> list[dict[str, Any]]:
         """Return the schedules of the tasks in *bucket*."""
         return list(self._get_json(f"{_bucket_path(bucket)}/schedules", "schedules")["schedules"])
+
+    def task_limits(self, bucket: str, name: str | None, key: str | None) -> list[dict[str, Any]]:
+        """Return the limits of the tasks in *bucket*, with their holders. *name* and *key* select among them."""
+        query = urlencode(_filters(limit_name=name, limit_key=key), quote_via=quote)
+        return list(self._get_json(f"{_bucket_path(bucket)}/task-limits?{query}", "limits")["limits"])
 
     def members(self) -> list[dict[str, Any]]:
         """Return the cluster's members, from ``/v1/members``."""
@@ -752,6 +756,10 @@ def _is_local(address: Address) -> bool:
         return ipaddress.ip_address(address.host).is_unspecified
     except ValueError:
         return False
+
+
+def _filters(**values: str | None) -> dict[str, bytes]:
+    return {name: encode_argument(value) for name, value in values.items() if value is not None}
 
 
 def _bucket_path(bucket: str) -> str:

@@ -1,4 +1,4 @@
-"""``huton tasks``: show the runs, workers and schedules of tasks, and change runs."""
+"""``huton tasks``: show the runs, workers, schedules and limits of tasks, and change runs."""
 
 from __future__ import annotations
 
@@ -52,6 +52,12 @@ PAST_TENSES: Final = {"retry": "retried", "cancel": "cancelled", "delete": "dele
 
 bucket_option: Final = click.option("--bucket", help="The bucket of the tasks.  [default: the only one with runs]")
 task_option: Final = click.option("--task", metavar="NAME", help="Select only the runs of this task.")
+limit_name_option: Final = click.option(
+    "--limit-name", metavar="NAME", help="Select only this limit. A task's own limit has the task's name."
+)
+limit_key_option: Final = click.option(
+    "--limit-key", metavar="KEY", help="Select only the runs with this key of limit_by. Write a tuple or None as JSON."
+)
 
 
 @click.group(
@@ -104,6 +110,7 @@ def list_(client: NodeClient, as_json: bool) -> None:
 Examples:
   huton tasks runs --status failed --task send_mail
   huton tasks runs --task order --key 1815
+  huton tasks runs --limit-name api --limit-key acme
   huton tasks runs --overdue
 
 \b
@@ -119,6 +126,8 @@ Without a filter, the table shows children below their parent.
 )
 @task_option
 @click.option("--key", help="Select only the runs that were enqueued with this key. Faster with --task.")
+@limit_name_option
+@limit_key_option
 @click.option("--overdue", is_flag=True, help="Select only the runs that have been running for too long.")
 @click.option(
     "--limit",
@@ -135,6 +144,8 @@ def runs(
     statuses: tuple[str, ...],
     task: str | None,
     key: str | None,
+    limit_name: str | None,
+    limit_key: str | None,
     overdue: bool,
     limit: int | None,
     bucket: str | None,
@@ -143,12 +154,12 @@ def runs(
     """List runs, the newest first."""
     limit = min(limit or (sys.maxsize if as_json else ROWS), sys.maxsize - 1)
     search = partial(client.runs, _choose_bucket(client, bucket), statuses, task, key=key, overdue=overdue)
-    found = search(page_runs=limit + 1)
+    found = search(page_runs=limit + 1, limit_name=limit_name, limit_key=limit_key)
     if as_json:
         for run in islice(found, limit):
             print_json(run)
         return
-    if not (statuses or overdue) and task is None and key is None:
+    if not (statuses or overdue) and {task, key, limit_name, limit_key} == {None}:
         with suppress(InvalidRequest):  # An agent of version 0.4 cannot group.
             grouped = search(page_runs=limit + 1, group=True)
             found = chain(list(islice(grouped, 1)), grouped)
@@ -183,6 +194,8 @@ def show(client: NodeClient, id: str, bucket: str | None, as_json: bool) -> None
         "status": _format_status(run),
         "progress": _format_progress(run),
         "waits for": _format_wait(run),
+        "limit": run.get("limit_name"),
+        "limit key": run.get("limit_key"),
         "try": f"{run['attempt']:,}" + (f" of {run['tries']:,}" if run["tries"] else ""),
         **{name: run[name] for name in ("queue", "worker", "parent")},
         "enqueued": _format_time(run["enqueued_at"]),
@@ -257,6 +270,7 @@ def retry(
 Examples:
   huton tasks cancel 0f8fad5bd9cb469fa16570867728950e
   huton tasks cancel --all --task send_mail
+  huton tasks cancel --all --limit-name api --limit-key acme
 
 \b
 A cancelled run saves no further step or result, and its worker loses the job's lease."""
@@ -264,6 +278,8 @@ A cancelled run saves no further step or result, and its worker loses the job's 
 @click.argument("ids", metavar="[ID]...", nargs=-1)
 @click.option("--all", "every", is_flag=True, help="Cancel all unfinished runs.")
 @task_option
+@limit_name_option
+@limit_key_option
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation of --all.")
 @bucket_option
 @json_option
@@ -274,14 +290,21 @@ def cancel(
     ids: tuple[str, ...],
     every: bool,
     task: str | None,
+    limit_name: str | None,
+    limit_key: str | None,
     yes: bool,
     bucket: str | None,
     as_json: bool,
 ) -> None:
     """Cancel unfinished runs and their children."""
     _check_selection(ids, every, task)
+    if ids and {limit_name, limit_key} != {None}:
+        raise click.UsageError("--limit-name and --limit-key need --all")
     bucket = _choose_bucket(client, bucket)
-    selected = ids or [run["id"] for run in _find_runs(client, bucket, UNFINISHED, task)]
+    found = [] if ids else list(client.runs(bucket, UNFINISHED, task, limit_name=limit_name, limit_key=limit_key))
+    # A parent precedes its children. Other runs in a line go first, or else they would get the slots that become free.
+    in_line = [run for run in found if not run.get("parent") and (run["waiting"] or {}).get("kind") == "limit"]
+    selected = ids or list(dict.fromkeys(run["id"] for run in (*in_line, *reversed(found))))
     if every and selected and not yes:
         confirm("cancel", f"{_count_runs(len(selected))} in the bucket {bucket!r}", as_json)
     changed = _change(client, "cancel", bucket, selected, as_json)
@@ -464,6 +487,43 @@ def schedules(client: NodeClient, bucket: str | None, as_json: bool) -> None:
         _print_table(rows)
 
 
+@tasks.command(
+    epilog="""\b
+Examples:
+  huton tasks limits
+  huton tasks limits --limit-name api --limit-key acme
+
+\b
+'blocked' counts the runs of all keys that wait for the limit. A holder is 'ready' until its
+first try, or 'waiting' if it still needs the total or the rate. Once 'started', it keeps its
+slot through backoffs and waits. A 'stray' is a function that has outlived its run."""
+)
+@limit_name_option
+@limit_key_option
+@bucket_option
+@json_option
+@client_options
+def limits(
+    client: NodeClient, *, limit_name: str | None, limit_key: str | None, bucket: str | None, as_json: bool
+) -> None:
+    """List the limits, and the runs that hold their slots."""
+    found = client.task_limits(_choose_bucket(client, bucket), limit_name, limit_key)
+    if as_json:
+        for each in found:
+            print_json(each)
+        return
+    rows: list[Sequence[str]] = [("limit", "queue", "per key", "total", "rate", "blocked")]
+    for each in found:
+        sizes = [f"{size:,}" if size else "-" for size in (each["per_key"], each["total"])]
+        rows.append((each["name"], each["queue"], *sizes, _format_rate(each["rate"]), f"{each['blocked']:,}"))
+    _print_table(rows, right=(2, 3, 5))
+    if holders := [(it["id"], each["name"], it["key"] or "-", it["state"]) for each in found for it in each["holders"]]:
+        click.echo()
+        _print_table([("holder", "limit", "key", "state"), *holders])
+    if any(each["holders_omitted"] for each in found):
+        print_warning("there are more holders than can be shown: pass --limit-name or --limit-key")
+
+
 def _choose_bucket(client: NodeClient, bucket: str | None) -> str:
     if bucket is not None:
         return bucket
@@ -574,6 +634,10 @@ def _format_wait(run: dict[str, Any]) -> str:
     if not (wait := run["waiting"]):
         return ""
     return f'{wait["kind"]} "{wait["name"]}"' + (f" until {_format_time(wait['until'])}" if wait["until"] else "")
+
+
+def _format_rate(rate: dict[str, Any] | None) -> str:
+    return "-" if rate is None else f"{rate['starts']:,} in {rate['seconds']:,.10g} s{' per key' * rate['per_key']}"
 
 
 def _format_seconds(seconds: float | None) -> str:

@@ -323,6 +323,12 @@ def _queue_metrics(metrics: Metrics, lease_ages: Mapping[bytes, float]) -> Itera
         [({"queue": name, "state": state}, getattr(counts, state)) for name, counts in queues for state in STATE_NAMES],
     )
     yield MetricFamily(
+        "huton_queue_blocked_jobs",
+        "gauge",
+        "Jobs that wait for a task's limit or rate. huton_queue_jobs counts them as delayed.",
+        [({"queue": name}, counts.blocked) for name, counts in queues],
+    )
+    yield MetricFamily(
         "huton_queue_oldest_job_age_seconds",
         "gauge",
         "Time for which the longest-waiting ready job has been ready; 0 if there is none.",

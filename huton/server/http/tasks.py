@@ -1,11 +1,11 @@
-"""HTTP endpoints for the operators of tasks: counts, runs, workers and schedules, and changes to runs."""
+"""HTTP endpoints for the operators of tasks: counts, runs, workers, schedules and limits, and changes to runs."""
 
 from __future__ import annotations
 
 import json
 from typing import Final
 
-from huton.backend.runs import changes, reads, workers
+from huton.backend.runs import changes, limits, reads, workers
 from huton.backend.server_context import ServerContext
 from huton.backend.submit import linearizable_state
 from huton.base.text import quote_bytes
@@ -20,6 +20,7 @@ __all__ = [
     "delete_runs",
     "describe_run",
     "get_run_counts",
+    "list_limits",
     "list_runs",
     "list_schedules",
     "list_workers",
@@ -58,6 +59,7 @@ async def list_runs(context: ServerContext, request: Request) -> Response:
     status, task, cursor = query.pop_bytes("status"), query.pop_bytes("task"), query.pop_bytes("cursor")
     overdue, limit = query.pop_bool("overdue"), query.pop_int("limit", default=PAGE_RUNS, maximum=PAGE_RUNS_MAX)
     key, is_grouped = query.pop_bytes("key"), query.pop_bool("group")
+    limit_name, limit_key = _limit_filters(request)
     statuses = STATUSES if status is None else list(dict.fromkeys(_text(status).split(",")))
     if unknown := [each for each in statuses if each not in STATUSES]:
         raise InvalidRequest(f"expected one of the statuses {', '.join(STATUSES)}, got {unknown[0]!r:.50}")
@@ -71,6 +73,8 @@ async def list_runs(context: ServerContext, request: Request) -> Response:
         statuses=statuses,
         task=None if task is None else _text(task),
         key=None if key is None else _text(key),
+        limit_name=limit_name,
+        limit_key=limit_key,
         overdue=overdue,
         cursor=cursor,
         limit=limit,
@@ -93,6 +97,12 @@ async def list_schedules(context: ServerContext, request: Request) -> Response:
     bucket = _bucket(request)
     await _prepare_read(context, request)
     return json_response(200, {"schedules": reads.list_schedules(context.backend.state(), bucket, _now(context))})
+
+
+async def list_limits(context: ServerContext, request: Request) -> Response:
+    bucket, (name, key) = _bucket(request), _limit_filters(request)
+    await _prepare_read(context, request)
+    return json_response(200, {"limits": limits.list_limits(context.backend.state(), bucket, name, key)})
 
 
 async def describe_run(context: ServerContext, request: Request) -> Response:
@@ -168,6 +178,10 @@ def _now(context: ServerContext) -> float:
 
 def _bucket(request: Request) -> str:
     return _text(check_bucket_name(request.path_parameters[0]))
+
+
+def _limit_filters(request: Request) -> list[str | None]:
+    return [None if each is None else _text(each) for each in map(request.query.pop_bytes, ("limit_name", "limit_key"))]
 
 
 def _ids(request: Request) -> list[str]:

@@ -1,5 +1,5 @@
-/* The counts of runs in the status section, and the tasks section: workers, schedules and a list of runs, or one run. */
-const PAGE_RUNS = 50;
+/* The counts of runs in the status section, and the tasks section: workers, schedules, limits and a list of runs, or one run. */
+const PAGE_RUNS = 50, SHOWN_HOLDERS = 20, RUN_FILTERS = ["status", "task", "key", "limit_name", "limit_key"];
 let runCounts = [], runsRequest = null, shownRuns = null;
 
 const runsPlace = fields => `#${new URLSearchParams({tasks: "", ...fields})}`;
@@ -67,6 +67,23 @@ function drawSchedules(bucket, {schedules = []}) {
     run ? createElement("span", "", link(run.id.slice(0, 8), runsPlace({bucket, run: run.id})), " ", drawRunStatus(run)) : "")));
 }
 
+function drawLimit(bucket, {name, per_key, total, rate, blocked, holders, holders_omitted}) {
+  const bounds = [per_key && `${formatNumber(per_key)} per key`, total && `${formatNumber(total)} in total`,
+    rate && `${formatNumber(rate.starts)} in ${formatNumber(rate.seconds, 3)} s${rate.per_key ? " per key" : ""}`];
+  const lines = holders.slice(0, SHOWN_HOLDERS).map(({id, key, state}) => createElement("div", "",
+    link(id.slice(0, 8), runsPlace({bucket, run: id})), ` ${state} `, key ? link(key, runsPlace({bucket, limit_name: name, limit_key: key})) : ""));
+  if (holders_omitted || holders.length > SHOWN_HOLDERS) lines.push(createElement("div", "faint", "and more"));
+  return drawCells(link(name, runsPlace({bucket, limit_name: name})), bounds.filter(Boolean).join(", "), formatNumber(blocked),
+    createElement("div", "", ...lines));
+}
+
+function drawLimits(bucket, {limits = []}) {
+  const blocked = limits.reduce((sum, each) => sum + each.blocked, 0);
+  byId("limits-section").hidden = !limits.length;
+  update("limits-title", `Limits: ${formatNumber(limits.length)}${blocked ? `; blocked runs: ${formatNumber(blocked)}` : ""}`);
+  updateRows("limits", limits.map(each => drawLimit(bucket, each)));
+}
+
 /* Each list has its own loop, because that of the workers may have to wait for a silent member. */
 async function followList(url, draw, signal) {
   do {
@@ -92,6 +109,7 @@ function drawRun(bucket, run) {
   const facts = {
     Task: run.task, Arguments: code(run.args), Keywords: code(run.kwargs), Status: drawRunStatus(run), Progress: drawProgress(run.progress),
     "Waits for": formatWait(run.waiting), Try: run.attempt + (run.tries ? ` of ${run.tries}` : ""), Queue: run.queue, Worker: run.worker, Parent: runLink(run.parent),
+    Limit: run.limit_name, "Limit key": run.limit_key,
     Enqueued: time(run.enqueued_at), "Not before": time(run.run_after), Started: time(run.started_at), Finished: time(run.finished_at),
     Time: formatSeconds(run.duration), "Time limit": formatSeconds(run.timeout), Result: code(run.result),
   };
@@ -115,28 +133,30 @@ function drawRun(bucket, run) {
 
 function clearRuns() {
   byId("run").hidden = byId("runs").hidden = true;
-  for (const id of ["runs-error", "run-rows", "run-facts", "steps", "children", "tracebacks", "workers", "schedules"]) update(id);
+  for (const id of ["runs-error", "run-rows", "run-facts", "steps", "children", "tracebacks", "workers", "schedules", "limits"]) update(id);
 }
 
 async function followRuns() {
   const place = currentPlace(), {signal} = runsRequest = new AbortController();
   const bucket = place.get("bucket") ?? runCounts[0]?.bucket ?? "tasks", id = place.get("run"), query = new URLSearchParams({local: true});
-  for (const field of ["status", "task", "key", "cursor"].filter(field => !id && place.has(field)))
+  for (const field of [...RUN_FILTERS, "cursor"].filter(field => !id && place.has(field)))
     query.set(...(field === "status" && place.get(field) === "overdue" ? ["overdue", true] : [field, place.get(field)]));
-  if (!id && !["status", "task", "key"].some(field => place.has(field))) query.set("group", true);
+  if (!id && !RUN_FILTERS.some(field => place.has(field))) query.set("group", true);
   const base = `v1/buckets/${encodeURIComponent(bucket)}`, url = `${base}/runs${id ? `/${encodeURIComponent(id)}` : ""}?${query}`;
   if (url !== shownRuns) {
     clearRuns();
-    for (const field of ["task", "key"]) byId(`run-${field}`).value = place.get(field) ?? "";
+    for (const field of ["task", "key", "limit_key"]) byId(`run-${field}`).value = place.get(field) ?? "";
   }
   shownRuns = url;
   byId("workers-section").hidden = Boolean(id);
-  if (id) drawSchedules(bucket, {});
+  if (id) for (const draw of [drawSchedules, drawLimits]) draw(bucket, {});
   else {
+    const limitsQuery = new URLSearchParams([...query].filter(([name]) => ["local", "limit_name", "limit_key"].includes(name)));
+    followList(`${base}/task-limits?${limitsQuery}`, content => drawLimits(bucket, content), signal);
     followList(`${base}/workers`, drawWorkers, signal);
     followList(`${base}/schedules?local=true`, content => drawSchedules(bucket, content), signal);
   }
-  const subject = id ?? place.get("task"), title = `Task runs in the bucket "${bucket}"`;
+  const subject = id ?? place.get("task") ?? place.get("limit_name"), title = `Task runs in the bucket "${bucket}"`;
   update("runs-place", ...(subject ? [link(title, runsPlace({bucket})), " / ", subject] : [title]));
   do {
     const counts = runCounts.find(each => each.bucket === bucket), others = runCounts.filter(each => each !== counts);
@@ -159,5 +179,5 @@ async function followRuns() {
 
 byId("run-search").addEventListener("submit", event => {
   event.preventDefault();
-  location.hash = placeWith({task: byId("run-task").value, key: byId("run-key").value, cursor: ""});
+  location.hash = placeWith({task: byId("run-task").value, key: byId("run-key").value, limit_key: byId("run-limit_key").value, cursor: ""});
 });
