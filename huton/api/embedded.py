@@ -20,6 +20,7 @@ from huton.backend.remote.local_clients import serve_key_holder
 from huton.config import (
     Config,
     DirectoryConfig,
+    restores_on_start,
 )
 from huton.errors import ConfigError, StorageError
 from huton.eventloop.env import Env
@@ -35,6 +36,7 @@ from huton.node.transport.listener import listen, watch_address, wrap_tls
 from huton.peers import AddressBook
 from huton.storage.interface import Storage
 from huton.storage.markers import DirectoryIdentity
+from huton.system.files import discard_tree
 from huton.wire.bootstrap import MEMBERS_MAX
 
 __all__ = ["open_embedded"]
@@ -73,6 +75,10 @@ async def open_embedded(
         if isinstance(config, DirectoryConfig):
             check_stored_cluster(config, storage)
             config = attrs.evolve(config, name=storage.identity.name)
+        if must_fetch and restores_on_start(config):
+            from huton.node.backups.restore_source import discard_if_unused
+
+            storage = await env.offload.run_sync(partial(discard_if_unused, config, env, storage))
         _check_bootstrap_config(config, storage)
         check_cluster_id(config, storage)
         keys = await env.offload.run_sync(partial(load_cluster_keys, config)) if config.key_source else None
@@ -81,21 +87,21 @@ async def open_embedded(
         )
         identity = DirectoryIdentity(config.data_dir)
         try:
-            download = None
-            if must_fetch:
-                from huton.node.backups.restore_source import fetch_restore
+            restored = None
+            if config.restore is not None:
+                from huton.node.backups.restore_source import fetch_restore, open_backup_file
 
-                download = await fetch_restore(config, env, storage, restore_time_ms)
-            elif isinstance(config.restore, Path) and storage.cluster_info is None:
-                from huton.node.backups.restore_source import record_file_origin
-
-                await record_file_origin(config.data_dir, config.restore, env)
+                if must_fetch:
+                    restored = await fetch_restore(config, env, storage, restore_time_ms)
+                else:
+                    restored = await open_backup_file(config, env, storage)
+            download = restored.path if restored is not None and must_fetch else None
             origin = None
             if config.restore or config.backup_dir or config.backup_url:
                 origin = await env.offload.run_sync(partial(read_origin, config.data_dir))
             is_fetched = download is not None or (must_fetch and isinstance(config.restore, Path))
             core_config = attrs.evolve(config, restore=download) if is_fetched else config
-            core = NodeCore(core_config, env, storage, address, keys, origin=origin)
+            core = NodeCore(core_config, env, storage, address, keys, origin=origin, restored=restored)
             core.credentials = None if credentials_file is None else credentials_file.credentials
             backend = LocalBackend(core)
             allow_pickling(backend, config)
@@ -128,6 +134,7 @@ async def open_embedded(
                 if download is not None:
                     core.start_soon(_remove_after_restore, backend, env, download)
                 if backups is not None:
+                    await backups.prepare_to_serve(needs_base=restored is not None and restored.needs_base)
                     core.start_soon(backups.run)
                 async with nullcontext() if ports is None else ports.serve(core, backend.server_context(node)):
                     yield node
@@ -164,7 +171,7 @@ async def _remove_after_restore(backend: LocalBackend, env: Env, download: Path)
             await backend.wait_ready()
         finally:
             with trio.CancelScope(shield=True), suppress(OSError):
-                await env.offload.run_sync(download.unlink)
+                await env.offload.run_sync(lambda: discard_tree(download) if download.is_dir() else download.unlink())
 
 
 def _check_directory(guard: ThreadGuard, identity: DirectoryIdentity) -> None:

@@ -1,7 +1,7 @@
 """What an archive can restore. The names of its objects are the only input.
 
-    huton-CLUSTER.archive/bases/LAST-0-STAMP-REVISION-TIME.base              the state after the entry LAST
-    huton-CLUSTER.archive/segments/LAST-FIRST-STAMP-REVISION-TIME.segment    the entries FIRST to LAST
+    bases/LAST-0-STAMP-REVISION-TIME.base              the state after the entry LAST
+    segments/LAST-FIRST-STAMP-REVISION-TIME.segment    the entries FIRST to LAST
 
 Objects never change, and segments may overlap. A segment ends in ``.pending`` instead if its writer was still uploading
 the base that it follows. Its entries did not count as shipped then, so a restore may ignore it if that base is missing.
@@ -11,33 +11,35 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta  # noqa: TID251  # only formats and parses given times
-from itertools import accumulate
-from typing import Final, Protocol
+from itertools import accumulate, pairwise
+from typing import Final
 
 import attrs
+
+from huton.archive.history import Timeline
 
 __all__ = [
     "BASE",
     "BASES",
+    "FORK",
     "PENDING",
     "SEGMENT",
     "SEGMENTS",
     "Archived",
     "Catalog",
-    "Listing",
     "correct_times",
     "format_time",
-    "list_archived",
     "parse_archived",
-    "read_catalog",
+    "replay_cost",
 ]
 
 BASE: Final = "base"
 SEGMENT: Final = "segment"
 PENDING: Final = "pending"
+FORK: Final = "fork"
 
 BASES: Final = "bases/"
 SEGMENTS: Final = "segments/"
@@ -68,10 +70,12 @@ class Archived:
     Attributes:
         last, first: the indexes of its last and first entry. *first* is 0 for a base.
         stamp: the cluster time of the last entry. It tells the entries of two copies of a data directory apart.
-        revision: a lower bound on the revision after the last entry.
+        revision: a lower bound on the revision of the last write.
         time_ms: the wall-clock time of the last entry, since 1970.
         size: in bytes.
         correction_ms: what ``correct_times`` has added to the time in the name.
+        folder: the path of the archive in which it was listed.
+        begins: for the kind ``FORK``, the timeline whose first entry this stands for. No such object is stored.
     """
 
     last: int
@@ -82,6 +86,12 @@ class Archived:
     kind: str
     size: int
     correction_ms: int = 0
+    folder: str = attrs.field(default="", eq=False)
+    begins: Timeline | None = attrs.field(default=None, eq=False)
+
+    @property
+    def path(self) -> str:
+        return self.folder + self.name
 
     @property
     def name(self) -> str:
@@ -90,38 +100,22 @@ class Archived:
         return f"{folder}{self.last:020}-{self.first}-{self.stamp}-{self.revision}-{time}.{self.kind}"
 
 
-class Listing(Protocol):
-    """Lists the objects of one archive."""
-
-    async def sizes(self, folder: str, start: str = "", stop: str = "~") -> Mapping[str, int]:
-        """Return the size of each object in *folder* whose name there sorts between *start* and *stop*, by name.
-
-        Raises:
-            OSError: the storage failed.
-        """
-
-
-async def list_archived(listing: Listing, folder: str, start: int = 0, stop: int = 1 << 63) -> list[Archived]:
-    """Return the objects in *folder* with ``start <= last < stop``, in order. Ignore foreign names."""
-    sizes = await listing.sizes(folder, f"{start:020}", f"{stop:020}")
-    return sorted(filter(None, [parse_archived(folder + name, size) for name, size in sizes.items()]))
-
-
-def parse_archived(name: str, size: int) -> Archived | None:
+def parse_archived(name: str, size: int, folder: str = "") -> Archived | None:
     """Return what the *name* of an object says, or None if huton did not write it."""
     if match := NAME.fullmatch(name):
         with suppress(ValueError):
             last, first, stamp, revision = map(int, match.groups()[:4])
             time_ms = (datetime.fromisoformat(match[5]) - EPOCH) // MILLISECOND
-            return Archived(last, first, stamp, revision, time_ms, match[6], size)
+            return Archived(last, first, stamp, revision, time_ms, match[6], size, 0, folder)
     return None
 
 
-async def read_catalog(listing: Listing, *, whole: bool = True) -> Catalog:
-    """List an archive. Unless *whole* is set, leave out all that precedes its last base."""
-    bases = await list_archived(listing, BASES)
-    bases, start = (bases, 0) if whole or not bases else (bases[-1:], bases[-1].last)
-    return Catalog(correct_times(sorted([*bases, *await list_archived(listing, SEGMENTS, start)])))
+def replay_cost(objects: Sequence[Archived]) -> int:
+    """Return how many entries take as long as the replay of a base and its segments, which are the *objects*."""
+    commands = sum([max(0, new.revision - old.revision) for old, new in pairwise(objects) if new.kind != FORK])
+    # 8 batched commands, 10 kB of a segment or 1/200 of its request take as long as an entry.
+    transfers = sum([200 + each.size // 10_000 for each in objects[1:] if each.kind != FORK])
+    return objects[-1].last - objects[0].last + commands // 8 + transfers
 
 
 def correct_times(objects: list[Archived]) -> list[Archived]:
@@ -181,6 +175,17 @@ class Catalog:
         for position in range(bisect_right(self._ends, index - 1), len(self.segments)):
             if self.segments[position].first <= index:
                 yield self.segments[position]
+
+    def revision_at(self, position: Archived) -> int:
+        """Return a lower bound on the revision of the last write up to the end of *position*."""
+        return max(each.revision for each in self._objects if each.last <= position.last)
+
+    def leading_to(self, index: int) -> list[Archived]:
+        """Return the nearest base and the segments that a replay up to *index* reads, or [] if one is missing."""
+        base = max([each for each in self.bases if each.last <= index], default=None)
+        if base is None or not any(run[0].last <= base.last and index <= run[-1].last for run in self.ranges):
+            return []
+        return [base, *[each for each in self.segments if base.last < each.last <= index]]
 
     def last_until(self, time_ms: int | None) -> Archived | None:
         """Return the last object that ends by *time_ms*, or ``last`` for None.

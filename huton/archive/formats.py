@@ -13,11 +13,15 @@ from huton.errors import CorruptRecord, FormatTooNew
 from huton.raft.types import DATA_VERSION, Entry, EntryKind, Term
 
 __all__ = [
+    "BLOCK_BYTES",
     "BaseHeader",
     "SegmentHeader",
+    "compress_block",
     "compress_entries",
+    "compression_level",
     "encode_entries",
     "encode_header",
+    "read_block",
     "read_entries",
     "read_header",
     "wall_time_ms",
@@ -30,9 +34,12 @@ HEADER_PREFIX: Final = Struct(">II")
 
 HEADER_BYTES_MAX: Final = 1 << 20
 
-SAMPLE_BYTES: Final = 1 << 14
+BLOCK_BYTES: Final = 1 << 20
+"""A snapshot is compressed in blocks of this size."""
+
+SAMPLE_BYTES: Final = 1 << 13
 COMPRESSED_SHARE_MAX: Final = 0.7
-"""A segment is compressed only if a sample shrinks to this share of its size."""
+"""Data is compressed only if a sample shrinks to this share of its size."""
 
 _Entries = list[tuple[Term, EntryKind, int, bytes]]
 
@@ -57,12 +64,14 @@ class BaseHeader(_Header, frozen=True, tag="base"):
         snapshot: the snapshot's metadata, as ``encode_snapshot`` stores it with the salt 0 and an empty key.
         size, digest: those of the snapshot.
         session_limits: the fields of ``ReplicaConfig`` that affect the results of commands.
+        is_compressed: whether the snapshot follows as results of ``compress_block``.
     """
 
     snapshot: bytes
     size: int
     digest: bytes
     session_limits: tuple[int, int, int, int]
+    is_compressed: bool = False
 
 
 class SegmentHeader(_Header, frozen=True, tag="segment"):
@@ -124,9 +133,29 @@ def encode_entries(entries: Iterable[Entry]) -> bytes:
 def compress_entries(parts: Sequence[bytes]) -> bytes:
     """Return the rest of a segment after its header. zlib adds a checksum."""
     data = msgspec.msgpack.encode([msgspec.Raw(part) for part in parts])
-    # Data that is already compressed or encrypted takes the longest, and gains nothing.
+    return zlib.compress(data, compression_level(data))
+
+
+def compression_level(data: bytes) -> int:
+    """Return zlib's level for *data*. What is already compressed or encrypted takes the longest, and gains nothing."""
     sample = data[-SAMPLE_BYTES:]
-    return zlib.compress(data, int(len(zlib.compress(sample, 1)) < COMPRESSED_SHARE_MAX * len(sample)))
+    return int(len(zlib.compress(sample, 1)) < COMPRESSED_SHARE_MAX * len(sample))
+
+
+def compress_block(data: bytes) -> bytes:
+    compressed = zlib.compress(data, compression_level(data))
+    return len(compressed).to_bytes(4, "big") + compressed
+
+
+def read_block(file: BinaryIO, header: BaseHeader) -> bytes:
+    """Return the next block of a base's snapshot, or b"" at its end. Raises ``CorruptRecord``."""
+    if not header.is_compressed:
+        return file.read(BLOCK_BYTES)
+    size = file.read(4)
+    try:
+        return size and zlib.decompress(file.read(min(int.from_bytes(size, "big"), 2 * BLOCK_BYTES)))
+    except zlib.error:
+        raise CorruptRecord("its state is truncated or damaged") from None
 
 
 def read_entries(file: BinaryIO) -> list[Entry]:

@@ -7,19 +7,23 @@ from contextlib import AbstractContextManager, closing, contextmanager
 from typing import BinaryIO, Final
 
 from huton.archive.catalog import Archived, Catalog, format_time
-from huton.archive.formats import BaseHeader, SegmentHeader, read_entries, read_header, wall_time_ms
+from huton.archive.formats import BaseHeader, SegmentHeader, read_block, read_entries, read_header, wall_time_ms
+from huton.archive.history import Fork, Timeline
 from huton.bootstrap.force_new_cluster import apply_all_entries, apply_entry
 from huton.errors import CorruptRecord
 from huton.kv.backup import backup_blocks
-from huton.raft.types import Entry, NodeId, RaftConfig
+from huton.kv.commands import encode_command
+from huton.kv.timeline import TIMELINE_KEY, BeginTimeline, raise_job_ids
+from huton.raft.types import COMMAND, DATA_VERSION, Entry, NodeId, RaftConfig, Term
 from huton.replica import ReplicaConfig
+from huton.replica.revisions import revision_record
+from huton.replica.sessions.encoding import NO_SESSION, encode_batch
+from huton.statemachine import FIRST_KEY, StateReader
 from huton.storage.checkpoint_batch import CheckpointBatch
 from huton.storage.interface import ClusterInfo, Storage
 from huton.storage.records import decode_snapshot
 
-__all__ = ["Replay", "replay_archive"]
-
-READ_BYTES: Final = 1 << 20
+__all__ = ["Replay", "forked_records", "replay_archive"]
 
 OVERLAY_BYTES_MAX: int = 8 << 20
 """A replay moves its changes from memory to the storage once they have this size."""
@@ -70,8 +74,15 @@ def replay_archive(
     raise CorruptRecord((problem or "the archive has no base") + (first or ". Restore a scheduled backup by name"))
 
 
+def forked_records(state: StateReader, command: BeginTimeline) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the initial state of the cluster that continues *state*: everything but the sessions."""
+    yield revision_record(command.floor)
+    yield command.record()
+    yield from raise_job_ids((each for each in state.scan(FIRST_KEY, None) if each[0] != TIMELINE_KEY), command.floor)
+
+
 def _describe(archived: Archived, error: Exception) -> str:
-    return f"{archived.name} is {'missing' if isinstance(error, FileNotFoundError) else f'unusable ({error})'}"
+    return f"{archived.path} is {'missing' if isinstance(error, FileNotFoundError) else f'unusable ({error})'}"
 
 
 class Replay:
@@ -90,7 +101,7 @@ class Replay:
             raise CorruptRecord("its content does not match its name")
         storage.save_cluster_info(ClusterInfo(header.cluster_id, snapshot.configuration))
         with closing(storage.write_snapshot(snapshot, header.size, header.digest)) as writer:
-            while chunk := file.read(READ_BYTES):
+            while chunk := read_block(file, header):
                 writer.write(chunk)
             writer.finish()
             storage.restore(writer)
@@ -131,6 +142,10 @@ class Replay:
         """
         applied, last = self.applied, 0 if catalog.last is None else catalog.last.last
         while applied.index < index or (time_ms is not None and self.time_ms < time_ms and applied.index < last):
+            following = next(catalog.containing(applied.index + 1), None)
+            if following is not None and following.begins is not None:
+                self._begin(following.begins)
+                continue
             try:
                 segment, header, entries = self._read_next(catalog, open_object)
             except CorruptRecord:
@@ -151,6 +166,22 @@ class Replay:
                 raise CorruptRecord(
                     f"the replay of entry {header.last} ends at revision {self.revision} instead of {header.revision}"
                 )
+
+    def fork(self) -> Fork:
+        """Return the entry with which a new timeline continues this state. The storage then has all its data."""
+        self._save_changes()
+        return Fork(self.applied.index + 1, self.applied.overlay.cluster_time, self.time_ms, DATA_VERSION)
+
+    def _begin(self, timeline: Timeline) -> None:
+        """Apply the first entry of *timeline*. ``forked_records`` has the same effect."""
+        applied, fork = self.applied, timeline.fork
+        if fork is None or fork.stamp != applied.overlay.cluster_time:
+            raise CorruptRecord(f"the timeline {timeline.name} continues another history")
+        self._cluster_id = bytes.fromhex(timeline.cluster_id)
+        applied.sessions.close_all()
+        applied.revisions.change_version(fork.index, fork.data_version)
+        command = encode_command(BeginTimeline(self._cluster_id, timeline.floor, b""))
+        apply_entry(applied, Entry(Term(1), COMMAND, fork.stamp, encode_batch([(NO_SESSION, 0, [(0, command)])])))
 
     def _read_next(self, catalog: Catalog, open_object: OpenObject) -> tuple[Archived, SegmentHeader, list[Entry]]:
         """Return a segment that continues the state, its header, and its new entries."""

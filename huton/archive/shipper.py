@@ -3,15 +3,15 @@
 The shipper only reads the log. It never holds compaction back, so no write waits for it. If compaction overtakes it,
 the archive gets a gap, and continues with a new base.
 
-The members need no agreement on who ships, because all have the same committed entries. The leader ships first. Another
-member ships only what it has missed in the archive for some time.
+The members need no agreement on who ships, because all have the same committed entries. The leader ships first, and
+announces each segment. Another member lists the archive only if a write stays unannounced, and ships what is missing.
 """
 
 from __future__ import annotations
 
 import errno
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import Final, NamedTuple, Protocol, TypeVar
@@ -20,30 +20,32 @@ import attrs
 
 from huton.archive.catalog import (
     BASE,
-    BASES,
     PENDING,
     SEGMENT,
-    SEGMENTS,
     Archived,
     Catalog,
-    Listing,
-    list_archived,
+    parse_archived,
+    replay_cost,
 )
 from huton.archive.formats import (
+    BLOCK_BYTES,
     BaseHeader,
     SegmentHeader,
+    compress_block,
     compress_entries,
     encode_entries,
     encode_header,
     wall_time_ms,
 )
+from huton.archive.prefix import ClusterArchive
 from huton.errors import CorruptRecord, HutonError
-from huton.raft.types import LEADER, Index
+from huton.kv.timeline import TIMELINES_SINCE
+from huton.raft.types import LEADER, Index, NodeId
 from huton.replica import Replica
 from huton.storage.interface import SnapshotReader, Storage
 from huton.storage.records import encode_snapshot
 
-__all__ = ["ArchiveStore", "Shipper", "ShipperHost", "ShippingRules"]
+__all__ = ["Shipper", "ShipperHost", "ShippingRules", "Spool"]
 
 T = TypeVar("T")
 
@@ -73,31 +75,34 @@ MARKS_MAX: Final = 1_000
 
 @attrs.frozen(kw_only=True)
 class ShippingRules:
-    """When to ship, and what to keep.
+    """When to ship. In addition, each interval of the retention gets a base if it has writes.
 
     Attributes:
         interval_ns: how long the leader lets a write wait for others.
-        base_interval_ns, keep: each such interval with writes gets a base, and this many whole intervals are kept.
         segment_bytes: a segment ends once its entries have this size.
-        replay_max: a base is due early if a restore would replay more than this many entries; see ``_is_base_due``.
+        replay_max: a base is due early if a restore would replay more than this many entries; see ``replay_cost``.
         backoff_ns_max: the pause after a failed base doubles up to this.
     """
 
     interval_ns: int
-    base_interval_ns: int
-    keep: int
     segment_bytes: int = 4 << 20
     replay_max: int = 200_000
     backoff_ns_max: int = 300 * 10**9
 
+    def replay_share(self, objects: Sequence[Archived]) -> float:
+        """Return the cost of replaying the *objects*, a base and its segments, as a share of the limit."""
+        # Writing 50 bytes of a base costs about 1 % of committing an entry.
+        return replay_cost(objects) / max(self.replay_max, objects[0].size // 50) if objects else 0
 
-class ArchiveStore(Listing, Protocol):
-    """Holds the objects of one archive. Each method may raise ``OSError``."""
 
-    async def upload(self, name: str, size: int, read: Callable[[int, int], bytes]) -> None:
-        """Store *size* bytes, which ``read(count, offset)`` returns. The object appears only when it is complete."""
+class Spool(Protocol):
+    """A temporary file. Its methods block."""
 
-    async def delete(self, name: str) -> None: ...
+    size: int
+
+    def write(self, block: bytes) -> None: ...
+
+    def read(self, count: int, offset: int) -> bytes: ...
 
 
 class ShipperHost(Protocol):
@@ -106,9 +111,6 @@ class ShipperHost(Protocol):
     def now(self) -> int: ...
 
     def utc(self) -> int: ...
-
-    def count_writes(self) -> int | None:
-        """Return a number that changes with each write that is worth shipping, or None if it is unknown for now."""
 
     def start_checkpoint(self) -> None: ...
 
@@ -121,6 +123,9 @@ class ShipperHost(Protocol):
 
     def open_snapshot(self) -> AbstractAsyncContextManager[SnapshotReader]:
         """Provide the last checkpoint, for a base that is about to be stored."""
+
+    def open_spool(self, size: int) -> AbstractAsyncContextManager[Spool | None]:
+        """Provide a file for a compressed base, or None if the disk has no space for *size* more bytes."""
 
 
 class _Mark(NamedTuple):
@@ -135,7 +140,7 @@ class Shipper:
     """Ships the entries of *replica*, which are in *storage*, to *store*. No failure ends it.
 
     Args:
-        saved: the result of ``count_writes`` for which another cluster's backup has all the data, if any.
+        saved: the cluster's first revision, if the storage already has its data at that revision.
     """
 
     def __init__(
@@ -143,7 +148,7 @@ class Shipper:
         host: ShipperHost,
         replica: Replica,
         storage: Storage,
-        store: ArchiveStore,
+        store: ClusterArchive,
         rules: ShippingRules,
         *,
         log: logging.Logger,
@@ -160,6 +165,8 @@ class Shipper:
         self._rules = rules
         self._poll_ns = min(POLL_NS, rules.interval_ns // 4)
         self._writes, self._polled_at = saved, host.now()
+        # An entry by which the last write was applied, and the revision of that write.
+        self._written = 0, 0
         # The writes that a restore would lack.
         self._marks: list[_Mark] = []
         # The last base, and the segments after it.
@@ -177,13 +184,17 @@ class Shipper:
         # An object whose entries this cluster never committed.
         self._foreign: Archived | None = None
         self._conflict: Exception | None = None
+        self._started_at = host.now()
+        # Whether a listing has shown another member's announced segment. Members may have separate directories.
+        self._shares_storage: dict[NodeId, bool] = {}
+        self._uploaded = ""
+        self._noted: tuple[NodeId, str] | None = None
 
     def lag_ns(self) -> int:
         """Return the age of the oldest write that this member does not know to be restorable, or 0."""
         if self._marks:
             return max(1, self._host.now() - self._marks[0].since)
-        writes = self._host.count_writes()
-        is_current = (writes is not None and writes == self._writes) or self._last_applied() <= self._restorable
+        is_current = self._replica.revisions.last_write == self._writes or self._last_applied() <= self._restorable
         return 0 if is_current else max(1, self._host.now() - self._polled_at)
 
     @property
@@ -195,6 +206,10 @@ class Shipper:
     def has_base(self) -> bool:
         return self._base is not None
 
+    @property
+    def has_uploaded(self) -> bool:
+        return bool(self._uploaded)
+
     def report_conflict(self, reason: str | None) -> None:
         """Record whether another cluster's backups compete with this archive."""
         if reason is not None and self._conflict is None:
@@ -205,6 +220,9 @@ class Shipper:
         """Run until cancelled."""
         while True:
             self._note_writes()
+            self._note_announcement()
+            if self._store.is_in_old_folder and self._replica.revisions.version >= TIMELINES_SINCE:
+                await self._leave_old_folder()
             is_due = self._host.now() >= self._retry_at and (self._is_due() or self._must_look_for_base())
             if is_due and not await self._try(SEGMENT, self._ship):
                 self._listing_due_at = self._host.now()
@@ -229,21 +247,57 @@ class Shipper:
     async def maintain(self) -> None:
         """After the last flush, store an overdue base and prune. A short-lived node has no other time for that."""
         was_writing = self._is_writing_base
-        while self._is_writing_base:
-            await self._host.sleep(self._poll_ns // 10)
+        await self._wait_for_base()
         self.end_flush()
         if self.has_base and not self._errors and (was_writing or self._is_base_due()):
             self._is_writing_base = True
             await self._renew_base()
 
+    async def shorten_replay(self) -> None:
+        """Store an overdue base now. A node that keeps crashing has no later time for that."""
+        if await self._try(SEGMENT, self._list):
+            if not self._is_writing_base:
+                self._is_writing_base = True
+                self._host.start_soon(self._renew_base)
+            await self._wait_for_base()
+
+    async def _wait_for_base(self) -> None:
+        while self._is_writing_base:
+            await self._host.sleep(self._poll_ns // 10)
+
+    async def _leave_old_folder(self) -> None:
+        """Complete the archive that huton 0.5 could read, and begin the timeline's."""
+        if self.has_base and self._marks:
+            await self._try(SEGMENT, self._store_segments)
+        if not self._is_writing_base:
+            self._store.is_in_old_folder = False
+            self._base, self._segments, self._position, self._restorable, self._writes = None, [], None, -1, None
+            self._listing_due_at = self._retry_at = self._host.now()
+            self._errors.clear()
+            self._shares_storage.clear()
+            self._note_writes()
+
+    def _note_announcement(self) -> None:
+        """Follower: count the segment that a member with the same storage has announced."""
+        notice = self._replica.shipped
+        if notice is None or notice == self._noted or self._raft.role is LEADER:
+            return
+        self._noted, segment = notice, parse_archived(notice[1], 0)
+        if self._shares_storage.get(notice[0]) and segment is not None and segment.last > self._restorable:
+            self._position = max(segment, self._position or segment)
+            self._advance(segment.last)
+            self._errors.clear()
+
     def _note_writes(self) -> None:
-        writes = self._host.count_writes()
-        if writes is None or not self._raft.applied:
+        writes = self._replica.revisions.last_write
+        if not self._raft.applied:
             return
         index = self._last_applied()
         if writes != self._writes and index > self._restorable:
             since = self._marks.pop().since if len(self._marks) >= MARKS_MAX else self._polled_at
-            self._marks.append(_Mark(index, self._replica.revision, since))
+            self._marks.append(_Mark(index, writes, since))
+        if writes != self._written[1]:
+            self._written = index, writes
         self._writes, self._polled_at = writes, self._host.now()
 
     def _last_applied(self) -> int:
@@ -260,7 +314,8 @@ class Shipper:
         if self._has_backlog(factor) or (may_write_base and self._errors.keys() & {BASE, PRUNING}):
             return True
         if position is None and is_leader:
-            return bool(self._marks)
+            # Without a base, the first write would have to wait for one.
+            return bool(self._marks) or (may_write_base and now - self._started_at >= self._rules.interval_ns)
         # The writes in pending segments wait only for the base, which a follower leaves to the member that began it.
         after = -1 if position is None or (may_write_base and (is_leader or self._is_flushing)) else position.last
         since = next((mark.since for mark in self._marks if mark.last > after), None)
@@ -304,17 +359,16 @@ class Shipper:
     # ------------------------------------------------------------------ the archive
 
     async def _list(self) -> None:
-        """Catch up with the other members' objects. The leader also notices those that were deleted."""
-        base, bases = self._base, await list_archived(self._store, BASES)
-        if bases and bases[-1] == base and self._raft.role is not LEADER:
-            segments = self._segments + await list_archived(self._store, SEGMENTS, self._restorable + 1)
-        else:
-            segments = await list_archived(self._store, SEGMENTS, bases[-1].last if bases else 0)
-        if self._base != base:
-            return  # This member has stored a base meanwhile.
-        if bases and bases[-1] != base:
+        """Catch up with the other members' objects, and notice those that were deleted."""
+        known, notice = (self._base, self._position), self._replica.shipped
+        objects = await self._store.list_tail()
+        if (self._base, self._position) != known:
+            return  # The listing may lack the object that this member has stored meanwhile.
+        if notice is not None:
+            self._shares_storage[notice[0]] = any(each.name == notice[1] != self._uploaded for each in objects)
+        catalog = Catalog(objects)
+        if catalog.bases and catalog.bases[-1] != self._base:
             self._errors = {kind: error for kind, error in self._errors.items() if kind == SEGMENT}
-        catalog = Catalog([*bases[-1:], *dict.fromkeys(segments)])
         tail = max([*catalog.bases, *catalog.segments], default=None)
         if tail is not None:
             await self._check_history(tail)
@@ -359,7 +413,15 @@ class Shipper:
             self._listing_due_at = now + LISTING_INTERVALS * rules.interval_ns * (raft.role is LEADER)
             if not self._is_due():
                 return
-        last = self._last_shippable()
+        await self._store_segments()
+        is_wanted = self._is_base_due() or self._errors.keys() & {BASE, PRUNING}
+        if is_wanted and not self._is_writing_base and self._host.now() >= self._base_retry_at:
+            self._is_writing_base = True
+            self._host.start_soon(self._renew_base)
+
+    async def _store_segments(self) -> None:
+        self._note_writes()
+        raft, last = self._raft, self._last_shippable()
         revision = self._replica.revision if last == raft.applied and not self._replica.is_applying else None
         try:
             while self._position is not None and self._position.last < last:
@@ -372,10 +434,6 @@ class Shipper:
             with suppress(LookupError, CorruptRecord):
                 last = self._last_shippable()
                 self._position = Archived(last, 0, await self._read_stamp(last), 0, 0, PENDING, 0)
-        is_wanted = self._is_base_due() or self._errors.keys() & {BASE, PRUNING}
-        if is_wanted and not self._is_writing_base and self._host.now() >= self._base_retry_at:
-            self._is_writing_base = True
-            self._host.start_soon(self._renew_base)
 
     def _last_shippable(self) -> int:
         """Return the last committed entry on the disk. Beyond it, the disk may still have a former leader's entries."""
@@ -394,17 +452,20 @@ class Shipper:
         first, version = previous.last + 1, self._replica.revisions.version
         end, stamp, body = await self._host.run_blocking(partial(self._read_entries, first, last))
         known, wall_offset = revision if end == last else None, self._wall_offset()
-        at_least = max(previous.revision, known or 0, *[mark.revision for mark in self._marks if mark.last <= end])
+        written = self._written[1] if self._written[0] <= end else 0
+        at_least = max(previous.revision, written, *[mark.revision for mark in self._marks if mark.last <= end])
         header = SegmentHeader(self._cluster_id, version, end, first, previous.stamp, known, wall_offset)
         content = encode_header(header) + body
         kind = SEGMENT if previous.last <= self._restorable else PENDING
         time_ms = wall_time_ms(stamp, wall_offset)
         segment = Archived(end, first, stamp, at_least, time_ms, kind, len(content))
-        await self._store.upload(segment.name, len(content), lambda count, offset: content[offset : offset + count])
+        await self._store.upload(segment, lambda count, offset: content[offset : offset + count])
         self._segments.append(segment)
-        self._position = segment
+        self._position, self._uploaded = segment, segment.name
         if previous.last <= self._restorable:
             self._advance(max(end, self._restorable))
+            if not self._store.is_in_old_folder:
+                self._replica.announce_shipped(segment.name)
 
     def _read_entries(self, first: int, last: int, pause: Callable[[], object]) -> tuple[int, int, bytes]:
         """Return the last index, the last stamp and the compressed entries of a segment."""
@@ -428,15 +489,9 @@ class Shipper:
             return True
         if self._is_flushing:
             return False
-        # In a replay, 8 batched commands, 10 kB of a segment or 1/200 of its request take as long as an entry.
-        replay = position.last - base.last + (position.revision - base.revision) // 8
-        replay += sum([200 + segment.size // 10_000 for segment in self._segments])
-        # Writing 50 bytes of a base costs about 1 % of committing an entry.
-        is_long = replay >= max(rules.replay_max, base.size // 50)
-        return position.last > base.last and (is_long or self._interval_of(position) != self._interval_of(base))
-
-    def _interval_of(self, archived: Archived) -> int:
-        return archived.time_ms * 10**6 // self._rules.base_interval_ns
+        interval_of = self._store.retention.interval_of
+        is_long = rules.replay_share([base, *self._segments]) >= 1
+        return position.last > base.last and (is_long or interval_of(position) != interval_of(base))
 
     async def _renew_base(self) -> None:
         """Store a base if one is due, and prune the archive."""
@@ -446,14 +501,14 @@ class Shipper:
         pause_ns = 0 if is_good and self._is_flushing else self._host.now() - started_at
         # A node is often stopped in order to restore an earlier moment.
         if is_good and not self._is_flushing:
-            is_good = await self._try(PRUNING, self._prune)
+            is_good = await self._try(PRUNING, self._store.prune)
         self._backoff_ns = 0 if is_good else min(2 * self._backoff_ns or rules.interval_ns, rules.backoff_ns_max)
         self._is_writing_base, self._base_retry_at = False, self._host.now() + max(pause_ns, self._backoff_ns)
 
     async def _store_base(self) -> None:
         if not self._is_base_due():
             return
-        index, revision = self._last_applied(), self._replica.revision
+        index, revision = self._last_applied(), self._replica.revisions.last_write
 
         def has_checkpoint() -> bool:
             if self._raft.checkpoint_index < index:
@@ -464,28 +519,45 @@ class Shipper:
         if self._replica.comparison.is_disputed:
             raise OSError(errno.EAGAIN, "this member's state may differ from those of the others")
         async with self._host.open_snapshot() as reader:
-            snapshot, config = reader.snapshot, self._replica.config
+            snapshot = reader.snapshot
+            self._note_writes()
             # Members continue from the last object, so the entries before it would never be shipped.
             self._awaited = snapshot.index
             await self._wait_until(
                 lambda: self._position is None or self._position.last >= snapshot.index, "the segments are delayed"
             )
-            limits = (config.session_idle_ns, config.sessions_max, config.clients_idle_ns, config.clients_max)
-            about = (self._cluster_id, snapshot.configuration.version, snapshot.index)
-            head = encode_header(
-                BaseHeader(*about, encode_snapshot(0, b"", snapshot), reader.size, reader.digest, limits)
-            )
-
-            def read(count: int, offset: int) -> bytes:
-                start = head[offset : offset + count]
-                return start + reader.read(max(0, offset - len(head)), count - len(start))
-
+            revision = max([revision, *[mark.revision for mark in self._marks if mark.last <= snapshot.index]])
             time_ms = wall_time_ms(snapshot.stamp, self._wall_offset())
-            base = Archived(snapshot.index, 0, snapshot.stamp, revision, time_ms, BASE, len(head) + reader.size)
-            await self._store.upload(base.name, base.size, read)
+            async with self._host.open_spool(reader.size) as spool:
+                size, read = await self._encode_base(reader, None if self._store.is_in_old_folder else spool)
+                base = Archived(snapshot.index, 0, snapshot.stamp, revision, time_ms, BASE, size)
+                await self._store.upload(base, read)
         self._log.info("wrote a base for continuous backup at entry %d: %d bytes", base.last, base.size)
         self._adopt(Catalog([max(base, self._base or base), *self._segments]))
         self._position = self._position or base
+
+    async def _encode_base(
+        self, reader: SnapshotReader, spool: Spool | None
+    ) -> tuple[int, Callable[[int, int], bytes]]:
+        """Return the size of the base, and a function that reads it. With a *spool*, it is compressed."""
+        snapshot, config = reader.snapshot, self._replica.config
+        limits = (config.session_idle_ns, config.sessions_max, config.clients_idle_ns, config.clients_max)
+        about = (self._cluster_id, snapshot.configuration.version, snapshot.index, encode_snapshot(0, b"", snapshot))
+        head = encode_header(BaseHeader(*about, reader.size, reader.digest, limits, spool is not None))
+
+        def compress(target: Spool, offset: int, _pause: object) -> None:
+            target.write(compress_block(reader.read(offset, BLOCK_BYTES)))
+
+        def read(count: int, offset: int) -> bytes:
+            start = head[offset : offset + count]
+            count, offset = count - len(start), max(0, offset - len(head))
+            return start + (reader.read(offset, count) if spool is None else spool.read(count, offset))
+
+        if spool is None:
+            return len(head) + reader.size, read
+        for offset in range(0, reader.size, BLOCK_BYTES):
+            await self._host.run_blocking(partial(compress, spool, offset))
+        return len(head) + spool.size, read
 
     async def _wait_until(self, condition: Callable[[], bool], problem: str) -> None:
         deadline = self._host.now() + BASE_WAIT_NS
@@ -493,15 +565,3 @@ class Shipper:
             if self._host.now() > deadline:
                 raise TimeoutError(errno.ETIMEDOUT, problem)
             await self._host.sleep(self._poll_ns // 10)
-
-    async def _prune(self) -> None:
-        """Delete what precedes the first base of the oldest interval to keep. A wrong clock adds only one interval."""
-        bases = await list_archived(self._store, BASES)
-        first_of_interval = {self._interval_of(base): base for base in reversed(bases)}
-        # The current interval has just begun, and the oldest one's base may be near its end.
-        oldest = min([base.last for base in list(first_of_interval.values())[: self._rules.keep + 2]], default=0)
-        # The bases go first, so that an interruption leaves no gap.
-        for each in await list_archived(self._store, BASES, stop=oldest):
-            await self._store.delete(each.name)
-        for each in await list_archived(self._store, SEGMENTS, stop=oldest + 1):
-            await self._store.delete(each.name)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
-from contextlib import aclosing, contextmanager, nullcontext, suppress
+from contextlib import aclosing, contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -56,7 +56,7 @@ CLOCK_SKEW_NS_MAX: Final = 60_000_000_000
 
 
 class BackupTarget(Protocol):
-    """Where backups are stored. ``BackupDirectory`` documents the methods."""
+    """Where backups are stored. ``StoredBackups`` documents the methods."""
 
     @property
     def path(self) -> Path | ObjectUrl: ...
@@ -67,7 +67,7 @@ class BackupTarget(Protocol):
 
     async def has(self, revision: int) -> bool: ...
 
-    async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[bool]]) -> BackupFile: ...
+    async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[None]]) -> BackupFile: ...
 
     async def prune(self, newest: BackupFile) -> None: ...
 
@@ -97,12 +97,8 @@ class BackupScheduler:
         # The start of the last interval in which this process wrote a backup. Without it, two members whose clocks
         # disagree would each find the other's backup outdated, and would never stop writing new ones.
         self._served: int | None = None
-        self._restored = restored
-        # The result of ``_count_writes`` that the target is known to cover.
+        # The last write that the target is known to have.
         self._saved = restored or 0
-        self._own_commands = 0
-        # Held while a command is in flight, and may or may not have taken its revision.
-        self._submitting = trio.Lock()
         self._running = trio.Lock()
         self._scope = trio.CancelScope()
         self._pauses = 0
@@ -133,11 +129,6 @@ class BackupScheduler:
         finally:
             self._pauses -= 1
 
-    @property
-    def own_commands(self) -> int | None:
-        """How many revisions this scheduler's commands have taken, or None while one is in flight."""
-        return None if self._submitting.locked() else self._own_commands
-
     async def finish(
         self, drain_writes: Callable[[], Awaitable[None]], ship_log: Callable[[], Awaitable[bool]] | None = None
     ) -> str | None:
@@ -163,14 +154,13 @@ class BackupScheduler:
 
         Args:
             ship_log: completes the continuous backup. If it returns True, no other backup is needed.
-            prepare: a sole member calls this once the scheduler has no command in flight.
+            prepare: a sole member calls this once the scheduler has stopped.
         """
         with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S):
             try:
                 status = self._backend.status()
                 is_alone = len(status.members) == 1
-                async with self._submitting if is_alone else nullcontext():
-                    self._scope.cancel()
+                self._scope.cancel()
                 if is_alone and prepare is not None:
                     await prepare()
                 async with self._running:
@@ -193,16 +183,18 @@ class BackupScheduler:
     async def _write_final(self) -> None:
         """Back up the local state. This needs no quorum, so the backup is neither claimed nor recorded."""
         replica = self._backend.replica
-        revision, last = replica.revision, read_schedule(replica.state()).last
-        is_behind = revision <= (0 if last is None else last.revision)
-        if is_behind or self._count_writes() == self._saved or await self._target.has(revision):
+        writes, last = self._backend.last_write, read_schedule(replica.state()).last
+        if writes <= max(self._saved, 0 if last is None else last.revision):
             return
+        for revision in sorted({writes, replica.revision}):
+            if await self._target.has(revision):
+                return
         self._check_undisputed()
         await self._target.remove_incomplete(self._backend.name)
-        writes, is_due = self._count_writes(), self._is_due(read_schedule(replica.state()))
+        is_due = self._is_due(read_schedule(replica.state()))
         async with aclosing(self._backend.backup(local=True)) as blocks:
-            file = await self._target.save(blocks, self._is_unchanged)
-        self._saved = writes
+            file = await self._target.save(blocks, trio.lowlevel.checkpoint)
+        self._saved = file.revision
         # Other final backups delete nothing, because a node is often stopped in order to restore an earlier one.
         if is_due or self._unpruned is not None:
             self._unpruned = file
@@ -211,15 +203,6 @@ class BackupScheduler:
     def _check_undisputed(self) -> None:
         if self._backend.is_disputed:
             raise HutonError("the state of this member is disputed, so its backup could replace a correct one")
-
-    def _count_writes(self) -> int:
-        """Return a number that grows with each write, but not with this scheduler's commands or the expiry of keys."""
-        return self._backend.replica.revision - self._backend.housekeeping_commands - self._own_commands
-
-    async def _is_unchanged(self) -> bool:
-        """Return whether the cluster has only the data that it has restored from the target."""
-        async with self._submitting:
-            return self._count_writes() == self._restored
 
     async def _run(self) -> None:
         try:
@@ -284,8 +267,7 @@ class BackupScheduler:
                 outcome = await self._write(schedule, claim)
             except (OSError, HutonError, _TakenOver) as error:
                 outcome = error
-            async with self._submitting:
-                nursery.cancel_scope.cancel()
+            nursery.cancel_scope.cancel()
         if isinstance(outcome, trio.ClosedResourceError):
             raise outcome
         if isinstance(outcome, _TakenOver | NoLeader):
@@ -307,11 +289,10 @@ class BackupScheduler:
     async def _write(self, schedule: ScheduleRecord, claim: ClaimBackup) -> BackupFile:
         """Return a verified backup of the current interval. The member holds *claim*."""
 
-        async def confirm() -> bool:
+        async def confirm() -> None:
             if not await self._submit(claim):
                 raise _TakenOver("another member has taken over")
             self._check_undisputed()
-            return await self._is_unchanged()
 
         self._check_undisputed()
         await self._target.remove_incomplete()
@@ -319,13 +300,11 @@ class BackupScheduler:
         start = self._interval_start()
         found = await self._target.find(start, start + self._interval_ns)
         # An older backup may carry this interval's time, from when the clock was wrong.
-        if found is not None and (schedule.last is None or found.revision > schedule.last.revision):
+        if found is not None and (schedule.last is None or found.revision >= schedule.last.revision):
             return found
-        async with self._submitting:
-            writes = self._count_writes()
         async with aclosing(self._backend.backup(local=False)) as blocks:
             file = await self._target.save(blocks, confirm)
-        self._saved, self._unpruned = writes, file
+        self._saved, self._unpruned = file.revision, file
         return file
 
     async def _record(self, schedule: ScheduleRecord, file: BackupFile, duration_ns: int) -> None:
@@ -364,9 +343,7 @@ class BackupScheduler:
         """
         while True:
             try:
-                async with self._submitting:
-                    result = await submit(self._backend, command, ChangeResult)
-                    self._own_commands += 1
+                result = await submit(self._backend, command, ChangeResult)
             except (NotUpgraded, trio.ClosedResourceError):
                 raise
             except RequestError as error:

@@ -66,6 +66,7 @@ class InProcessBackend(ReplicaBackend, ABC):
         self.random: Final = core.env.random
         self.held_leases: Final = HeldLeases()
         self.start_soon: Final = core.start_soon
+        self.on_backup: Callable[[], None] = lambda: None
         self._core = core
         self._confirmation = Confirmation()
 
@@ -84,10 +85,10 @@ class InProcessBackend(ReplicaBackend, ABC):
                     await finish()
 
     @property
-    def housekeeping_commands(self) -> int:
-        """How many of the revisions that this replica has applied went to sweeps and to the sessions of clients."""
+    def last_write(self) -> int:
+        """See ``Revisions.last_write``."""
         driver = self._core.driver
-        return 0 if driver is None else driver.replica.sessions.housekeeping_commands
+        return 0 if driver is None else driver.replica.revisions.last_write
 
     @property
     def is_disputed(self) -> bool:
@@ -133,7 +134,7 @@ class InProcessBackend(ReplicaBackend, ABC):
         return _LocalSnapshot(self._core)
 
     def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]:
-        return stream_backup(self._core, local=local)
+        return stream_backup(self._core, local=local, on_start=self.on_backup)
 
     async def wait_ready(self) -> None:
         core = self._core

@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Final
 
 import trio
 
+from huton.archive.prefix import ClusterArchive
 from huton.archive.shipper import Shipper, ShippingRules
-from huton.backend.backup_scheduler import BackupScheduler, BackupTarget
+from huton.backend.backup_scheduler import BackupScheduler
 from huton.backend.local import LocalBackend
-from huton.base.object_url import archive_name, parse_object_url
+from huton.backend.own_timeline import OwnTimeline
+from huton.base.object_url import parse_object_url
 from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton.config import Config, restores_on_start
+from huton.errors import HutonError
 from huton.node.backups.archive_host import NodeShipperHost
-from huton.node.backups.archive_store import open_store
-from huton.node.backups.directory import BackupDirectory
-from huton.node.backups.markers import MarkedDirectory, Markers
-from huton.node.backups.objects import BackupObjects
 from huton.node.backups.restore import Origin
+from huton.node.backups.target import StoredBackups
 from huton.node.driver import ReplicaDriver
+from huton.raft.types import LEADER
 from huton.storage.interface import Storage
 
 __all__ = ["NodeBackups"]
@@ -29,6 +32,9 @@ log: Final = logging.getLogger("huton.backup")
 
 STOPPING_S_MAX: Final = 600.0
 """A program that still runs this long after SIGTERM is not stopping, and its node returns to normal."""
+
+CLAIM_WAIT_S: Final = 3.0
+"""How long the first start after an explicit restore waits for its claim before it serves."""
 
 STOPPING_POLL_S: Final = 0.01
 
@@ -39,7 +45,6 @@ class NodeBackups:
     def __init__(self, backend: LocalBackend, config: Config, origin: Origin | None) -> None:
         self._backend = backend
         self._config = config
-        self._origin = origin
         target = parse_object_url(config.backup_url) if config.backup_url else config.backup_dir
         is_latest = origin is not None and origin.latest_of == str(target)
         # The cluster's first revision, if the target already has its data at that revision.
@@ -50,6 +55,23 @@ class NodeBackups:
         self._restores_on_start = restores_on_start(config)
         if self._restores_on_start:
             backend.core.prepare_for_kill = self.prepare_for_kill
+        self._timeline: OwnTimeline | None = None
+        if config.backup_url or config.backup_log_interval is not None or is_latest or self._restores_on_start:
+            self._timeline = OwnTimeline(backend, config, origin, is_latest=is_latest)
+            # The operator may store a manual backup under the prefix, where only the history explains it.
+            backend.on_backup = partial(backend.start_soon, self._use_archive, ClusterArchive.ensure_history)
+
+    async def prepare_to_serve(self, *, needs_base: bool) -> None:
+        """Do what should precede the first request after a restore. A failure is left to the backups to report."""
+        core = self._backend.core
+        if needs_base and self._config.backup_log_interval is not None:
+            with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S):
+                await self._backend.wait_ready()
+                if core.shipper is not None:
+                    await core.shipper.shorten_replay()
+        elif self._timeline is not None and self._timeline.may_raise_numbers:
+            with trio.move_on_after(CLAIM_WAIT_S):
+                await self._begin_timeline()
 
     async def run(self) -> None:
         """Write the scheduled backups until the node stops."""
@@ -63,13 +85,22 @@ class NodeBackups:
         if core.driver is None or not core.driver.is_open or core.is_handing_over:
             return
         scheduler, is_alone = self._get_scheduler(), len(self._backend.status().members) == 1
+        driver = core.driver
+
+        async def drain_writes() -> None:
+            if self._backend.last_write or core.shipper:
+                await self._begin_timeline()
+            await driver.drain_writes()
+
         with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S, shield=True):
-            failure = await scheduler.finish(core.driver.drain_writes, core.shipper.flush if core.shipper else None)
+            failure = await scheduler.finish(drain_writes, core.shipper.flush if core.shipper else None)
             core.final_backup_error = failure if self._restores_on_start else None
             if failure is None and is_alone:
                 await scheduler.prune_overdue()
                 if core.shipper is not None:
                     await core.shipper.maintain()
+                    if self._restores_on_start and core.shipper.has_uploaded:
+                        await self._use_archive(ClusterArchive.prune)
 
     async def prepare_for_kill(self, survived: trio.Event) -> str | None:
         """Back up the writes so far, because the node may be killed at any moment. Return the reason for a failure.
@@ -89,13 +120,13 @@ class NodeBackups:
         self, driver: ReplicaDriver, outcome: trio.MemorySendChannel[str | None], survived: trio.Event
     ) -> None:
         scheduler, shipper = self._get_scheduler(), self._backend.core.shipper
-        # The shipper cannot count writes while a command of the scheduler waits for its result.
         with outcome, scheduler.paused(), ExitStack() as stack:
             if shipper is None:
                 outcome.send_nowait(await scheduler.flush(None))
                 return
 
             async def hold_results() -> None:
+                await self._begin_timeline()
                 driver.holds += 1
                 stack.callback(end_hold)
 
@@ -118,47 +149,40 @@ class NodeBackups:
 
     def _get_scheduler(self) -> BackupScheduler:
         if self._scheduler is None:
-            target = self._make_target(self._backend.status().cluster_id or "")
+            cluster_id = self._backend.status().cluster_id or ""
+            archive = None if self._timeline is None else self._timeline.archive(cluster_id)
+            target = StoredBackups(self._config, cluster_id, archive)
             interval_ns = round(self._config.backup_interval * 1e9)
             self._scheduler = BackupScheduler(self._backend, target, interval_ns, self._restored)
         return self._scheduler
 
-    def _make_target(self, cluster_id: str) -> BackupTarget:
-        config = self._config
-        if config.backup_url:
-            return BackupObjects(config, cluster_id, self._origin)
-        if config.backup_log_interval is not None or self._restored is not None or self._restores_on_start:
-            return MarkedDirectory(config, cluster_id, self._origin)
-        return BackupDirectory(config, cluster_id)
+    async def _begin_timeline(self) -> None:
+        if self._timeline is not None:
+            with suppress(OSError, HutonError):  # The next backup tries again, and reports the failure.
+                await self._timeline.get_history()
+
+    async def _use_archive(self, action: Callable[[ClusterArchive], Awaitable[object]]) -> None:
+        with suppress(OSError, HutonError):  # The next scheduled backup does the same, and reports the failure.
+            if self._timeline is not None and (cluster_id := self._backend.status().cluster_id):
+                await action(self._timeline.archive(cluster_id))
 
     async def _ship_log(self, driver: ReplicaDriver, storage: Storage) -> None:
-        config, core, replica = self._config, self._backend.core, driver.replica
-        location = config.backup_url or config.backup_dir
+        config, core = self._config, self._backend.core
         assert storage.cluster_info is not None, "a replica belongs to a cluster"
-        assert location is not None, "the settings name a target"
-        cluster_id = storage.cluster_info.cluster_id.hex()
-        store = open_store(location, config)[0]
-        markers = Markers(store, cluster_id, self._origin)
-        rules = ShippingRules(
-            interval_ns=round((config.backup_log_interval or 0) * 1e9),
-            base_interval_ns=round(config.backup_interval * 1e9),
-            keep=config.backup_keep,
-        )
-
-        def count_writes() -> int | None:
-            own = 0 if self._scheduler is None else self._scheduler.own_commands
-            return None if own is None else replica.revision - replica.sessions.housekeeping_commands - own
-
+        assert self._timeline is not None, "continuous backup has timelines"
+        archive = self._timeline.archive(storage.cluster_info.cluster_id.hex())
+        rules = ShippingRules(interval_ns=round((config.backup_log_interval or 0) * 1e9))
         async with trio.open_nursery() as nursery:
-            host = NodeShipperHost(core.env, driver, nursery, count_writes, lambda: markers.write(replica.revision))
-            archive = store.folder(archive_name(cluster_id))
-            shipper = core.shipper = Shipper(host, replica, storage, archive, rules, log=log, saved=self._restored)
+            host = NodeShipperHost(config, core.env, driver, nursery)
+            shipper = Shipper(host, driver.replica, storage, archive, rules, log=log, saved=self._restored)
+            core.shipper = shipper
             nursery.start_soon(shipper.run)
             # Two clusters usually diverge because one has just started, so the checks become rarer.
             pause_ns = 2 * rules.interval_ns
             while True:
                 await host.sleep(pause_ns)
                 if shipper.has_base:
-                    pause_ns = min(2 * pause_ns, rules.base_interval_ns)
-                    with suppress(OSError):  # The shipper reports a failing storage.
-                        shipper.report_conflict(await markers.find_conflict())
+                    pause_ns = min(2 * pause_ns, archive.retention.interval_ns)
+                    if driver.replica.raft.role is LEADER or shipper.has_uploaded or shipper.error:
+                        with suppress(OSError, HutonError):  # The shipper reports a failing storage.
+                            shipper.report_conflict(await archive.find_conflict())

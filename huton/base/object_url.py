@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import re
+from collections.abc import Sequence
 from datetime import UTC, datetime  # noqa: TID251  # only parses a given time
+from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
@@ -11,7 +14,16 @@ import attrs
 
 from huton.base.text import clean_setting
 
-__all__ = ["ARCHIVE_NAME", "ObjectUrl", "archive_name", "is_url", "parse_object_url", "parse_time"]
+__all__ = [
+    "ARCHIVE_NAME",
+    "ObjectUrl",
+    "archive_name",
+    "is_backup_folder",
+    "is_url",
+    "parse_object_url",
+    "parse_time",
+    "shorten_archive",
+]
 
 OPTIONS: Final = {"s3": ("endpoint", "region", "before"), "gs": ("before",), "az": ("before",)}
 """The supported schemes, and the query options of each."""
@@ -20,11 +32,22 @@ BACKUP_SUFFIXES: Final = (".backup", ".gz")
 """A URL with one of these endings names one object. Any other URL names a prefix."""
 
 ARCHIVE_NAME: Final = re.compile(r"huton-([0-9a-f]{8})\.archive")
-"""The folder with one cluster's continuous backup. A URL names it like an object."""
+"""Selects one cluster's continuous backup in a URL or a path. huton 0.5 stored that in a folder of this name."""
 
 
 def archive_name(cluster_id: str) -> str:
     return f"huton-{cluster_id[:8]}.archive"
+
+
+def shorten_archive(parts: Sequence[str]) -> list[str]:
+    """Return the *parts* of a path, with an ``archive_name`` in place of a timeline's folder at the end."""
+    match = re.fullmatch(r"huton-timelines/[0-9]{20}-([0-9a-f]{32})\.archive", "/".join(parts[-2:]))
+    return [*parts[:-2], archive_name(match[1])] if match else list(parts)
+
+
+def is_backup_folder(path: Path) -> bool:
+    """Return whether *path* is a directory, or selects an archive in one."""
+    return os.path.isdir(path.parent if ARCHIVE_NAME.fullmatch(path.name) else path)  # noqa: PTH112  # hides all errors
 
 
 @attrs.frozen
@@ -71,7 +94,7 @@ def parse_object_url(text: str) -> ObjectUrl:
     if match is None or match[1] not in OPTIONS or not text.isprintable():
         raise ValueError("expected a URL such as s3://bucket/prefix, gs://bucket/prefix or az://container/prefix")
     scheme, bucket, path, query = match.groups("")
-    parts = path.removesuffix("/").split("/") if path else []
+    parts = shorten_archive(path.removesuffix("/").split("/")) if path else []
     if any(part in ("", ".", "..") for part in parts):
         raise ValueError("the URL's path must not contain '//', '.' or '..'")
     name = parts.pop() if path.endswith(BACKUP_SUFFIXES) or (parts and ARCHIVE_NAME.fullmatch(parts[-1])) else ""

@@ -4,9 +4,9 @@ The state comes from a backup, or from the disk of one old member. The new clust
 nodes join it. Each of them receives the state as a Raft snapshot when it joins, so no member ever runs without the
 state.
 
-If the new cluster is created from a member's disk, its id keeps the bytes 4 to 7 of the old cluster's id. The next part
-of the id is a generation number, which counts the replacements. The new cluster's members can therefore recognize a
-node that returns from the old cluster by that node's cluster id.
+If the new cluster is created from a member's disk, its id starts with the first half of the old cluster's id. The next
+part of the id is a generation number, which counts the replacements. The new cluster's members can therefore recognize
+a node that returns from the old cluster by that node's cluster id.
 """
 
 from __future__ import annotations
@@ -49,10 +49,8 @@ The old cluster may have issued revisions after the last known one, but not this
 revision that a client may remember.
 """
 
-NAME_BYTES: Final = 4
-"""The first bytes of a cluster id name its backups. They must change, because a replacement begins a new log."""
 LINEAGE_BYTES: Final = 8
-"""A cluster shares the following bytes of its id, up to this length, with its replacements."""
+"""The length of the cluster id prefix that a cluster shares with its replacements."""
 GENERATION_BYTES: Final = 2
 """The length of the generation number in a cluster id, which counts how often the cluster has been replaced."""
 GENERATION_COUNT: Final = 1 << 8 * GENERATION_BYTES
@@ -77,10 +75,9 @@ def initial_state_records(records: Iterable[BackupRecord], revision: int) -> Ite
 
 def next_cluster_info(previous: ClusterInfo, me: Member, randbytes: Callable[[int], bytes]) -> ClusterInfo:
     """Return the info of a new cluster that replaces *previous* and has *me* as its only member."""
-    lineage, rest = previous.cluster_id[NAME_BYTES:LINEAGE_BYTES], previous.cluster_id[LINEAGE_BYTES:]
+    lineage, rest = previous.cluster_id[:LINEAGE_BYTES], previous.cluster_id[LINEAGE_BYTES:]
     generation = (int.from_bytes(rest[:GENERATION_BYTES], "big") + 1) % GENERATION_COUNT
-    unique = randbytes(len(rest) - GENERATION_BYTES)
-    cluster_id = unique[:NAME_BYTES] + lineage + generation.to_bytes(GENERATION_BYTES, "big") + unique
+    cluster_id = lineage + generation.to_bytes(GENERATION_BYTES, "big") + randbytes(len(rest) - GENERATION_BYTES)
     return ClusterInfo(cluster_id, Configuration((me,), DATA_VERSION))
 
 
@@ -89,7 +86,7 @@ def has_replaced(cluster_id: bytes, other: bytes) -> bool:
 
     Indirect replacements count too: if B replaced A and C replaced B, then C has also replaced A.
     """
-    if cluster_id[NAME_BYTES:LINEAGE_BYTES] != other[NAME_BYTES:LINEAGE_BYTES]:
+    if cluster_id[:LINEAGE_BYTES] != other[:LINEAGE_BYTES]:
         return False
     generation, other_generation = (
         int.from_bytes(id[LINEAGE_BYTES : LINEAGE_BYTES + GENERATION_BYTES], "big") for id in (cluster_id, other)

@@ -47,7 +47,7 @@ def check_cluster_id(config: Config, storage: Storage) -> None:
     stored = storage.cluster_info or (decode_promise(storage.promise) if storage.promise else None)
     if stored is not None and (found := stored.cluster_id.hex()) != config.cluster_id:
         remedy = (
-            "A recovery has changed the id: set cluster_id to the new id on all nodes"
+            "A recovery has changed the second half of the id: set cluster_id to the new id on all nodes"
             if has_replaced(stored.cluster_id, bytes.fromhex(config.cluster_id))
             else "Correct cluster_id, or use another data directory"
         )

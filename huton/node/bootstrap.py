@@ -5,9 +5,8 @@ from __future__ import annotations
 import logging
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 import attrs
@@ -43,7 +42,7 @@ from huton.config import Config
 from huton.errors import StorageError, WrongCluster
 from huton.eventloop.env import Env
 from huton.eventloop.wakeup import Wakeup
-from huton.node.backups.restore import Origin, restored_state
+from huton.node.backups.restore import InitialState
 from huton.node.logs.errors import ErrorLog
 from huton.raft.types import Configuration, Member, MemberRole, NodeId
 from huton.storage.interface import ClusterInfo, Storage
@@ -109,8 +108,7 @@ class BootstrapDriver:
         probe_address: probes an address, and passes the result to ``on_probe_result``.
         set_refusal: refuses all requests with the given reason; None accepts them again.
         take_over: whether the operator has declared this data directory authoritative; see ``BootstrapResponder``.
-        restore_path: the backup from which to bootstrap a single-node cluster, if any.
-        origin: says at which revision that cluster starts.
+        restored: the state with which to bootstrap a single-node cluster, if any.
 
     Attributes:
         protocol: a ``BootstrapResponder`` as soon as the node belongs to a cluster.
@@ -131,8 +129,7 @@ class BootstrapDriver:
         probe_address: Callable[[str], None],
         set_refusal: Callable[[str | None], None],
         take_over: bool,
-        restore_path: Path | None = None,
-        origin: Origin | None = None,
+        restored: InitialState | None = None,
     ) -> None:
         self.protocol = protocol
         self.seen_nodes: dict[str, Member] = {}
@@ -146,14 +143,7 @@ class BootstrapDriver:
         self._probe_address = probe_address
         self._set_refusal = set_refusal
         self._take_over = take_over
-        self._restore_path = restore_path
-        self._origin = origin
-        if restore_path is not None and storage.cluster_info is not None:
-            log.warning(
-                "the backup %r is not restored, because the data directory already belongs to a cluster: "
-                "remove the restore option, or use a new data directory",
-                str(restore_path),
-            )
+        self._restored = restored
         self._inbox: deque[Event] = deque(maxlen=INBOX_MAX)
         self._wakeup = Wakeup()
         self._error_log = ErrorLog(log)
@@ -264,12 +254,7 @@ class BootstrapDriver:
                         await self._save(partial(self._storage.save_promise, promise))
                         events.append(Saved())
                     case SaveClusterInfo(cluster_info):
-                        records = (
-                            None
-                            if self._restore_path is None
-                            else self._restored_records(cluster_info, self._restore_path)
-                        )
-                        await self._save(partial(self._storage.save_cluster_info, cluster_info, records))
+                        await self._save(partial(self._save_cluster_info, cluster_info))
                         events.append(Saved())
                     case Excluded(text):
                         raise WrongCluster(_escape_unprintable(text))
@@ -306,19 +291,23 @@ class BootstrapDriver:
             self._error_log.report(f"handling a bootstrap event from {sender or 'an unknown node'}", error)
             return []
 
-    def _restored_records(self, cluster_info: ClusterInfo, path: Path) -> Iterator[tuple[bytes, bytes]]:
-        """Return the initial state of the new cluster, read from the backup at *path*.
+    def _save_cluster_info(self, cluster_info: ClusterInfo) -> None:
+        """Store the new cluster with its initial state.
 
         Raises:
             WrongCluster: the new cluster has other initial members, which would not have the backup's data.
         """
+        restored = self._restored
+        if restored is None:
+            self._storage.save_cluster_info(cluster_info)
+            return
         if len(cluster_info.configuration.members) > 1:
             raise WrongCluster(
-                f"cannot restore {path}: a restore creates a single-node cluster, but this node has already "
-                "agreed to form a cluster with other nodes. Restore into a new data directory, or start this "
+                f"cannot restore {restored.path}: a restore creates a single-node cluster, but this node has "
+                "already agreed to form a cluster with other nodes. Restore into a new data directory, or start this "
                 "node with its previous options to finish forming that cluster"
             )
-        return restored_state(path, self._origin)
+        self._storage.save_cluster_info(cluster_info, restored.records(cluster_info.cluster_id), restored.position)
 
     async def _save(self, write: Callable[[], None]) -> None:
         try:

@@ -38,9 +38,9 @@ class ClockStore:
         self._stored: ClockRecord | None = None
         self._retry_at = 0
         record = msgspec.msgpack.decode(storage.clock, type=ClockRecord) if storage.clock else None
-        if record is None and origin and origin.written_ns is not None and origin.first_revision == replica.revision:
-            # A restored log begins in term 1, and its cluster time 0 is the moment of the backup.
-            record = ClockRecord(term=1, steady_since=(0, 0), offset=0, wall_offset=-origin.written_ns, boot_id=b"")
+        if record is None and origin and origin.epoch_ns is not None and origin.first_revision == replica.revision:
+            # A restored log begins in term 1.
+            record = ClockRecord(term=1, steady_since=(0, 0), offset=0, wall_offset=-origin.epoch_ns, boot_id=b"")
         if record is not None:
             # Here and below, the clocks are read in the order in which a pause between them loses time.
             restore_clock(replica.raft, record, env.clock.utc(), env.clock.now(), env.boot_id)

@@ -27,7 +27,7 @@ from huton.eventloop.env import Env
 from huton.eventloop.reactor import Reactor
 from huton.eventloop.thread_guard import ThreadGuard
 from huton.node.admin import AdminRequests, MembershipAdmin
-from huton.node.backups.restore import Origin
+from huton.node.backups.restore import InitialState, Origin
 from huton.node.bootstrap import BootstrapDriver, bootstrap_protocol_for
 from huton.node.clock_store import ClockStore, StateAt
 from huton.node.compaction import Compactor, compact_at_close
@@ -118,8 +118,10 @@ class NodeCore:
         keys: ClusterKeys | None = None,
         *,
         origin: Origin | None = None,
+        restored: InitialState | None = None,
     ) -> None:
         self._origin = origin
+        self._restored = restored
         self.config: Final = config
         self.keys: Final = keys
         self.tls: Final = config.tls if keys is None else keys.tls
@@ -211,8 +213,7 @@ class NodeCore:
             probe_address=self._probe_address,
             set_refusal=self._set_bootstrap_refusal,
             take_over=config.take_over,
-            restore_path=None if isinstance(config.restore, str) or self._required_id else config.restore,
-            origin=self._origin,
+            restored=None if self._required_id else self._restored,
         )
         self._peer_callbacks.bootstrap = self._bootstrap
         self._peer_callbacks.handshake_policy = HandshakePolicy(

@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, Final, cast
 
 import attrs
 import trio
 
 from huton.bootstrap.force_new_cluster import apply_all_entries
+from huton.errors import CorruptRecord
+from huton.kv.timeline import TIMELINES_SINCE, read_timeline
 from huton.node.core import NodeCore
 from huton.node.driver import ReplicaDriver
 from huton.node.recovery.startup import recover_replica
 from huton.raft.types import Entry, Index, RaftConfig, RecoveredState
 from huton.replica import ReplicaConfig
 from huton.replica.applier import AppliedState
-from huton.replica.revisions import revision_record
+from huton.replica.revisions import Revisions, revision_record
 from huton.storage.interface import LiveState, Storage
 
-__all__ = ["StoppedMember"]
+__all__ = ["StoppedMember", "is_unused"]
 
 READ_BYTES: Final = 1 << 22
 
@@ -61,6 +64,24 @@ class StoppedMember(NodeCore):
         """Do nothing: a stopped member never leads."""
 
 
+def is_unused(storage: Storage) -> bool:
+    """Return whether *storage* provably has a sole member that never took a write, and has no timeline. Blocks."""
+    info = storage.cluster_info
+    if info is None or info.configuration.version < TIMELINES_SINCE:
+        return False
+    with suppress(CorruptRecord):  # The node reports that when it starts.
+        saved = Revisions()
+        saved.restore(storage.state(), 0, info.configuration.version)
+        if saved.last_write:
+            return False
+        replayed = _ReplayedStorage(storage)
+        log, applied = replayed.recover(), replayed.applied
+        configurations = [info.configuration, log.snapshot.configuration, *[each for _, each in log.configurations]]
+        is_alone = all(member.id == storage.identity.node_id for each in configurations for member in each.members)
+        return is_alone and not applied.revisions.last_write and read_timeline(applied.overlay) is None
+    return False
+
+
 class _ReplayedStorage:
     """What ``recover_replica`` would read from *storage* after a checkpoint at the end of the log."""
 
@@ -72,13 +93,13 @@ class _ReplayedStorage:
         checkpoint = attrs.evolve(
             log.snapshot, index=log.applied, stamp=state.cluster_time, configuration=configurations[-1]
         )
-        self._applied = apply_all_entries(config, checkpoint, state, self._unapplied_entries())
+        self.applied: Final = apply_all_entries(config, checkpoint, state, self._unapplied_entries())
 
     def recover(self) -> RecoveredState:
         return attrs.evolve(self._recovered, applied=self._recovered.last_index)
 
     def state(self) -> LiveState:
-        return cast("LiveState", _ReplayedState(self._applied))
+        return cast("LiveState", _ReplayedState(self.applied))
 
     def _unapplied_entries(self) -> Iterator[Entry]:
         first, last = self._recovered.applied + 1, self._recovered.last_index

@@ -16,6 +16,7 @@ import trio
 import huton
 from huton.backend import backup_scheduler
 from huton.node.backups import directory as backup_directory
+from huton.node.backups.target import StoredBackups
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -104,7 +105,7 @@ def test_final_backup_has_every_write_that_a_remote_client_saw_succeed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (target := tmp_path / "backups").mkdir()
-    (address,), save, outcomes = free_addresses(1), backup_directory.BackupDirectory.save, list[object]()
+    (address,), save, outcomes = free_addresses(1), StoredBackups.save, list[object]()
 
     async def save_then_write(*args: Any) -> backup_directory.BackupFile:
         file = await save(*args)
@@ -119,7 +120,7 @@ def test_final_backup_has_every_write_that_a_remote_client_saw_succeed(
     with huton.sync.open(tmp_path / "data", shared=False, bind=address, **settings) as db:
         wait_until(lambda: db.metrics().backups.file)
         db.bucket("b").set("k", b"v")
-        monkeypatch.setattr(backup_directory.BackupDirectory, "save", save_then_write)
+        monkeypatch.setattr(StoredBackups, "save", save_then_write)
 
     assert outcomes == [1]
 

@@ -22,6 +22,7 @@ from huton.kv.receipts import PopWithReceipt
 from huton.kv.record_families import RECORD_FAMILIES, RecordFamily, audit_state
 from huton.kv.scripts.operation import ScriptCall
 from huton.kv.size_limit import read_account
+from huton.kv.timeline import BeginTimeline
 from huton.kv.trees import tree
 from huton.kv.values.keys import MarkAbsent
 from huton.replica.revisions import revision_record
@@ -67,6 +68,7 @@ def records(monkeypatch: pytest.MonkeyPatch) -> Records:
         ScriptCall(BUCKET, (b"SCRIPT", b"LOAD", b"return 1")),
         ScriptCall(BUCKET, (b"EVAL", b"return 2", b"0")),
         ClaimBackup("n1", 0, SECOND, SECOND),
+        BeginTimeline(bytes(16), 0, b""),
     ):
         world.apply(command)
     job, _ = world.apply(TakeJobs(b"mail", 2)).jobs

@@ -20,14 +20,14 @@ from typing import Any, Final
 
 import pytest
 import trio
+from huton.node.backups.lineage import list_backups
+from huton.node.backups.objects import OWNER, BackupObjects
 
 import huton
 from huton.backend import backup_scheduler
 from huton.base.object_url import parse_object_url
 from huton.cli.client.http_client import HttpClient
 from huton.node.backups import object_store
-from huton.node.backups.lineage import list_backups
-from huton.node.backups.objects import OWNER, BackupObjects
 from tests.support.agents import free_addresses
 from tests.support.command import huton as run_command
 from tests.support.s3 import BUCKET, KEY_ID, SECRET, FaultyProxy, open_bucket, run_s3_server

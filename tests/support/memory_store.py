@@ -6,14 +6,12 @@ import errno
 from collections.abc import AsyncGenerator, Callable
 from typing import ClassVar
 
-import attrs
 import pytest
 
 from huton.backend import backup_scheduler
 from huton.base.object_url import ObjectUrl
 from huton.node.backups import archive_store, restore, restore_source
 from huton.node.backups import directory as backup_directory
-from huton.node.backups import objects as backup_objects
 from tests.support.waiting import DEADLINE_S
 
 URL = "s3://bucket/prefix"
@@ -27,18 +25,13 @@ class MemoryStore:
 
     def __init__(self, url: ObjectUrl) -> None:
         self.url = url
-        self._folder = url.prefix.removeprefix("prefix/")
-
-    def folder(self, name: str) -> MemoryStore:
-        return MemoryStore(attrs.evolve(self.url, prefix=f"{self.url.prefix}{name}/"))
 
     async def names(self) -> list[str]:
         return list({"".join(name.partition("/")[:2]) for name in self.objects.copy()})
 
     async def sizes(self, folder: str, start: str = "", stop: str = "~") -> dict[str, int]:
-        prefix = self._folder + folder
-        found = [item for item in self.objects.copy().items() if prefix + start < item[0] < prefix + stop]
-        return {name.removeprefix(prefix): len(content) for name, content in found}
+        found = [item for item in self.objects.copy().items() if folder + start < item[0] < folder + stop]
+        return {name.removeprefix(folder): len(content) for name, content in found}
 
     async def create_empty(self, name: str) -> None:
         self.objects[name] = b""
@@ -46,13 +39,16 @@ class MemoryStore:
     async def upload(self, name: str, size: int, read: Callable[[int, int], bytes]) -> None:
         if MemoryStore.refuses(name):
             raise OSError(errno.EINVAL, "the storage replied 403")
-        self.objects[self._folder + name] = read(size, 0)
+        self.objects[name] = read(size, 0)
 
     async def download(self, name: str, size: int | None = None) -> AsyncGenerator[bytes, None]:
-        yield self.objects[self._folder + name]
+        yield self.objects[name]
+
+    async def read(self, name: str, size: int) -> bytes:
+        return self.objects[name]
 
     async def delete(self, name: str) -> None:
-        self.objects.pop(self._folder + name, None)
+        self.objects.pop(name, None)
 
     async def read_for_update(self, name: str) -> tuple[None, str]:
         return None, "create"
@@ -64,7 +60,7 @@ class MemoryStore:
 def use_memory_store(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give the nodes in this process an empty ``MemoryStore``, and time limits that no stall reaches."""
     monkeypatch.setattr(MemoryStore, "objects", {})
-    for module in (archive_store, backup_objects, restore_source):
+    for module in (archive_store, restore_source):
         monkeypatch.setattr(module, "ObjectStore", MemoryStore)
     monkeypatch.setattr(restore, "require_obstore", lambda: None)
     monkeypatch.setattr(backup_scheduler, "FINAL_BACKUP_TIMEOUT_S", DEADLINE_S)

@@ -16,6 +16,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 import attrs
 
 from huton.archive.catalog import BASE, BASES, PENDING, SEGMENT, Archived, Catalog, correct_times, parse_archived
+from huton.archive.history import TIMELINES, History
+from huton.archive.plan import Retention
+from huton.archive.prefix import ClusterArchive
 from huton.archive.shipper import Shipper, ShippingRules
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
 from huton.raft.types import (
@@ -29,7 +32,8 @@ from huton.raft.types import (
     Term,
 )
 from huton.sim.option_types import MS
-from huton.sim.workloads.archive import SILENT, WALL_OFFSET_NS
+from huton.sim.workloads.archive import HISTORY
+from huton.sim.workloads.archive_store import SILENT, WALL_OFFSET_NS
 from tests.trials.base import Trial
 
 T = TypeVar("T")
@@ -39,6 +43,8 @@ INTERVAL: Final = 4
 """The shipping interval. All durations in this module count polls."""
 
 BASE_INTERVAL: Final = 120
+RETENTION: Final = Retention(BASE_INTERVAL * POLL_NS, 1)
+FOLDER: Final = HISTORY.timeline.folder
 KEPT_ENTRIES: Final = 40
 
 
@@ -63,8 +69,6 @@ class ShipperTrial(Trial):
     def start(self) -> None:
         self.rules = ShippingRules(
             interval_ns=INTERVAL * POLL_NS,
-            base_interval_ns=BASE_INTERVAL * POLL_NS,
-            keep=1,
             segment_bytes=self.pick(1, 1 << 20),
             replay_max=self.pick(402, 1 << 20),
             backoff_ns_max=4 * INTERVAL * POLL_NS,
@@ -74,7 +78,7 @@ class ShipperTrial(Trial):
         self.uploads: list[_Upload] = []
         self.refused: tuple[str, ...] = ()
         self.timers: list[tuple[int, Callable[[None], None]]] = []
-        self.has_checkpoints = True
+        self.has_checkpoints, self.has_announcements = True, False
         self._leader, self._follower = self._members = _Member(self, is_leader=True), _Member(self, is_leader=False)
         self._run(0)
         self._append(1)
@@ -85,7 +89,7 @@ class ShipperTrial(Trial):
         self.uploads, self.began_at = [], self.now
         usual = (self._write, self._write, self._write, self._burst, self._housekeeping, self._slow_disk)
         gaps = (self._gap, self._refuse_bases, self._refuse_deletions, self._slow_checkpoint)
-        self.pick(*usual, *gaps, self._outage, self._unknown_writes, self._lose_archive)()
+        self.pick(*usual, *gaps, self._outage, self._steady_writes, self._lose_archive)()
         self._settle()
         for upload in self.uploads:
             self.require(upload.archived.revision <= upload.archived.last, f"the revision of {upload} is too high")
@@ -121,7 +125,7 @@ class ShipperTrial(Trial):
         )
         self.expect("the last restorable entry", self._restorable(), len(self.stamps) - 1)
         intervals = {_interval(each) for each in self.objects.values() if each.kind == BASE}
-        self.require(len(intervals) <= self.rules.keep + 2, "old bases are not pruned")
+        self.require(len(intervals) <= RETENTION.keep + 2, "old bases are not pruned")
 
     def _restorable(self) -> int:
         return max([run[-1].last for run in Catalog(self.objects.values()).ranges], default=0)
@@ -149,7 +153,7 @@ class ShipperTrial(Trial):
         self._run(3 * INTERVAL)
         self.expect("the list of uploads", self._attempts(SEGMENT), [(due, member.is_leader)])
         tail = sorted([each for each in self.objects.values() if each.kind != BASE and each.last > base.last])
-        self.expect("the revision of the last segment", tail[-1].revision, member.applied)
+        self.expect("the revision of the last segment", tail[-1].revision, self.writes)
         needs_base = _interval(tail[-1]) > _interval(base) or 201 * len(tail) >= self.rules.replay_max
         self.expect("the list of bases", self._attempts(BASE), [(due, member.is_leader)] * needs_base)
 
@@ -186,15 +190,19 @@ class ShipperTrial(Trial):
         self._run(2)
         self.expect("the list of uploads", self.uploads, [])
 
-    def _unknown_writes(self) -> None:
-        """A member that cannot count its writes lags exactly while the archive lacks its last entry."""
-        self._leader.can_count = False
-        self.expect("the lag", self._leader.shipper.lag_ns(), 0)
-        self._append(1)
-        self._run(INTERVAL + 1)
-        self.expect("the lag", self._leader.shipper.lag_ns(), (INTERVAL + 1) * POLL_NS)
-        self.expect("the list of uploads", self.uploads, [])
-        self._leader.can_count = True
+    def _steady_writes(self) -> None:
+        """A follower that shares the leader's storage relies on its announcements."""
+        self.has_announcements = True
+        for number in range(8):
+            if number <= 3:
+                requests = self._follower.requests
+            self._append(1)
+            self._run(INTERVAL)
+        self._run(1)
+        self.expect(
+            "the follower's requests and lag", (self._follower.requests, self._follower.shipper.lag_ns()), (requests, 0)
+        )
+        self.has_announcements = False
 
     def _outage(self) -> None:
         self.refused, self._follower.is_restoring = ("",), True
@@ -287,12 +295,12 @@ def _interval(archived: Archived) -> int:
 class _Member:
     """All that a ``Shipper`` uses of its host, its replica, the Raft core, the disk and the archive's storage."""
 
-    can_count = True
+    shipped: tuple[str, str] | None = None
     is_applying = is_restoring = False
     cluster_time = checkpoint_index = unsynced = requests = 0
     cluster_info = SimpleNamespace(cluster_id=bytes(16))
     comparison = SimpleNamespace(is_disputed=False)
-    revisions = SimpleNamespace(version=DATA_VERSION)
+    version = DATA_VERSION
     clock = SimpleNamespace(estimate=lambda now: now)
     config = SimpleNamespace(
         log_entries_kept=KEPT_ENTRIES,
@@ -302,10 +310,12 @@ class _Member:
     def __init__(self, trial: ShipperTrial, *, is_leader: bool) -> None:
         self._trial = trial
         self.is_leader, self.role = is_leader, Role.LEADER if is_leader else Role.FOLLOWER
-        self.raft = self.log = self
+        self.raft = self.log = self.revisions = self
         self.other_voters = trial.pick((), ("other",))
         me: Any = self
-        self.shipper: Final = Shipper(me, me, me, me, trial.rules, log=SILENT)
+        self.shipper: Final = Shipper(
+            me, me, me, ClusterArchive(me, "", RETENTION, self.get_history), trial.rules, log=SILENT
+        )
         self.start_soon(self.shipper.run)
 
     @property
@@ -332,8 +342,22 @@ class _Member:
     def utc(self) -> int:
         return WALL_OFFSET_NS + self.now()
 
-    def count_writes(self) -> int | None:
-        return self._trial.writes if self.can_count else None
+    @property
+    def last_write(self) -> int:
+        return self._trial.writes
+
+    def announce_shipped(self, name: str) -> None:
+        if self._trial.has_announcements:
+            self._trial._follower.shipped = "leader", name
+
+    def open_spool(self, size: int) -> object:
+        return nullcontext()
+
+    async def get_history(self) -> History:
+        return HISTORY
+
+    async def names(self) -> list[str]:
+        return [TIMELINES]
 
     def start_checkpoint(self) -> None:
         if self._trial.has_checkpoints:
@@ -356,12 +380,15 @@ class _Member:
         snapshot = Snapshot(index, Term(1), self._trial.stamps[index], Configuration((), DATA_VERSION))
         return nullcontext(SimpleNamespace(snapshot=snapshot, size=0, digest=b""))
 
-    async def sizes(self, folder: str, start: str, stop: str) -> dict[str, int]:
+    async def sizes(self, folder: str, start: str = "", stop: str = "~") -> dict[str, int]:
         self.requests += 1
-        objects = self._trial.objects.items()
+        objects = [(FOLDER + name, each) for name, each in self._trial.objects.items()]
         return {name[len(folder) :]: each.size for name, each in objects if folder + start < name < folder + stop}
 
     async def upload(self, name: str, size: int, read: object) -> None:
+        if not name.startswith(FOLDER):
+            return  # The history.
+        name = name.removeprefix(FOLDER)
         trial, archived = self._trial, parse_archived(name, size)
         assert archived is not None, "a restore can read the name"
         trial.uploads.append(_Upload((trial.now - trial.began_at) // POLL_NS, self.is_leader, archived))
@@ -372,7 +399,7 @@ class _Member:
 
     async def delete(self, name: str) -> None:
         self._request("delete")
-        self._trial.objects.pop(name, None)
+        self._trial.objects.pop(name.removeprefix(FOLDER), None)
 
     def _request(self, name: str) -> None:
         self.requests += 1

@@ -19,7 +19,7 @@ from typing import Any, BinaryIO
 import click
 
 from huton.base.cli_output import exit_with_error, set_status_line
-from huton.base.object_url import ARCHIVE_NAME, ObjectUrl, parse_object_url
+from huton.base.object_url import ARCHIVE_NAME, ObjectUrl, is_backup_folder, parse_object_url
 from huton.base.text import escape_controls, open_chunks, open_decompressed
 from huton.cli.client.http_client import NodeClient
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType
@@ -73,7 +73,7 @@ interrupted.""",
 @client_options
 def backup(client: NodeClient, *, file: Path | str, verify: bool, local: bool, as_json: bool) -> None:
     """Back up the cluster's data to FILE, which may be a URL in object storage; '-' is standard output."""
-    is_directory = isinstance(file, Path) and str(file) != "-" and os.path.isdir(file)  # noqa: PTH112  # hides errors
+    is_directory = isinstance(file, Path) and str(file) != "-" and is_backup_folder(file)
     if is_directory and not verify:
         raise click.UsageError(f"expected a file, but {escape_controls(str(file))} is a directory")
     if isinstance(file, str) or is_directory:
@@ -153,24 +153,22 @@ def _verify_selected(source: Path | str, copy: BufferedRandom) -> dict[str, Any]
 
     from huton.config import Config
     from huton.node.backups.archive_store import open_store
-    from huton.node.backups.lineage import select_backup
-    from huton.node.backups.objects import staging_directory
-    from huton.node.backups.restore_source import list_choices, replay_to_file
+    from huton.node.backups.directory import staging_directory
+    from huton.node.backups.restore_source import choose, fetch_backup
     from huton.node.system import system_env
 
     async def download() -> None:
-        async with aclosing(store.download(name)) as parts:
+        async with aclosing(store.download(plan.name)) as parts:
             async for part in parts:
                 copy.write(part)
 
     async def replay(config: Config) -> Path:
-        return await replay_to_file(config, system_env(config), store.folder(name), None)
+        return (await fetch_backup(config, system_env(config), store, plan))[0]
 
-    store, name = open_store(source)
-    before = parse_object_url(source).before if isinstance(source, str) else None
-    name = name or select_backup(trio.run(list_choices, store, "", before)[0], before).name
-    location = str(store.url / name)
-    if ARCHIVE_NAME.fullmatch(name):
+    store = open_store(source)[0]
+    plan = trio.run(choose, store, source)[0]
+    location = str(store.url / plan.name)
+    if plan.catalog is not None:
         with TemporaryDirectory() as scratch:
             config = Config(name="verify", data_dir=Path(scratch))
             staging_directory(config).path.mkdir()

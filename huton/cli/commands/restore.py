@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import re
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import click
 
 from huton.base.cli_output import exit_with_error
-from huton.base.object_url import ARCHIVE_NAME, BACKUP_SUFFIXES, archive_name, parse_object_url, parse_time
+from huton.base.object_url import (
+    ARCHIVE_NAME,
+    BACKUP_SUFFIXES,
+    is_backup_folder,
+    parse_object_url,
+    parse_time,
+)
 from huton.base.text import clean_setting, escape_controls, open_decompressed
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType, PathType, env_option, parse_duration
 from huton.cli.output import format_table, json_option, print_json, print_result, print_warning
@@ -141,7 +148,7 @@ def _check_is_folder(source: Path | str, option: str) -> None:
         url = parse_object_url(source)
         is_folder = url.before is None and not url.name.endswith(BACKUP_SUFFIXES)
     else:
-        is_folder = source.is_dir()
+        is_folder = is_backup_folder(source)
     if not is_folder:
         raise click.UsageError(f"{option} needs an existing directory of backups, or a prefix without 'before'")
 
@@ -171,21 +178,29 @@ async def _restore(config: Config, time_ms: int | None) -> tuple[str | None, str
 async def _list(source: Path | str) -> list[dict[str, str]]:
     """Return each backup in *source* and each range of an archive, oldest first."""
     from huton.archive.catalog import format_time
-    from huton.node.backups.archive_store import open_store, read_catalogs
-    from huton.node.backups.lineage import list_backups
+    from huton.archive.plan import restorable_archives
+    from huton.archive.prefix import survey_prefix
+    from huton.node.backups.archive_store import open_store
     from huton.node.backups.restore import restore_error
+    from huton.node.backups.restore_source import choose
 
     store, name = open_store(source)
     try:
-        names = [f"{name}/"] if name else await store.names()
-        catalogs = await read_catalogs(store, names, whole=True)
+        if name:
+            rows, archives = [], []
+            with suppress(FileNotFoundError):
+                archives.append((await choose(store, source))[0])
+        else:
+            survey = await survey_prefix(store, whole=True)
+            rows = [(each.written_s * 1000, each.written_s * 1000, each.name) for each in survey.backups]
+            archives = restorable_archives(survey)
     except OSError as error:
         raise restore_error(str(store.url), error) from error
-    rows = [(each.written_s * 1000, each.written_s * 1000, each.name) for each in list_backups(names)]
-    for cluster, catalog in catalogs.items():
-        rows += [(run[0].time_ms, run[-1].time_ms, archive_name(cluster)) for run in catalog.ranges]
-        if catalog.last is not None and not any(run[-1] == catalog.last for run in catalog.ranges):
-            print_warning(f"{archive_name(cluster)} lacks an object, so its last writes cannot be restored")
+    for archive in archives:
+        if catalog := archive.catalog:
+            rows += [(run[0].time_ms, run[-1].time_ms, archive.name) for run in catalog.ranges]
+            if catalog.last is not None and not any(run[-1] == catalog.last for run in catalog.ranges):
+                print_warning(f"{archive.name} lacks an object, so its last writes cannot be restored")
     return [{"name": name, "from": format_time(start), "to": format_time(end)} for start, end, name in sorted(rows)]
 
 

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, TypeVar
 
 import trio
 
+from huton.config import Config
 from huton.eventloop.env import Env
+from huton.node.backups.directory import NewFile
 from huton.node.checkpoint_pacing import yield_gil
 from huton.node.driver import ReplicaDriver
+from huton.storage.directory import SNAPSHOTS_DIRECTORY
 from huton.storage.interface import SnapshotReader
+from huton.system.files import free_disk_bytes
 
 __all__ = ["NodeShipperHost"]
 
@@ -21,27 +25,15 @@ T = TypeVar("T")
 
 
 class NodeShipperHost:
-    """The ``ShipperHost`` of the replica that *driver* runs.
+    """The ``ShipperHost`` of the replica that *driver* runs."""
 
-    Args:
-        before_base: prepares the backup target for an archive of this cluster.
-    """
-
-    def __init__(
-        self,
-        env: Env,
-        driver: ReplicaDriver,
-        nursery: trio.Nursery,
-        count_writes: Callable[[], int | None],
-        before_base: Callable[[], Awaitable[None]],
-    ) -> None:
+    def __init__(self, config: Config, env: Env, driver: ReplicaDriver, nursery: trio.Nursery) -> None:
         self.now: Final = env.clock.now
         self.utc: Final = env.clock.utc
         self.start_soon: Final = nursery.start_soon
-        self.count_writes: Final = count_writes
+        self._config = config
         self._env = env
         self._driver = driver
-        self._before_base = before_base
 
     def start_checkpoint(self) -> None:
         if self._driver.is_running and (checkpoint := self._driver.replica.start_early_checkpoint()):
@@ -59,10 +51,20 @@ class NodeShipperHost:
         # The node refuses writes at its reserve, so stop well before that.
         if space.disk < space.state_used + 2 * space.reserve:
             raise OSError(errno.ENOSPC, "the node's disk has no space for a copy of its data")
-        await self._before_base()
         reader = await self._driver.disk.read_snapshot()
         try:
             yield reader
         finally:
             with trio.CancelScope(shield=True):
                 await self._env.offload.run_sync(reader.close)
+
+    @asynccontextmanager
+    async def open_spool(self, size: int) -> AsyncIterator[NewFile | None]:
+        config, run_sync = self._config, self._env.offload.run_sync
+        file = NewFile(config, config.data_dir / SNAPSHOTS_DIRECTORY / "base")
+        try:
+            await run_sync(file.create)
+            free = await run_sync(partial(free_disk_bytes, config.data_dir))
+            yield file if free > 2 * (size + config.disk_reserve_bytes) else None
+        finally:
+            await file.aclose()

@@ -1,9 +1,10 @@
-"""Find archives (see ``huton.archive``) beside the backups in a directory or under a prefix, and store them there."""
+"""Open a backup directory or a prefix as a ``huton.archive.prefix.Store``."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -11,32 +12,29 @@ from typing import Final
 
 import trio
 
-from huton.archive.catalog import Catalog, read_catalog
-from huton.base.object_url import ARCHIVE_NAME, parse_object_url
+from huton.base.object_url import ARCHIVE_NAME, parse_object_url, shorten_archive
 from huton.config import Config
-from huton.node.backups.directory import READ_BYTES, NewFile, backup_name, run_on_disk
-from huton.node.backups.object_store import ObjectStore
+from huton.node.backups.directory import READ_BYTES, NewFile, run_on_disk
+from huton.node.backups.object_store import REQUESTS_MAX, ObjectStore
 from huton.system import files
 from huton.system.fsync import sync_directory
 
-__all__ = ["DirectoryStore", "Store", "archive_positions", "is_backup_target", "open_store", "read_catalogs"]
+__all__ = ["DirectoryStore", "Store", "is_backup_target", "open_store", "open_target"]
 
 
 class DirectoryStore:
-    """The methods of ``ObjectStore`` for the files in *folder*, which is in the existing directory *root*.
+    """The methods of ``ObjectStore`` for the files in the existing directory *url*.
 
     Args:
         config: the settings of the node that uploads.
     """
 
-    def __init__(self, root: Path, folder: str = "", config: Config | None = None) -> None:
-        self.url: Final = root / folder
-        self._root = root
+    def __init__(self, url: Path, config: Config | None = None) -> None:
+        self.url: Final = url
         self._config = config
-        self._threads = trio.CapacityLimiter(2)
-
-    def folder(self, name: str) -> DirectoryStore:
-        return DirectoryStore(self._root, name, self._config)
+        self._threads = trio.CapacityLimiter(REQUESTS_MAX)
+        # A member has one temporary name for each folder of an archive, and for its history.
+        self._uploading: defaultdict[Path, trio.Lock] = defaultdict(trio.Lock)
 
     async def names(self) -> list[str]:
         return await run_on_disk(
@@ -44,15 +42,18 @@ class DirectoryStore:
         )
 
     async def sizes(self, folder: str, start: str = "", stop: str = "~") -> dict[str, int]:
-        def read() -> dict[str, int]:
-            self._root.stat()  # A missing mount is no empty archive.
-            sizes = {}
-            with suppress(FileNotFoundError), os.scandir(self.url / folder) as entries:
+        def scan(inside: str) -> Iterator[tuple[str, int]]:
+            with suppress(FileNotFoundError), os.scandir(self.url / folder / inside) as entries:
                 for entry in entries:
-                    if start < entry.name < stop:
+                    if entry.is_dir():
+                        yield from scan(f"{inside}{entry.name}/")
+                    elif start < inside + entry.name < stop:
                         with suppress(FileNotFoundError):
-                            sizes[entry.name] = entry.stat().st_size
-            return sizes
+                            yield inside + entry.name, entry.stat().st_size
+
+        def read() -> dict[str, int]:
+            self.url.stat()  # A missing mount is no empty archive.
+            return dict(scan(""))
 
         return await run_on_disk(read, self._threads)
 
@@ -67,22 +68,27 @@ class DirectoryStore:
             offset += len(part)
             yield part
 
+    async def read(self, name: str, size: int) -> bytes:
+        return await run_on_disk((self.url / name).read_bytes, self._threads, size)
+
     async def create_empty(self, name: str) -> None:
         def create() -> None:
+            self._create_folders(name)
             os.close(files.open_file(self.url / name, os.O_WRONLY | os.O_CREAT))
-            sync_directory(self.url)
+            sync_directory((self.url / name).parent)
 
         await run_on_disk(create, self._threads)
 
     async def upload(self, name: str, size: int, read: Callable[[int, int], bytes]) -> None:
         assert self._config is not None, "only a node uploads"
         path = self.url / name
-        temporary = path.with_name(f".{self._config.name}.incomplete")
+        writer = self._config.name + (f"-{path.stem}" if path.suffix == ".history" else "")
+        temporary = path.with_name(f".{writer}.incomplete")
         file = NewFile(self._config, temporary)
 
         def write(offset: int) -> None:
             if not offset:
-                self._create_folders(self.url, path.parent)
+                self._create_folders(name)
                 files.remove_file(temporary)
                 file.create()
             file.write(read(READ_BYTES, offset))
@@ -91,19 +97,27 @@ class DirectoryStore:
                     file.publish(path)
                 file.close()
 
-        try:
-            for offset in range(0, size, READ_BYTES):
-                await run_on_disk(partial(write, offset), self._threads)
-        except BaseException:
-            await file.aclose()
-            raise
+        async with self._uploading[temporary]:
+            try:
+                for offset in range(0, size, READ_BYTES):
+                    await run_on_disk(partial(write, offset), self._threads)
+            except BaseException:
+                await file.aclose()
+                raise
 
     async def delete(self, name: str) -> None:
-        await run_on_disk(partial(files.remove_file, self.url / name), self._threads)
+        def remove() -> None:
+            files.remove_file(self.url / name)
+            with suppress(OSError):  # The folder has other files.
+                for folder in Path(name).parents[:-2]:
+                    (self.url / folder).rmdir()
 
-    def _create_folders(self, *paths: Path) -> None:
-        self._root.stat()
-        for path in paths:
+        await run_on_disk(remove, self._threads)
+
+    def _create_folders(self, name: str) -> None:
+        self.url.stat()
+        for folder in reversed(Path(name).parents[:-1]):
+            path = self.url / folder
             with suppress(FileExistsError):
                 path.mkdir(mode=0o700)
                 sync_directory(path.parent)
@@ -112,14 +126,23 @@ class DirectoryStore:
 Store = ObjectStore | DirectoryStore
 
 
-def open_store(location: Path | str, config: Config | None = None) -> tuple[Store, str]:
+def open_store(location: Path | str) -> tuple[Store, str]:
     """Return the store for a directory or a URL, and the name of the backup or archive that it selects, or ""."""
     if isinstance(location, str):
         url = parse_object_url(location)
         return ObjectStore(url / ""), url.name
+    location = Path(*shorten_archive(location.parts))
     if ARCHIVE_NAME.fullmatch(location.name):
-        return DirectoryStore(location.parent, config=config), location.name
-    return DirectoryStore(location, config=config), ""
+        return DirectoryStore(location.parent), location.name
+    return DirectoryStore(location), ""
+
+
+def open_target(config: Config) -> Store:
+    """Return the store to which a node with *config* writes its backups."""
+    if config.backup_dir is not None:
+        return DirectoryStore(config.backup_dir, config)
+    assert config.backup_url is not None, "backups are scheduled"
+    return ObjectStore(parse_object_url(config.backup_url))
 
 
 def is_backup_target(store: Store, config: Config) -> bool:
@@ -127,19 +150,3 @@ def is_backup_target(store: Store, config: Config) -> bool:
     if isinstance(store.url, Path):
         return store.url.absolute() == config.backup_dir
     return config.backup_url is not None and store.url == parse_object_url(config.backup_url)
-
-
-async def read_catalogs(store: Store, names: Iterable[str], *, whole: bool = False) -> dict[str, Catalog]:
-    """Return the catalog of each archive among the *names* in *store*, by cluster. See ``read_catalog``."""
-    matches = [ARCHIVE_NAME.fullmatch(name[:-1]) for name in names if name.endswith("/")]
-    return {match[1]: await read_catalog(store.folder(match[0]), whole=whole) for match in matches if match}
-
-
-def archive_positions(catalogs: dict[str, Catalog], time_ms: int | None = None) -> list[str]:
-    """Return a name for the end of each archive, or its position at *time_ms*, that ``Lineage`` takes for a backup."""
-    names = []
-    for cluster, catalog in catalogs.items():
-        if last := catalog.last_until(time_ms):
-            revision = max(each.revision for each in (*catalog.bases, *catalog.segments) if each.last <= last.last)
-            names.append(backup_name(cluster, last.time_ms // 1000, revision).replace(".backup", ".archive"))
-    return names

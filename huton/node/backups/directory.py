@@ -1,4 +1,4 @@
-"""The directory that receives a node's scheduled backups: write, verify, name and prune their files.
+"""Write, verify and name the files of backups in a directory.
 
 The directory may be on a slow or hung network file system. Every disk operation therefore runs in a thread that the
 node can abandon, and never in the worker threads that write the node's log.
@@ -7,12 +7,11 @@ node can abandon, and never in the worker threads that write the node's log.
 from __future__ import annotations
 
 import errno
-import logging
-import math
+import gzip
 import os
 import re
 import stat
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -24,16 +23,16 @@ import attrs
 import trio
 from trio.to_thread import run_sync  # noqa: TID251  # Env.offload cannot abandon a thread
 
+from huton.archive.formats import compression_level
 from huton.base.text import open_chunks, open_decompressed
 from huton.config import Config
-from huton.errors import StorageError
+from huton.errors import CorruptRecord, StorageError
 from huton.kv.backup import BackupReader
+from huton.storage.directory import SNAPSHOTS_DIRECTORY
 from huton.system import files
 from huton.system.fsync import sync_directory, sync_file
 
-__all__ = ["BackupDirectory", "BackupFile", "NewFile", "backup_name", "expired_backups", "run_on_disk"]
-
-log: Final = logging.getLogger("huton.backup")
+__all__ = ["BackupDirectory", "BackupFile", "NewFile", "backup_name", "run_on_disk", "staging_directory"]
 
 T = TypeVar("T")
 
@@ -68,52 +67,22 @@ class BackupFile:
     keys: int
 
 
-@attrs.frozen(order=True)
-class _Header:
-    """What the first block of a backup says, and the file name that follows from it."""
-
-    revision: int
-    written_ns: int
-    name: str
-
-    @classmethod
-    def from_reader(cls, reader: BackupReader) -> _Header:
-        name = backup_name(reader.cluster_id.hex(), reader.written_ns // 10**9, reader.revision)
-        return cls(reader.revision, reader.written_ns, name)
+def _name_of(reader: BackupReader) -> str:
+    return backup_name(reader.cluster_id.hex(), reader.written_ns // 10**9, reader.revision)
 
 
 def backup_name(cluster_id: str, written_s: int, revision: int) -> str:
     return f"huton-{cluster_id[:8]}-{strftime('%Y%m%dT%H%M%SZ', gmtime(written_s))}-{revision}.backup"
 
 
-def expired_backups(backups: Sequence[tuple[str, int]], newest: BackupFile, config: Config) -> list[str]:
-    """Return the names to delete, given the name and time in seconds of a cluster's *backups*, highest revision first.
-
-    The last ``backup_keep`` backups stay, *newest* among them. So does the first backup of each of that many intervals.
-    Otherwise, a node that is stopped often would push the whole history out with its final backups.
-    """
-    others = [backup for backup in backups if backup[0] != newest.name]
-    # A name has whole seconds, so a backup may appear up to a second before the start of its interval.
-    first_of_interval = {
-        math.ceil((written_s + 1) / config.backup_interval): name
-        for name, written_s in [(newest.name, newest.written_ns // 10**9), *others]
-    }
-    kept = list(first_of_interval.values())[: config.backup_keep]
-    return [name for name, _ in others[config.backup_keep - 1 :] if name not in kept]
-
-
 class BackupDirectory:
-    """The scheduled backups of the cluster *cluster_id* in *path*, by default ``config.backup_dir``.
-
-    A file counts as a scheduled backup only if its name matches the cluster, time and revision in its header.
+    """The directory *path*, in which a member of the cluster *cluster_id* writes backups.
 
     Raises (any method):
         OSError: the directory is missing, full or unresponsive.
     """
 
-    def __init__(self, config: Config, cluster_id: str, path: Path | None = None) -> None:
-        path = path or config.backup_dir
-        assert path is not None, "backups are scheduled"
+    def __init__(self, config: Config, cluster_id: str, path: Path) -> None:
         self.path: Final = path
         self._config = config
         self._prefix = f"huton-{cluster_id[:8]}-"
@@ -131,83 +100,63 @@ class BackupDirectory:
 
         await self._run(remove)
 
-    async def find(self, start_ns: int, stop_ns: int) -> BackupFile | None:
-        """Return a backup that was written between the two wall-clock times and passes verification, or None."""
+    async def verify(self, name: str) -> BackupFile:
+        """Verify the backup *name*, and make its name durable. Raises ``StorageError`` if it is damaged."""
 
-        def verify(path: Path) -> BackupFile:
-            with path.open("rb") as file:
-                return _verify(file.fileno())
+        def verify() -> BackupFile:
+            with (self.path / name).open("rb") as file:
+                found = _verify(file.fileno())
+            sync_directory(self.path)
+            return found
 
-        for header in await self._run(self._list):
-            if start_ns <= header.written_ns < stop_ns:
-                path = self.path / header.name
-                with suppress(StorageError):
-                    found = await self._run(partial(verify, path), (await self._run(path.stat)).st_size)
-                    await self._run(partial(sync_directory, self.path))
-                    return found
-        return None
+        return await self._run(verify, (await self._run((self.path / name).stat)).st_size)
 
-    async def has(self, revision: int) -> bool:
-        """Return whether there is a backup at *revision*."""
-        return any(header.revision == revision for header in await self._run(self._list))
+    async def publish(self, file: NewFile, backup: BackupFile) -> None:
+        """Give the verified *file* its name."""
+        with suppress(FileExistsError):  # A backup of the same second has the same writes.
+            await self._run(partial(file.publish, self.path / backup.name))
 
-    async def save(
-        self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[object]] = trio.lowlevel.checkpoint
-    ) -> BackupFile:
-        """Write *blocks* to a new file, and verify it. Give the file its name unless *confirm* raises.
+    @asynccontextmanager
+    async def stage(
+        self, blocks: AsyncIterable[bytes], *, compress: bool = False
+    ) -> AsyncIterator[tuple[NewFile, BackupFile]]:
+        """Write *blocks* to a new file, and verify it. Remove it afterwards, unless it was published.
 
         Raises:
             StorageError: the file does not read back as a complete backup.
         """
-        async with self.stage(blocks) as (file, backup):
-            await self.publish(file, backup, is_unchanged=bool(await confirm()))
-            return backup
 
-    async def publish(self, file: NewFile, backup: BackupFile, *, is_unchanged: bool) -> None:
-        """Give the verified *file* its name. *is_unchanged* is the result of ``confirm``."""
-        await self._run(partial(file.publish, self.path / backup.name))
+        def write(block: bytes) -> None:
+            file.write(gzip.compress(block, compression_level(block), mtime=0) if compress else block)
 
-    @asynccontextmanager
-    async def stage(self, blocks: AsyncIterable[bytes]) -> AsyncIterator[tuple[NewFile, BackupFile]]:
-        """Write and verify a file as ``save`` does. Remove it after the block, unless the block publishes it."""
         file = NewFile(self._config, self.path / f".{self._prefix}{self._config.name}.incomplete")
         try:
             await self._run(file.create)
             async for block in blocks:
-                await self._run(partial(file.write, block))
+                await self._run(partial(write, block))
             yield file, await self._run(file.verify, file.size)
         finally:
             await file.aclose()
 
-    async def prune(self, newest: BackupFile) -> None:
-        """Delete the ``expired_backups``."""
-        # Revisions order the backups even if the wall clock has jumped.
-        backups = [(header.name, header.written_ns // 10**9) for header in await self._run(self._list)]
-        for name in expired_backups(backups, newest, self._config):
-            await self._run(partial(files.remove_file, self.path / name))
-            log.info("deleted the old backup %s", self.path / name)
+    async def is_genuine(self, name: str) -> bool:
+        """Return whether the file *name* has the cluster, time and revision of its name in its header."""
 
-    async def find_conflict(self) -> str | None:
-        """Return why a restore could not choose this cluster's last backup, or None.
-
-        A directory without markers may have the backups of any number of clusters.
-        """
-        return None
-
-    def _list(self) -> list[_Header]:
-        """Return the headers of this cluster's scheduled backups, newest first."""
-        headers = []
-        for path in self.path.iterdir():
+        def check() -> bool:
             with suppress(OSError, StorageError, OverflowError):
-                if path.name.startswith(self._prefix) and stat.S_ISREG(path.lstat().st_mode):
-                    with path.open("rb") as file:
-                        header = _Header.from_reader(BackupReader(file))
-                    if header.name == path.name:
-                        headers.append(header)
-        return sorted(headers, reverse=True)
+                if stat.S_ISREG((self.path / name).lstat().st_mode):
+                    with (self.path / name).open("rb") as file:
+                        return _name_of(BackupReader(open_decompressed(file))) == name
+            return False
+
+        return await self._run(check)
 
     async def _run(self, operation: Callable[[], T], verified_bytes: int = 0) -> T:
         return await run_on_disk(operation, self._one_thread, verified_bytes)
+
+
+def staging_directory(config: Config) -> BackupDirectory:
+    """Return the place for local copies. The node empties it at each start."""
+    return BackupDirectory(config, "staged", config.data_dir.absolute() / SNAPSHOTS_DIRECTORY)
 
 
 async def run_on_disk(operation: Callable[[], T], threads: trio.CapacityLimiter, verified_bytes: int = 0) -> T:
@@ -323,6 +272,11 @@ def _verify(fd: int) -> BackupFile:
             size += len(chunk)
             yield chunk
 
-    reader = BackupReader(open_decompressed(open_chunks(read_chunks())))
-    keys, header = reader.check(), _Header.from_reader(reader)
-    return BackupFile(header.name, header.written_ns, header.revision, size, keys)
+    try:
+        reader = BackupReader(open_decompressed(open_chunks(read_chunks())))
+        keys = reader.check()
+    except OSError as error:
+        if error.errno is None:  # The gzip data is damaged.
+            raise CorruptRecord(str(error)) from None
+        raise
+    return BackupFile(_name_of(reader), reader.written_ns, reader.revision, size, keys)

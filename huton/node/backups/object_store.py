@@ -13,7 +13,6 @@ from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-import attrs
 import trio
 from trio import current_time  # noqa: TID251  # the command line has no Env
 from trio.to_thread import run_sync  # noqa: TID251  # Env.offload cannot abandon a thread
@@ -25,7 +24,7 @@ from huton.errors import ConfigError
 if TYPE_CHECKING:
     import obstore.store
 
-__all__ = ["ObjectStore", "is_temporary", "require_obstore"]
+__all__ = ["REQUESTS_MAX", "ObjectStore", "is_temporary", "require_obstore"]
 
 log: Final = logging.getLogger("huton.backup")
 
@@ -65,6 +64,9 @@ PARTS_MAX: Final = 10_000
 PAGE_OBJECTS: int = 1_000
 """How many objects S3 lists in one reply."""
 
+REQUESTS_MAX: Final = 8
+"""How many requests run at once. Further ones wait."""
+
 REASON_CHARACTERS_MAX: Final = 200
 
 _used_by_pids: Final[set[int]] = set()
@@ -88,7 +90,7 @@ def is_temporary(error: OSError) -> bool:
 
 
 class ObjectStore:
-    """The objects directly under the prefix of *url*. Each method runs in a thread, which a cancellation abandons.
+    """The objects under the prefix of *url*. Each method runs in a thread, which a cancellation abandons.
 
     Raises (any method):
         OSError: the request failed, even after retries if it ``is_temporary``. The message contains no credentials.
@@ -97,18 +99,11 @@ class ObjectStore:
     def __init__(self, url: ObjectUrl) -> None:
         require_obstore()
         self.url: Final = url
-        # An abandoned thread keeps its token, so a hung server cannot accumulate threads. The second token lets the
-        # backup at a shutdown start while the upload that was cancelled for it is still ending.
-        self._threads = trio.CapacityLimiter(2)
+        # An abandoned thread keeps its token, so a hung server cannot accumulate threads.
+        self._threads = trio.CapacityLimiter(REQUESTS_MAX)
         self._clients: dict[int, obstore.store.ObjectStore] = {}
         # The factor by which the link has turned out to be slower than ``REQUEST_TIMEOUT_S`` allows.
         self._slowdown = 1
-
-    def folder(self, name: str) -> ObjectStore:
-        """Return the store for the objects under ``name/``."""
-        store = ObjectStore(attrs.evolve(self.url, prefix=f"{self.url.prefix}{name}/"))
-        store._clients = self._clients
-        return store
 
     async def names(self) -> list[str]:
         """Return the names of the objects, and those of the folders with a slash at the end."""
@@ -119,14 +114,14 @@ class ObjectStore:
         ]
 
     async def sizes(self, folder: str, start: str = "", stop: str = "~") -> dict[str, int]:
-        """Implement ``huton.archive.catalog.Listing``."""
+        """Implement ``huton.archive.prefix.Store``."""
         prefix = self.url.prefix + folder
 
         def read(after: str, store: obstore.store.ObjectStore) -> dict[str, int]:
             page = next(store.list(prefix, offset=prefix + after if after else None, chunk_size=PAGE_OBJECTS), [])
             # Given an offset, SeaweedFS can continue beyond the prefix.
             inside = [item for item in page if item["path"].startswith(prefix)]
-            return {item["path"].rpartition("/")[2]: item["size"] for item in inside}
+            return {item["path"].removeprefix(prefix): item["size"] for item in inside}
 
         sizes: dict[str, int] = {}
         while True:
@@ -164,6 +159,9 @@ class ObjectStore:
 
         for start in range(0, stop, PART_BYTES):
             yield await self._run(partial(get, start), 1)
+
+    async def read(self, name: str, size: int) -> bytes:
+        return b"".join([part async for part in self.download(name, size)])
 
     async def delete(self, name: str) -> None:
         with suppress(FileNotFoundError):

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from typing import Final
 
 import trio
 
 from huton.errors import ViewExpired
 from huton.kv.backup import backup_blocks
+from huton.kv.timeline import TIMELINE_KEY
 from huton.node.interface import Core
 
 __all__ = ["stream_backup"]
@@ -20,7 +21,9 @@ PAUSE_NS_MAX: Final = 100_000_000
 """The maximum pause between two blocks of a backup, however long the previous block took to produce."""
 
 
-async def stream_backup(core: Core, *, local: bool) -> AsyncGenerator[bytes, None]:
+async def stream_backup(
+    core: Core, *, local: bool, on_start: Callable[[], None] = lambda: None
+) -> AsyncGenerator[bytes, None]:
     """Yield the blocks of a backup that includes every write committed before this call.
 
     Blocks are produced on demand, so only one block is in memory at a time. While the backup runs, the disk has to
@@ -30,6 +33,7 @@ async def stream_backup(core: Core, *, local: bool) -> AsyncGenerator[bytes, Non
     Args:
         core: the node.
         local: back up the local state as it is, without contacting the leader.
+        on_start: called in the event loop, before the first block.
 
     Raises:
         ViewExpired: the consumer was too slow.
@@ -41,15 +45,18 @@ async def stream_backup(core: Core, *, local: bool) -> AsyncGenerator[bytes, Non
         await trio.lowlevel.checkpoint()
     else:
         await (await core.wait_for_driver()).confirm_read()
+    on_start()
     snapshot, clock = core.open_read_snapshot(), core.env.clock
     try:
         cluster_id, driver = core.cluster_id, core.driver
         assert cluster_id is not None, "a read snapshot implies a cluster"
         assert driver is not None, "a read snapshot implies a driver"
         revision, started_at = snapshot.revision, clock.now()
+        # Timelines compare the revisions in the names of backups, so huton's own commands must not count.
+        has_timeline = snapshot.state().get(TIMELINE_KEY) is not None
         for block in backup_blocks(
             snapshot.state(),
-            revision=snapshot.revision,
+            revision=driver.replica.revisions.last_write if has_timeline else revision,
             cluster_time=snapshot.cluster_time,
             cluster_id=cluster_id,
             written_ns=clock.utc(),

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from io import BufferedIOBase
 from pathlib import Path
 from typing import BinaryIO, Final
 
+import attrs
 import msgspec
 
+from huton.archive.history import History
+from huton.archive.lineage import ListedBackup
+from huton.base.object_url import is_backup_folder
 from huton.base.text import open_decompressed
 from huton.bootstrap.force_new_cluster import REVISION_BUMP
 from huton.config import Config
 from huton.errors import BackupUnavailable, ConfigError, StorageError
 from huton.kv.backup import BackupReader, restored_records
 from huton.kv.queues.backup import RESTORE_ID_GAP
-from huton.kv.queues.state import LAST_JOB_ID_KEY
-from huton.node.backups.lineage import ListedBackup
+from huton.kv.timeline import raise_job_ids
 from huton.node.backups.object_store import is_temporary, require_obstore
 from huton.raft.types import DATA_VERSION
 from huton.replica.revisions import revision_record
@@ -28,6 +30,7 @@ from huton.system.files import is_stream, open_file, open_from_start
 from huton.system.fsync import sync_directory, sync_file
 
 __all__ = [
+    "InitialState",
     "Origin",
     "check_restore",
     "make_origin",
@@ -50,20 +53,37 @@ _observer: Final[list[RestoreObserver]] = [lambda _step, file: nullcontext(file)
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """The backup from which a data directory was created. ``huton.node.backups.objects`` turns it into markers.
+    """The backup from which a data directory was created. The history of its timeline follows from this.
 
     Attributes:
         cluster, revision: as in the backup's generated name.
         first_revision: the revision at which the restored cluster starts.
         latest_of: the prefix whose latest backup this was, or "" if the operator chose the backup.
-        written_ns: the wall-clock time of the backup if the node restored it on start, and otherwise None.
+        epoch_ns: the wall-clock time of cluster time 0 if the node restored on start, and otherwise None.
     """
 
     cluster: str
     revision: int
     first_revision: int
     latest_of: str
-    written_ns: int | None = None
+    epoch_ns: int | None = None
+
+
+@attrs.frozen
+class InitialState:
+    """The data with which a restored cluster starts.
+
+    Attributes:
+        path: the file or directory that has the data.
+        records: takes the id of the cluster, and yields its state. It blocks, and may raise ``ConfigError``.
+        position: see ``Storage.save_cluster_info``.
+        needs_base: whether the replay took so long that the node must store a base before it serves.
+    """
+
+    path: Path
+    records: Callable[[bytes], Iterator[tuple[bytes, bytes]]]
+    position: tuple[int, int] = (1, 0)
+    needs_base: bool = False
 
 
 def read_header(backup: Path) -> BackupReader:
@@ -72,15 +92,15 @@ def read_header(backup: Path) -> BackupReader:
         return BackupReader(source)
 
 
-def make_origin(header: BackupReader, listed: ListedBackup | None, highest: int, latest_of: str = "") -> Origin:
+def make_origin(header: BackupReader, listed: ListedBackup | None, highest: int) -> Origin:
     """Return the origin of a cluster that the operator restores from the backup with *header*.
 
     Args:
-        listed: what the backup's generated name says. Lineage relates names, so that overrides the header.
+        listed: what the backup's generated name says. Histories relate names, so that overrides the header.
         highest: the highest number that the objects beside the backup show.
     """
     cluster, revision = (listed.cluster, listed.revision) if listed else (header.cluster_id.hex()[:8], header.revision)
-    return Origin(cluster, revision, max(header.revision, highest) + REVISION_BUMP, latest_of)
+    return Origin(cluster, revision, max(header.revision, highest) + REVISION_BUMP, "")
 
 
 def save_origin(data_dir: Path, origin: Origin | None) -> None:
@@ -131,7 +151,7 @@ def check_restore(config: Config) -> bool:
         require_obstore()
     if config.restore is None:
         return False
-    if isinstance(config.restore, str) or os.path.isdir(config.restore):  # noqa: PTH112  # hides all errors
+    if isinstance(config.restore, str) or is_backup_folder(config.restore):
         return True
     if not is_data_directory(config.data_dir) and not is_stream(config.restore):
         with _open_backup(config.restore, "verify") as file:
@@ -139,25 +159,25 @@ def check_restore(config: Config) -> bool:
     return False
 
 
-def restored_state(path: Path, origin: Origin | None) -> Iterator[tuple[bytes, bytes]]:
-    """Read the backup at *path*, and yield the records that make up the restored cluster's initial state.
+def restored_state(path: Path, origin: Origin | None, history: History | None = None) -> InitialState:
+    """Return the state in the backup at *path*. A restore on start passes the *history* of its timeline."""
 
-    Raises:
-        ConfigError: the backup is corrupt or unreadable.
-    """
-    with _open_backup(path, "restore") as file:
-        backup = BackupReader(file)
-        first_revision = last_job_id = origin.first_revision if origin else backup.revision + REVISION_BUMP
-        # A start has claimed its job ids, and needs no gap.
-        unused_gap = RESTORE_ID_GAP if origin and origin.written_ns is not None else 0
-        yield revision_record(first_revision)
-        for key, value in restored_records(backup.records(), DATA_VERSION):
-            if key == LAST_JOB_ID_KEY:
-                last_job_id = max(last_job_id, int.from_bytes(value, "big") - unused_gap)
-            else:
-                yield key, value
-        yield LAST_JOB_ID_KEY, last_job_id.to_bytes(8, "big")
-    log.info("restored %s, a backup of cluster %s at revision %d", path, backup.cluster_id.hex(), backup.revision)
+    def records(cluster_id: bytes) -> Iterator[tuple[bytes, bytes]]:
+        with _open_backup(path, "restore") as file:
+            backup = BackupReader(file)
+            floor = origin.first_revision if origin else backup.revision + REVISION_BUMP
+            yield revision_record(floor)
+            if history is not None:
+                yield history.command(cluster_id).record()
+            # A start has claimed its job ids, and needs no gap.
+            unused = 0 if history is None else RESTORE_ID_GAP
+            yield from raise_job_ids(restored_records(backup.records(), DATA_VERSION), floor, unused)
+        if any(backup.cluster_id):
+            log.info(
+                "restored %s, a backup of cluster %s at revision %d", path, backup.cluster_id.hex(), backup.revision
+            )
+
+    return InitialState(path, records)
 
 
 @contextmanager

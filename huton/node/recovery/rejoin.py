@@ -29,14 +29,17 @@ def required_cluster_id(config: Config) -> bytes | None:
     return bytes.fromhex(cluster_id) if re.fullmatch("[0-9a-f]{32}", cluster_id) else None
 
 
-def set_data_aside(env: Env, path: Path, storage: Storage, incarnation: bytes) -> Storage:
+def set_data_aside(env: Env, path: Path, storage: Storage, incarnation: bytes, *, rejoins: bool = True) -> Storage:
     """Close *storage*, atomically move its data to ``former/`` in *path*, and return an empty storage there. Blocks.
+
+    Args:
+        rejoins: whether the empty node may only join its former cluster.
 
     Raises:
         StorageError: the disk failed or is full. The next start tries again.
     """
     assert storage.cluster_info is not None, "only a member can be removed"
-    name, cluster_id = storage.identity.name, storage.cluster_info.cluster_id
+    name, cluster_id = storage.identity.name, storage.cluster_info.cluster_id.hex() if rejoins else "-"
     storage.close()
     try:
         with closing(DataDirectory(path, lambda: None)) as directory:
@@ -48,7 +51,7 @@ def set_data_aside(env: Env, path: Path, storage: Storage, incarnation: bytes) -
             replacement = directory.prepare_replacement()
             env.open_storage(replacement, name, incarnation).close()
             reused = _inode(replacement)
-            _write_rejoined(path, [cluster_id.hex(), *[each for each in inodes if each != reused], _inode(path)])
+            _write_rejoined(path, [cluster_id, *[each for each in inodes if each != reused], _inode(path)])
             directory.replace()
         return env.open_storage(path, name, incarnation)
     except OSError as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import logging
 import re
@@ -20,9 +21,11 @@ from click.testing import CliRunner, Result
 
 import huton
 from huton.archive import replay
+from huton.archive.shipper import ShippingRules
 from huton.base.text import EscapingFormatter
 from huton.cli.commands.backup import backup
 from huton.cli.commands.restore import _parse_seconds, restore
+from huton.node.backups.archive_store import DirectoryStore
 from huton.server.http.diagnostics import _diagnose_backups
 from tests.node.cluster import local_cluster
 from tests.support.agents import make_agents, stop_on_exit
@@ -81,7 +84,7 @@ def last_good_time(*arguments: str) -> str:
 
 
 def archived(pattern: str) -> list[Path]:
-    return sorted(Path("backups").glob(f"*.archive/{pattern}"))
+    return sorted(Path("backups").glob(f"*/*.archive/{pattern}"))
 
 
 def test_a_restore_undoes_a_mistaken_clear(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -182,7 +185,7 @@ def test_each_replacement_continues_the_archive_and_old_moments_stay_restorable(
         assert db.bucket("b").increment("k") == 3
         second = ship(db, b"4")
         ship(db, b"mistake")
-    assert run_restore(source, "--list").output.count(".archive") == 2
+    assert run_restore(source, "--list").output.count(".archive") == 1
     assert (restored(source, "--at", first), restored(source)) == (b"1", b"mistake")
 
     for path, moment, value in (("third", second, b"4"), ("fourth", first, b"1")):
@@ -216,17 +219,79 @@ def test_a_node_replaces_a_deleted_segment_with_a_base() -> None:
     assert restored("backups") == b"deleted"
 
 
-def test_a_moment_before_the_retention_does_not_select_the_replaced_cluster() -> None:
+def test_a_start_keeps_rate_limits_and_stores_no_base() -> None:
     with start("first") as db:
-        ship(db, b"old")
+        ship(db, bytes(1_000_000))
+        assert db.rate_limit("logins", limit=1, per=10_000).allowed
+    bases = [name for name in MemoryStore.objects if name.endswith(".base")]
     with start("second") as db:
-        moment = ship(db, b"expired")
-        cluster = db.status().cluster_id[:8]
-    for name in [name for name in MemoryStore.objects if cluster in name[:14] and not name.endswith(".lineage")]:
-        # A day later, retention has left only newer objects.
-        MemoryStore.objects[re.sub(r"-20\d{6}T", "-20990101T", name)] = MemoryStore.objects.pop(name)
+        assert not db.rate_limit("logins", limit=1, per=10_000).allowed
+        quiet = datetime.now(UTC).isoformat()
+        sleep_at_least(0.02)
+        ship(db, b"mistake")
 
-    assert restored(URL, "--at", last_good_time(URL, "--at", moment)) == b"old"
+    assert [name for name in MemoryStore.objects if name.endswith(".base")] == bases
+    assert (restored(URL, "--at", quiet), restored(URL)) == (bytes(1_000_000), b"mistake")
+
+
+def test_bases_and_backups_are_compressed() -> None:
+    with open_node("data") as db:
+        db.bucket("b").set("k", bytes(3_000_000))
+    with start("data") as db:
+        wait_until(lambda: db.metrics().backups.file)
+
+    assert sum(map(len, MemoryStore.objects.values())) < 100_000
+    assert restored(URL) == bytes(3_000_000)
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_a_start_restores_over_a_directory_only_if_it_never_took_a_write(has_written: bool) -> None:
+    with start("lost") as db:
+        ship(db, b"backed up")
+    with open_node("data") as db:
+        if has_written:
+            db.bucket("b").set("k", b"own")
+
+    with start("data") as db:
+        assert db.bucket("b").get("k") == (b"own" if has_written else b"backed up")
+
+
+def test_a_start_needs_no_write_access_to_the_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    with open_node("first", backup_dir="backups", **SETTINGS) as db:
+        ship(db, b"v")
+    monkeypatch.setattr(DirectoryStore, "_create_folders", refuse)
+
+    with open_node("second", restore="backups", backup_dir="backups", **SETTINGS) as db:
+        assert db.bucket("b").get("k") == b"v"
+
+
+def test_a_restored_copy_claims_its_numbers_at_its_first_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("huton.backend.node_backups.CLAIM_WAIT_S", DEADLINE_S)
+    with start("first") as db:
+        ship(db, b"good")
+        Path("file").write_bytes(b"".join(db.backup()))
+    numbers = []
+    for path in ("second", "third"):
+        assert run_restore("file", "--data-dir", path).exit_code == 0
+        with start(path) as db:
+            numbers.append((db.bucket("b").set("k", path.encode()), db.queue("q").put(b"")))
+
+    assert max(numbers[0]) < min(numbers[1])
+    assert restored(URL) == b"third"
+
+
+def test_a_long_replay_gets_a_base_before_the_node_serves(monkeypatch: pytest.MonkeyPatch) -> None:
+    with start("first") as db:
+        ship(db, b"1")
+        ship(db, b"2")
+    monkeypatch.setattr(ShippingRules, "replay_share", lambda _, objects: 2 * (len(objects) > 1))
+    monkeypatch.setattr("huton.backend.node_backups.FINAL_BACKUP_TIMEOUT_S", DEADLINE_S)
+
+    with start("second") as db:
+        assert any(f"{db.status().cluster_id}.archive/bases/" in name for name in MemoryStore.objects.copy())
 
 
 def test_diverged_archives_are_listed_as_choices() -> None:

@@ -16,7 +16,8 @@ from huton.config import Config
 from huton.errors import CorruptRecord
 from huton.kv.backup import backup_blocks
 from huton.node.backups import directory as backup_directory
-from huton.node.backups.directory import BackupDirectory, BackupFile
+from huton.node.backups.directory import BackupFile
+from huton.node.backups.target import StoredBackups
 from huton.system import files
 from tests.storage.dict_state import DictState
 from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # an autouse fixture
@@ -44,9 +45,9 @@ def path(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
     return tmp_path / "backups"
 
 
-def open_directory(path: Path, cluster: bytes = CLUSTER, **settings: int) -> BackupDirectory:
+def open_directory(path: Path, cluster: bytes = CLUSTER, **settings: int) -> StoredBackups:
     config = Config(name="a", data_dir=path.parent / "data", backup_dir=path, **{"backup_keep": 2, **settings})
-    return BackupDirectory(config, cluster.hex())
+    return StoredBackups(config, cluster.hex())
 
 
 async def blocks(revision: int, second: int = 0, cluster: bytes = CLUSTER) -> AsyncIterator[bytes]:
@@ -56,7 +57,7 @@ async def blocks(revision: int, second: int = 0, cluster: bytes = CLUSTER) -> As
         yield block
 
 
-async def save(directory: BackupDirectory, revision: int, second: int = 0, cluster: bytes = CLUSTER) -> BackupFile:
+async def save(directory: StoredBackups, revision: int, second: int = 0, cluster: bytes = CLUSTER) -> BackupFile:
     async with aclosing(blocks(revision, second, cluster)) as parts:
         return await directory.save(parts, trio.lowlevel.checkpoint)
 
@@ -74,7 +75,7 @@ async def test_file_is_private_and_named_after_its_content(path: Path) -> None:
 
 async def test_file_that_reads_back_damaged_gets_no_name(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pread = os.pread
-    monkeypatch.setattr(files, "pread", lambda *args: pread(*args).replace(CLUSTER, bytes(16)))
+    monkeypatch.setattr(files, "pread", lambda *args: pread(*args).replace(CLUSTER[:1], b"x"))
 
     with pytest.raises(CorruptRecord):
         await save(open_directory(path), 1)

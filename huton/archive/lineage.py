@@ -1,4 +1,6 @@
-"""Which of the backups under one prefix is the latest. The names of the objects are the only input.
+"""Choose among the backups of clusters without a timeline, as huton 0.5 did. These rules must not change.
+
+Such backups come from huton 0.4 and 0.5, or from a node that only has a ``backup_dir``. Only huton 0.5 wrote markers.
 
 Each restore creates a new cluster, so a prefix collects the backups of several. Revisions order the backups of one
 cluster. Two kinds of empty objects, the *markers*, relate the clusters:
@@ -16,17 +18,18 @@ from __future__ import annotations
 
 import errno
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime  # noqa: TID251  # only parses a given time
-from typing import Final
+from typing import Final, TypeVar
 
 import attrs
 
+from huton.archive.catalog import format_time
 from huton.base.object_url import archive_name
 from huton.bootstrap.force_new_cluster import REVISION_BUMP
 
-__all__ = ["Lineage", "ListedBackup", "list_backups", "replaces_marker", "select_backup", "unchanged_marker"]
+__all__ = ["Lineage", "ListedBackup", "archive_position", "list_backups", "only_choice", "select_backup"]
 
 BACKUP: Final = re.compile(r"huton-([0-9a-f]{8})-([0-9]{8}T[0-9]{6}Z)-([0-9]+)\.(backup|archive)")
 REPLACES: Final = re.compile(r"huton-([0-9a-f]{8})-replaces-([0-9a-f]{8})-([0-9]+)\.lineage")
@@ -36,12 +39,9 @@ CHOICES_MAX: Final = 10
 """How many heads an error lists."""
 
 
-def replaces_marker(new: str, old: str, revision: int) -> str:
-    return f"huton-{new}-replaces-{old}-{revision}.lineage"
-
-
-def unchanged_marker(cluster: str, revision: int) -> str:
-    return f"huton-{cluster}-unchanged-{revision}.lineage"
+def archive_position(cluster: str, time_ms: int, revision: int) -> str:
+    """Return the name that stands for a position in an archive."""
+    return f"huton-{cluster}-{re.sub('[-:]', '', format_time(time_ms)[:19])}Z-{revision}.archive"
 
 
 @attrs.frozen(order=True)
@@ -52,6 +52,9 @@ class ListedBackup:
     written_s: int
     cluster: str
     name: str
+
+
+B = TypeVar("B", bound=ListedBackup)
 
 
 def list_backups(names: Iterable[str]) -> list[ListedBackup]:
@@ -72,9 +75,13 @@ def select_backup(names: Iterable[str], before: float | None = None) -> ListedBa
     Raises:
         OSError: there is no backup, or there are several heads.
     """
-    heads = Lineage(names, before).heads()
+    return only_choice(Lineage(names, before).heads(), is_limited=before is not None)
+
+
+def only_choice(heads: Sequence[B], *, is_limited: bool = False) -> B:
+    """Return the only one of *heads*, or raise ``OSError``. *is_limited* says that later backups were left out."""
     if not heads:
-        which = "named huton-CLUSTER-TIME-REVISION.backup" if before is None else "from before the given time"
+        which = "from before the given time" if is_limited else "named huton-CLUSTER-TIME-REVISION.backup"
         raise FileNotFoundError(errno.ENOENT, f"there is no backup {which}")
     if len(heads) > 1:
         choices = ", ".join([head.name for head in heads[:CHOICES_MAX]])
@@ -90,7 +97,7 @@ class Lineage:
     """The relations between the clusters that wrote *names*. Backups from the time *before* on do not count.
 
     Attributes:
-        last: each cluster's backup with the highest revision.
+        first, last: each cluster's backups with the lowest and the highest revision.
         replaced: for each cluster with such markers, the clusters that it supersedes, and up to which revision.
         unchanged: the revisions in each cluster's markers of that kind.
     """
@@ -98,7 +105,7 @@ class Lineage:
     def __init__(self, names: Iterable[str], before: float | None = None) -> None:
         names = list(names)
         backups = [backup for backup in list_backups(names) if before is None or backup.written_s < before]
-        self._first = {backup.cluster: backup for backup in backups}
+        self.first: Final = {backup.cluster: backup for backup in backups}
         self.last: Final = {backup.cluster: backup for backup in reversed(backups)}
         self.replaced: Final[dict[str, dict[str, int]]] = {}
         self.unchanged: Final[dict[str, list[int]]] = {}
@@ -109,9 +116,9 @@ class Lineage:
             elif match := UNCHANGED.fullmatch(name):
                 self.unchanged.setdefault(match[1], []).append(int(match[2]))
 
-    def heads(self, writer: str | None = None) -> list[ListedBackup]:
-        """Return the heads, highest revision first. The cluster *writer* counts even if it is unchanged."""
-        changed = [cluster for cluster in self.last if cluster == writer or not self._is_unchanged(cluster)]
+    def heads(self) -> list[ListedBackup]:
+        """Return the heads, highest revision first."""
+        changed = [cluster for cluster in self.last if not self._is_unchanged(cluster)]
         # An unchanged cluster counts only if its data is nowhere else.
         present = self.last.keys() | self._superseded(changed).keys()
         clusters = [each for each in self.last if each in changed or present.isdisjoint(self.replaced.get(each, {}))]
@@ -121,7 +128,7 @@ class Lineage:
             old
             for old in clusters
             if self.last[old].revision > superseded.get(old, -1)
-            and not any(self._seems_to_replace(new, old) for new in unmarked)
+            and not any(self.continues(self.first[new], self.last[old]) for new in unmarked)
         ]
         # Markers that contradict each other decide nothing.
         return sorted([self.last[cluster] for cluster in heads or self.last], reverse=True)
@@ -140,11 +147,12 @@ class Lineage:
                 superseded[old] = max(revision, superseded.get(old, 0))
         return superseded
 
-    def _seems_to_replace(self, new: str, old: str) -> bool:
-        """Return whether *new*, which has no markers, came after *old*. huton 0.4 wrote no markers.
+    def continues(self, first: ListedBackup, last: ListedBackup) -> bool:
+        """Return whether the cluster whose first backup is *first* supersedes *last*, another cluster's last one.
 
-        A cluster's revisions tell how many restores led to it. They do not tell what was restored, so the times must
-        agree. A wrong clock can thus prevent a choice, but cannot select an ancestor.
+        Without markers, a cluster's revisions tell how many restores led to it. They do not tell what was restored, so
+        the times must agree. A wrong clock can thus prevent a choice, but cannot select an ancestor.
         """
-        first, last = self._first[new], self.last[old]
+        if first.cluster in self.replaced:
+            return last.revision <= self._superseded([first.cluster]).get(last.cluster, -1)
         return first.revision // REVISION_BUMP > last.revision // REVISION_BUMP and first.written_s >= last.written_s

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from huton.archive.lineage import Lineage, select_backup
 from huton.bootstrap.force_new_cluster import REVISION_BUMP
 from huton.config import Config
-from huton.node.backups.directory import BackupFile, backup_name, expired_backups
-from huton.node.backups.lineage import Lineage, replaces_marker, select_backup, unchanged_marker
+from huton.node.backups.directory import BackupFile, backup_name
+from huton.node.backups.target import expired_backups
 
 A, B, C = "aaaaaaaa", "bbbbbbbb", "cccccccc"
 DAY = 86_400
@@ -17,11 +18,15 @@ def backup(cluster: str, day: int, revision: int, restores: int = 0) -> str:
     return backup_name(cluster, day * DAY, restores * REVISION_BUMP + revision)
 
 
+def replaces_marker(new: str, old: str, revision: int) -> str:
+    return f"huton-{new}-replaces-{old}-{revision}.lineage"
+
+
 A_LAST = backup(A, 2, 20)
 A_ALL = [backup(A, 1, 10), A_LAST]
 B_LAST = backup(B, 3, 25, restores=1)
 B_FROM_A = [replaces_marker(B, A, 20), B_LAST]
-B_IS_A_COPY = [*B_FROM_A, unchanged_marker(B, REVISION_BUMP + 25)]
+B_IS_A_COPY = [*B_FROM_A, f"huton-{B}-unchanged-{REVISION_BUMP + 25}.lineage"]
 C_LAST = backup(C, 4, 30, restores=2)
 C_FROM_B = [replaces_marker(C, B, REVISION_BUMP + 25), C_LAST]
 

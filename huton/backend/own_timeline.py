@@ -1,0 +1,89 @@
+"""Begin the timeline of a running cluster. A cluster that restored on start has had one since its first entry."""
+
+from __future__ import annotations
+
+import errno
+from contextlib import suppress
+
+import trio
+
+from huton.archive.history import History, Timeline, decode_history
+from huton.archive.plan import Restored, Retention, history_of_cluster
+from huton.archive.prefix import ClusterArchive, survey_prefix
+from huton.backend.local import LocalBackend
+from huton.backend.submit import submit
+from huton.bootstrap.force_new_cluster import REVISION_BUMP
+from huton.config import Config
+from huton.errors import CommandFailed
+from huton.kv.results import ChangeResult
+from huton.kv.timeline import TIMELINES_SINCE, read_timeline
+from huton.node.backups.archive_store import open_target
+from huton.node.backups.restore import Origin
+from huton.node.backups.restore_source import claim
+
+__all__ = ["OwnTimeline"]
+
+
+class OwnTimeline:
+    """The timeline of the cluster of *backend*, in the target of *config*.
+
+    Args:
+        origin: the backup from which this member's data directory was restored, if it was.
+        is_latest: whether that was the latest state in the target.
+    """
+
+    def __init__(self, backend: LocalBackend, config: Config, origin: Origin | None, *, is_latest: bool) -> None:
+        self._backend = backend
+        self._origin = origin if origin is not None and origin.epoch_ns is None else None
+        self._is_latest = is_latest
+        self._store = open_target(config)
+        self._retention = Retention(round(config.backup_interval * 1e9), config.backup_keep)
+        self._history: History | None = None
+        self._archive: ClusterArchive | None = None
+        self._beginning = trio.Lock()
+
+    def archive(self, cluster_id: str) -> ClusterArchive:
+        self._archive = self._archive or ClusterArchive(self._store, cluster_id, self._retention, self.get_history)
+        return self._archive
+
+    @property
+    def may_raise_numbers(self) -> bool:
+        """Whether this sole member comes from an explicit restore, whose numbers may repeat those in the target."""
+        return self._origin is not None and len(self._backend.status().members) <= 1
+
+    async def get_history(self) -> History | None:
+        """Return the history of the timeline, or None if the cluster's data version is too old for one.
+
+        Raises:
+            OSError, RequestError: the timeline cannot begin yet.
+        """
+        async with self._beginning:
+            if self._history is None:
+                driver = await self._backend.core.wait_for_driver()
+                replica = driver.replica
+                if read_timeline(replica.state) is None:
+                    if replica.raft.log.configurations.newest.version < TIMELINES_SINCE:
+                        return None
+                    await driver.confirm_read()
+                if read_timeline(replica.state) is None:
+                    await self._begin()
+                    await driver.confirm_read()
+                if (command := read_timeline(replica.state)) is None:
+                    raise OSError(errno.EAGAIN, "the cluster has not begun its timeline yet")
+                self._history = decode_history(command.history)
+            return self._history
+
+    async def _begin(self) -> None:
+        backend, origin, cluster_id = self._backend, self._origin, self._backend.status().cluster_id or ""
+        survey = await survey_prefix(self._store)
+        floor, restored, counts_as_write = backend.replica.revision, None, True
+        # The origin is outdated after a recovery, and huton 0.5 may have recorded it already.
+        is_recorded = cluster_id[:8] in survey.lineage().replaced
+        if origin is not None and 0 <= floor - origin.first_revision < REVISION_BUMP and not is_recorded:
+            floor, survey = await claim(self._store, survey, backend.core.env, origin.first_revision)
+            restored = Restored(origin.cluster, origin.revision, is_latest=bool(origin.latest_of))
+            counts_as_write = not self._is_latest or floor != origin.first_revision
+        timeline = Timeline(floor, cluster_id, backend.clock.utc() // 10**6, counts_as_write=counts_as_write)
+        command = history_of_cluster(survey, timeline, restored).command(bytes.fromhex(cluster_id))
+        with suppress(CommandFailed):  # Another member was faster.
+            await submit(backend, command, ChangeResult)
