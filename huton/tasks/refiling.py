@@ -19,6 +19,7 @@ from typing import Final, Literal, TypeVar
 
 import msgspec
 
+import huton
 from huton.bridge.gates import list_holders, list_limits
 from huton.runs import trees
 from huton.runs.gates import Declaration, Declare, Gate, Refiling, declaration_key, stray_key, to_ns
@@ -278,7 +279,12 @@ class Declarations:
         filed = Gate.of(after)
         # Only its job knows the tries and the backoff of a run that has begun, so ``Start`` refuses that job later.
         is_untried = filed is not None and not filed.has_started and (before.started_at is None or position is not None)
-        if before.is_in_line or (before.status == "READY" and is_untried):
+        if is_untried and (ancestor := store.competing_ancestor(after)) is not None:
+            error = huton.InvalidRequest(
+                f"the child now has the same limit as the run {ancestor}, so it could wait forever"
+            )
+            store.finish(run_id, before, after.with_error(error).failed(store.now))
+        elif before.is_in_line or (before.status == "READY" and is_untried):
             due = min(call.run_after or 0, (store.positions[run_id] - refiling.clock_offset) / 1e9)
             store.next_turn(run_id, before, after.without_wait().ready(), max(0, due - store.now))
         else:

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 from collections import Counter
 from unittest import mock
 
 import pytest
+import trio
 
 import huton
+import huton.aio
+import huton.sync
 from huton.runs.announcements import Announcement
 from huton.tasks import TaskFailed, Tasks, refiling
+from tests.support.waiting import DEADLINE_S
 from tests.tasks.simulated import simulated, start_worker
 from tests.tasks.test_limits import leftovers
 
@@ -177,3 +182,46 @@ def test_a_purge_leaves_a_running_function_its_slot(tasks):
 
     work.enqueue("a", 1).result()
     assert probe.most["a"] == 1
+
+
+@simulated
+def test_a_stored_child_fails_if_a_deployment_makes_it_need_the_slot_of_its_parent(tasks):
+    def deploy(limit):
+        version = Tasks(tasks.node)
+        child = version.task(lambda: None, name="child", limit=limit).using(delay=2)
+        return version, version.workflow(lambda it: it.result(it.start("child", child)), name="parent", limit=limit)
+
+    old, parent = deploy(None)
+    run = parent.enqueue()
+    old.work(burst=True)
+
+    start_worker(deploy(tasks.limit("api", total=1))[0])
+
+    with pytest.raises(TaskFailed, match="same limit"):
+        run.result(timeout=20)
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("shared", [False, True])
+def test_a_transaction_of_each_api_enqueues_behind_a_limit(tmp_path, shared):
+    settings, probe = {"shared": shared, "request_timeout": DEADLINE_S}, Probe()
+
+    def enqueue(transaction, number):
+        Tasks("unused").task(probe.work, name="work", limit=1).using(transaction=transaction).enqueue("a", number, 0)
+
+    async def enqueue_with(api, number):
+        async with api.open(tmp_path, **settings) as node:
+            await node.transact(enqueue, number)
+            async with node.transaction() as transaction:
+                enqueue(transaction, number + 1)
+
+    trio.run(enqueue_with, huton, 0)
+    asyncio.run(enqueue_with(huton.aio, 2))
+    with huton.sync.open(tmp_path, timeout=DEADLINE_S, **settings) as node:
+        node.transact(enqueue, 4)
+        version, work = probe.deploy(Tasks(node), limit=1)
+        assert asyncio.run(work.aenqueue("a", 5, 0)).info().status == "waiting"
+        assert node.queue("tasks/default").counts().blocked == 5
+        version.work(burst=True, concurrency=3)
+
+    assert probe.order == list(range(6))

@@ -249,11 +249,9 @@ def _change_limit(queue: QueueState, change: LimitChange, job_id: int, now: int)
         if holder.position is None:
             holder.position = change.position
         job_state = DELAYED if change.delay or not queue.end_limited_delays(now) else READY
-        settings = msgspec.structs.astuple(change.settings)
-        fields = (job_id, change.value, b"", change.priority, *settings, now, now + change.delay, job_state)
-        job = JobRecord(*fields)
-        job.holder = holder.name
-        queue.add(job)
+        settings = change.settings
+        fields = (b"", change.priority, settings.lease, settings.tries, settings.backoff_min, settings.backoff_max)
+        queue.add(JobRecord(job_id, change.value, *fields, now, now + change.delay, job_state, holder=holder.name))
     elif holder is not None and isinstance(change, Release):
         queue.remove_job_of(holder, keeps_job=change.keeps_job)
         gate.release(holder)
