@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Final
@@ -20,6 +21,7 @@ from huton.rpc.mapped_reader import MappedReader
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
 from huton.storage.mapped.layout import CHANGES_FILE
+from huton.storage.mapped.tree import MappedTree, Unreadable
 from huton.testing.real_nodes.clients import BUCKET, KEYS, LONG_KEYS, History
 from huton.testing.real_nodes.host import Host, NodeProcess
 from huton.testing.real_nodes.scheduler import Process
@@ -47,6 +49,7 @@ class Inspector:
         self._thread = self._process.start_thread(self._run)
         self._due_at = self._seen_revision = 0
         self._read_from: tuple[NodeProcess | None, int] | None = None
+        self._last_tree: tuple[object, int, MappedTree] | None = None
 
     def poll(self) -> None:
         """Inspect the node if that is due, and the node is down or at rest."""
@@ -61,6 +64,10 @@ class Inspector:
         self._process.resume(self._thread)
         if self._thread.error is not None:
             raise self._thread.error
+
+    def close(self) -> None:
+        self.reader.close()
+        self._last_tree = None
 
     def _run(self) -> None:
         assert current.thread is not None
@@ -99,6 +106,7 @@ class Inspector:
             self._seen_revision = replica.revision
             self._catch_up(replica, keys[0])
             self._check_scan(replica)
+            self._check_paused_scan()
             reads += [self.reader.try_get, partial(self._read_entry, replica)]
         for key in keys:
             for read in reads:
@@ -160,6 +168,18 @@ class Inspector:
         may_decline = stop is None or (not context.now and any(entry.ttl < inf for entry in expected))
         if found is not DECLINED or not may_decline:
             self._expect(found, expected, "the node is at rest")
+
+    def _check_paused_scan(self) -> None:
+        """A scan that has paused since the last inspection must end if a checkpoint may have reused its pages."""
+        subscription = self.reader._subscription
+        assert subscription is not None
+        assert subscription._tree is not None
+        (generation, transaction), tree = subscription._tree
+        file = subscription, generation
+        last, self._last_tree = self._last_tree, (file, transaction, tree)
+        if last is not None and last[0] == file and last[1] < transaction:
+            with suppress(Unreadable):
+                self._expect(next(last[2].scan(b"k", None, False), None), DECLINED, "LMDB has committed since")
 
     def _check_key(self, replica: Replica, key: bytes, read: _Read) -> None:
         scheduler, state, revision = self._scheduler, replica.raft.state, replica.revision

@@ -217,8 +217,10 @@ class _Cluster:
             process.kill()
         for host in self._hosts:
             host.disk.close()
-        for reader in (*self._mapped_readers, *[inspector.reader for inspector in self._inspectors]):
+        for reader in self._mapped_readers:
             reader.close()
+        for inspector in self._inspectors:
+            inspector.close()
 
     def _run_until(self, is_done: Callable[[], bool], limit_ns: int) -> None:
         deadline = self._scheduler.now + limit_ns
