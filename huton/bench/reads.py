@@ -81,8 +81,8 @@ def _key_cases(stack: ExitStack, node: huton.sync.Node, directory: Path) -> Iter
         prefix = key()[:-1]
         return database.execute("select * from t where k >= ? and k < ?", (prefix, prefix + b"~")).fetchall()
 
-    def read_hundred(transaction: huton.sync.Transaction, name: str) -> object:
-        return list(map(transaction.bucket(name).get, KEYS[:100]))
+    def transact(name: str) -> object:
+        return node.transact(lambda transaction: list(map(transaction.bucket(name).get, KEYS[:100])))
 
     def write_five(size: int) -> None:
         node.bucket("pages").set_many({key(): bytes(size) for _ in range(5)})
@@ -97,7 +97,6 @@ def _key_cases(stack: ExitStack, node: huton.sync.Node, directory: Path) -> Iter
     )
     yield _Case("a prefix of 10 keys / SQLite", lambda: list(bucket.items(key()[:-1])), select_ten)
     yield _Case("an iterator's first key / SQLite's 10 keys", lambda: next(bucket.keys(start=key())), select_ten)
-    transact = partial(node.transact, read_hundred)
     yield _Case("a transaction's 100 reads with a TTL / without", lambda: transact("keys"), lambda: transact("lasting"))
     get, writes = partial(bucket.get, KEYS[0]), (partial(write_five, 10_000), partial(write_five, 100))
     yield _Case("`get` after 50 KB of writes / after 500 bytes", get, get, writes)
