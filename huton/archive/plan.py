@@ -14,7 +14,7 @@ from contextlib import suppress
 import attrs
 from msgspec.structs import replace
 
-from huton.archive.catalog import BASE, Archived, Catalog, format_time
+from huton.archive.catalog import BASE, BASES, PENDING, SEGMENT, SEGMENTS, Archived, Catalog, format_time
 from huton.archive.history import Fork, History, Timeline, history_path
 from huton.archive.lineage import Lineage, only_choice, select_backup
 from huton.archive.survey import Source, Survey
@@ -127,21 +127,32 @@ def history_of_start(survey: Survey, floor: int, now_ms: int, parent: str, fork:
     return _history(survey, Timeline(floor, "", now_ms, line, parent, fork, counts_as_write=False), [])
 
 
-def history_of_cluster(survey: Survey, timeline: Timeline, restored: Restored | None) -> History:
-    """Return the history of the *timeline* of a new, upgraded, recovered or explicitly *restored* cluster."""
+def history_of_cluster(
+    survey: Survey, timeline: Timeline, restored: Restored | None, lost: History | None = None
+) -> History:
+    """Return the history of the *timeline* of a cluster that is new, upgraded or explicitly *restored*.
+
+    A recovered cluster passes the history of the *lost* one, if that had any.
+    """
     lineage, known = survey.lineage(), _known_writes(survey)
     me = Source(timeline.floor, False, "", timeline.started_ms // 1000, timeline.cluster, "")
     rivals = [each for each in choices(survey) if each.cluster != me.cluster]
-    if restored is None:
+    if lost is not None:
+        rivals = [each for each in rivals if each.revision > lost.seen.get(each.cluster, -1)]
+    elif restored is None:
         if me.cluster in lineage.replaced or me.cluster not in known:
             rivals = [each for each in rivals if not lineage.continues(me, each)]
     elif not restored.is_latest and (restored.cluster in known or _may_be_forgotten(survey, restored.revision)):
         rivals = []  # The operator has preferred one of this prefix's states to all the others.
     else:
         rivals = [each for each in rivals if each.cluster != restored.cluster or each.revision > restored.revision]
-    lost = [name for name, end in survey.ends.items() if end.cluster == me.cluster and name < timeline.name]
-    line = survey.timelines[lost[-1]].line if lost else (timeline.floor, timeline.started_ms)
-    return _history(survey, replace(timeline, line=line, parent=max(lost, default="")), rivals)
+    line, parent = (timeline.floor, timeline.started_ms), ""
+    if lost is not None:
+        line, parent = (
+            lost.timeline.line,
+            lost.timeline.name if lost.timeline.name in survey.ends else lost.timeline.parent,
+        )
+    return _history(survey, replace(timeline, line=line, parent=parent), rivals)
 
 
 def _may_be_forgotten(survey: Survey, revision: int) -> bool:
@@ -367,7 +378,9 @@ def prune_plan(survey: Survey, history: History, retention: Retention) -> list[s
     if owner == timeline and survey.has_write(timeline.name) and not conflicts(survey, timeline):
         bases = [each for _, objects in survey.ancestry(timeline.name) for each in objects if each.kind == BASE]
         line = [*shares_retention(survey, timeline), timeline]
-        paths += expired_objects(bases, [each for one in line for each in survey.objects.get(one.name, [])], retention)
+        stored = [each.path for one in line for each in survey.objects.get(one.name, [])]
+        stored += [path for one in line for path in survey.unparsed.get(one.folder, [])]
+        paths += expired_objects(bases, stored, retention)
         included = {each.name for each in history.others}
     # Starts that only read must not fill the storage either.
     idle = {
@@ -381,15 +394,15 @@ def prune_plan(survey: Survey, history: History, retention: Retention) -> list[s
     return paths + [history_path(name) for name in old if name in included]
 
 
-def expired_objects(bases: Sequence[Archived], objects: Sequence[Archived], retention: Retention) -> list[str]:
-    """Return the paths of the *objects* that precede the first of the *bases* in the oldest interval to keep.
+def expired_objects(bases: Sequence[Archived], paths: Sequence[str], retention: Retention) -> list[str]:
+    """Return the *paths* of the objects that precede the first of the *bases* in the oldest interval to keep.
 
     A wrong clock adds only one interval. The bases go first, so that an interruption leaves no gap.
     """
     ordered = sorted(bases, key=lambda each: (each.folder, each.last), reverse=True)
     first_of_interval = {retention.interval_of(base): (base.folder, base.last) for base in ordered}
     # The current interval has just begun, and the oldest one's base may be near its end.
-    oldest = min(list(first_of_interval.values())[: retention.keep + 2], default=("", 0))
-    return [each.path for each in objects if each.kind == BASE and (each.folder, each.last) < oldest] + [
-        each.path for each in objects if each.kind != BASE and (each.folder, each.last) <= oldest
-    ]
+    folder, last = min(list(first_of_interval.values())[: retention.keep + 2], default=("", 0))
+    first_base, first_segment = f"{folder}{BASES}{last:020}", f"{folder}{SEGMENTS}{last + 1:020}"
+    segments = sorted([path for path in paths if path < first_segment and path.endswith((SEGMENT, PENDING))])
+    return [path for path in paths if path < first_base and path.endswith(BASE)] + segments if bases else []

@@ -43,15 +43,16 @@ class Store(Protocol):
 
 
 async def survey_prefix(store: Store, own: History | None = None, *, whole: bool = False) -> Survey:
-    """List *store*, and read the histories that decisions need. The caller's *own* one may not be stored yet.
+    """List *store*, and read the histories that decisions need.
 
     Args:
-        whole: list all of each archive without a timeline, and not only what the latest state needs.
+        own: the history of the running cluster that asks, which may not be stored yet.
+        whole: include all objects, and not only those that the latest state needs.
 
     Raises:
         OSError, FormatTooNew: the prefix cannot be read.
     """
-    survey = await _survey_timelines(store, own)
+    survey = await _survey_timelines(store, own, whole=whole)
     clusters = survey.old_archive_clusters()
     if not whole:
         # huton 0.5 left an archive at each start. A replaced one needs no requests once a timeline has seen it.
@@ -64,12 +65,12 @@ async def survey_prefix(store: Store, own: History | None = None, *, whole: bool
     return survey
 
 
-async def _survey_timelines(store: Store, own: History | None) -> Survey:
+async def _survey_timelines(store: Store, own: History | None, *, whole: bool) -> Survey:
     for _ in range(ATTEMPTS_MAX):
         # In this order, because a history is stored before its timeline's backups.
         names = await store.names()
         sizes = await store.sizes(TIMELINES) if TIMELINES in names else {}
-        survey = Survey(names, {TIMELINES + path: size for path, size in sizes.items()})
+        survey = Survey(names, {TIMELINES + path: size for path, size in sizes.items()}, is_brief=not whole)
         if own is not None:
             survey.add_history(own.timeline.name, own)
         with suppress(FileNotFoundError):  # A later timeline has pruned the history.
@@ -210,7 +211,9 @@ class ClusterArchive:
         paths = []
         if self.is_in_old_folder:
             objects = await _list_archive(self._store, self._folder, whole=True)
-            paths = expired_objects([each for each in objects if each.kind == BASE], objects, self.retention)
+            paths = expired_objects(
+                [each for each in objects if each.kind == BASE], [each.path for each in objects], self.retention
+            )
         elif history := await self.get_history():
             paths = prune_plan(survey or await self.survey(), history, self.retention)
         for path in paths:

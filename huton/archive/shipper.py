@@ -58,6 +58,9 @@ FOLLOWER_INTERVALS: Final = 2
 LISTING_INTERVALS: Final = 12
 """A leader that ships lists the archive once in this many intervals, to notice its removal or another writer."""
 
+ANNOUNCEMENTS_TRUSTED: Final = 200
+"""Members may have separate directories. A follower that has listed an announced segment trusts this many more."""
+
 BACKLOG_DIVISOR: Final = 4
 """The leader ships early once the backlog is 1/4 of what the log retains. A follower waits for twice as much."""
 
@@ -184,14 +187,17 @@ class Shipper:
         # An object whose entries this cluster never committed.
         self._foreign: Archived | None = None
         self._conflict: Exception | None = None
-        self._started_at = host.now()
-        # Whether a listing has shown another member's announced segment. Members may have separate directories.
-        self._shares_storage: dict[NodeId, bool] = {}
-        self._uploaded = ""
+        self._started_at = self._conflict_since = host.now()
+        # How many more announcements of each member count without a listing.
+        self._trusted: dict[NodeId, int] = {}
+        # The last entry that this process has tried to store in a segment.
+        self._uploaded = 0
         self._noted: tuple[NodeId, str] | None = None
 
     def lag_ns(self) -> int:
         """Return the age of the oldest write that this member does not know to be restorable, or 0."""
+        if self._conflict is not None:
+            return max(1, self._host.now() - self._conflict_since)
         if self._marks:
             return max(1, self._host.now() - self._marks[0].since)
         is_current = self._replica.revisions.last_write == self._writes or self._last_applied() <= self._restorable
@@ -214,6 +220,7 @@ class Shipper:
         """Record whether another cluster's backups compete with this archive."""
         if reason is not None and self._conflict is None:
             self._log.error("%s", reason)
+            self._conflict_since = self._marks[0].since if self._marks else self._host.now()
         self._conflict = None if reason is None else OSError(errno.EEXIST, reason)
 
     async def run(self) -> None:
@@ -267,6 +274,8 @@ class Shipper:
 
     async def _leave_old_folder(self) -> None:
         """Complete the archive that huton 0.5 could read, and begin the timeline's."""
+        if self._is_flushing:
+            return  # A node that is stopping has no time for a base.
         if self.has_base and self._marks:
             await self._try(SEGMENT, self._store_segments)
         if not self._is_writing_base:
@@ -274,7 +283,7 @@ class Shipper:
             self._base, self._segments, self._position, self._restorable, self._writes = None, [], None, -1, None
             self._listing_due_at = self._retry_at = self._host.now()
             self._errors.clear()
-            self._shares_storage.clear()
+            self._trusted.clear()
             self._note_writes()
 
     def _note_announcement(self) -> None:
@@ -283,7 +292,8 @@ class Shipper:
         if notice is None or notice == self._noted or self._raft.role is LEADER:
             return
         self._noted, segment = notice, parse_archived(notice[1], 0)
-        if self._shares_storage.get(notice[0]) and segment is not None and segment.last > self._restorable:
+        if self._trusted.get(notice[0]) and segment is not None and segment.last > self._restorable:
+            self._trusted[notice[0]] -= 1
             self._position = max(segment, self._position or segment)
             self._advance(segment.last)
             self._errors.clear()
@@ -365,7 +375,8 @@ class Shipper:
         if (self._base, self._position) != known:
             return  # The listing may lack the object that this member has stored meanwhile.
         if notice is not None:
-            self._shares_storage[notice[0]] = any(each.name == notice[1] != self._uploaded for each in objects)
+            is_shared = any(each.name == notice[1] and each.last > self._uploaded for each in objects)
+            self._trusted[notice[0]] = ANNOUNCEMENTS_TRUSTED * is_shared
         catalog = Catalog(objects)
         if catalog.bases and catalog.bases[-1] != self._base:
             self._errors = {kind: error for kind, error in self._errors.items() if kind == SEGMENT}
@@ -459,9 +470,10 @@ class Shipper:
         kind = SEGMENT if previous.last <= self._restorable else PENDING
         time_ms = wall_time_ms(stamp, wall_offset)
         segment = Archived(end, first, stamp, at_least, time_ms, kind, len(content))
+        self._uploaded = max(end, self._uploaded)
         await self._store.upload(segment, lambda count, offset: content[offset : offset + count])
         self._segments.append(segment)
-        self._position, self._uploaded = segment, segment.name
+        self._position = segment
         if previous.last <= self._restorable:
             self._advance(max(end, self._restorable))
             if not self._store.is_in_old_folder:

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import pairwise
 from typing import Final
 
 import attrs
 
-from huton.archive.catalog import BASE, FORK, Archived, Catalog, correct_times, parse_archived
+from huton.archive.catalog import BASE, BASES, FORK, SEGMENT, SEGMENTS, Archived, Catalog, correct_times, parse_archived
 from huton.archive.history import TIMELINE_OBJECT, History, Timeline
 from huton.archive.lineage import Lineage, ListedBackup, archive_position, list_backups
 from huton.base.object_url import ARCHIVE_NAME, archive_name
 
 __all__ = ["Source", "Survey"]
+
+BASES_PARSED: Final = 3
 
 REVISION_MAX: Final = 10**16
 """huton did not write a name with a higher revision."""
@@ -45,6 +48,10 @@ class Source(ListedBackup):
 class Survey:
     """The *names* directly under a prefix, and the *sizes* of the objects in its folder of timelines, by path.
 
+    Args:
+        is_brief: leave most segments before the last few bases unparsed. A day can have 86,400 of them, which would
+            stall a running node. Such a survey cannot restore earlier moments.
+
     Attributes:
         claims: the floor of each claim, by path.
         history_sizes: the listed histories, by the name of their timeline.
@@ -52,12 +59,13 @@ class Survey:
         timelines: by name, in order. One that no history describes has the default attributes.
         described: the names of the others.
         objects: the objects in each timeline's own folder.
+        unparsed: the paths of the other segments, by the folder of their timeline.
         backups: the scheduled backups, highest revision first.
         ends: the best source of each timeline that has one, in the order of the timelines.
         old_archives: the archives without a timeline, by cluster.
     """
 
-    def __init__(self, names: Iterable[str], sizes: Mapping[str, int]) -> None:
+    def __init__(self, names: Iterable[str], sizes: Mapping[str, int], *, is_brief: bool = False) -> None:
         self.names: Final = list(names)
         self.claims: Final[dict[str, int]] = {}
         self.history_sizes: Final[dict[str, int]] = {}
@@ -66,8 +74,16 @@ class Survey:
         self.described: Final[set[str]] = set()
         self.objects: Final[dict[str, list[Archived]]] = {}
         self.old_archives: Final[dict[str, Catalog]] = {}
-        for path, size in sorted(sizes.items()):
-            self._add_object(path, size)
+        self.unparsed: Final[dict[str, list[str]]] = {}
+        paths = sorted(sizes)
+        bases = [path for path in paths if path.endswith(BASE)]
+        recent = bases[-BASES_PARSED].replace(BASES, SEGMENTS) if is_brief and len(bases) >= BASES_PARSED else ""
+        for path, following in pairwise([*paths, ""]):
+            folder, is_segment, _ = path.partition(SEGMENTS)
+            if is_segment and path < recent and following.startswith(folder) and following.endswith(SEGMENT):
+                self.unparsed.setdefault(folder, []).append(path)
+            else:
+                self._add_object(path, sizes[path])
         self._archive_ends = list(self._find_archive_ends())
         self._assign_backups()
 

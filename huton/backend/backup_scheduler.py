@@ -177,7 +177,7 @@ class BackupScheduler:
         if self._unpruned is not None:
             try:
                 await self._target.prune(self._unpruned)
-            except OSError as error:
+            except (OSError, HutonError) as error:
                 log.error("%s", self._describe(error, "cannot delete old backups: "))
 
     async def _write_final(self) -> None:
@@ -323,7 +323,7 @@ class BackupScheduler:
             conflict = await self._target.find_conflict()
             await self._target.prune(newest)
             self._unpruned = None
-        except OSError as error:
+        except (OSError, HutonError) as error:
             if conflict is None:
                 return self._describe(error, "cannot delete old backups: ")
         return conflict and self._at_target(conflict)

@@ -33,8 +33,11 @@ log: Final = logging.getLogger("huton.backup")
 STOPPING_S_MAX: Final = 600.0
 """A program that still runs this long after SIGTERM is not stopping, and its node returns to normal."""
 
+CONFLICT_POLL_NS: Final = 60_000_000_000
+"""How soon a node notices that the operator has resolved a conflict."""
+
 CLAIM_WAIT_S: Final = 3.0
-"""How long the first start after an explicit restore waits for its claim before it serves."""
+"""How long the first start after an explicit restore or a recovery waits for the storage before it serves."""
 
 STOPPING_POLL_S: Final = 0.01
 
@@ -69,9 +72,9 @@ class NodeBackups:
                 await self._backend.wait_ready()
                 if core.shipper is not None:
                     await core.shipper.shorten_replay()
-        elif self._timeline is not None and self._timeline.may_raise_numbers:
-            with trio.move_on_after(CLAIM_WAIT_S):
-                await self._begin_timeline()
+        elif self._timeline is not None:
+            with trio.move_on_after(CLAIM_WAIT_S), suppress(OSError, HutonError):
+                await self._timeline.reserve_numbers()
 
     async def run(self) -> None:
         """Write the scheduled backups until the node stops."""
@@ -180,7 +183,7 @@ class NodeBackups:
             # Two clusters usually diverge because one has just started, so the checks become rarer.
             pause_ns = 2 * rules.interval_ns
             while True:
-                await host.sleep(pause_ns)
+                await host.sleep(min(pause_ns, CONFLICT_POLL_NS) if shipper.error else pause_ns)
                 if shipper.has_base:
                     pause_ns = min(2 * pause_ns, archive.retention.interval_ns)
                     if driver.replica.raft.role is LEADER or shipper.has_uploaded or shipper.error:

@@ -13,13 +13,14 @@ from huton.archive.prefix import ClusterArchive, survey_prefix
 from huton.backend.local import LocalBackend
 from huton.backend.submit import submit
 from huton.bootstrap.force_new_cluster import REVISION_BUMP
-from huton.config import Config
+from huton.config import Config, restores_on_start
 from huton.errors import CommandFailed
 from huton.kv.results import ChangeResult
-from huton.kv.timeline import TIMELINES_SINCE, read_timeline
+from huton.kv.timeline import TIMELINES_SINCE, BeginTimeline, read_timeline
 from huton.node.backups.archive_store import open_target
 from huton.node.backups.restore import Origin
 from huton.node.backups.restore_source import claim
+from huton.node.driver import ReplicaDriver
 
 __all__ = ["OwnTimeline"]
 
@@ -36,6 +37,8 @@ class OwnTimeline:
         self._backend = backend
         self._origin = origin if origin is not None and origin.epoch_ns is None else None
         self._is_latest = is_latest
+        self._restores_on_start = restores_on_start(config)
+        self._is_new = False
         self._store = open_target(config)
         self._retention = Retention(round(config.backup_interval * 1e9), config.backup_keep)
         self._history: History | None = None
@@ -46,10 +49,13 @@ class OwnTimeline:
         self._archive = self._archive or ClusterArchive(self._store, cluster_id, self._retention, self.get_history)
         return self._archive
 
-    @property
-    def may_raise_numbers(self) -> bool:
-        """Whether this sole member comes from an explicit restore, whose numbers may repeat those in the target."""
-        return self._origin is not None and len(self._backend.status().members) <= 1
+    async def reserve_numbers(self) -> None:
+        """Begin the timeline of a restored or recovered sole member, so that later starts exceed its numbers."""
+        status = self._backend.status
+        if (self._origin is not None or self._restores_on_start) and len(status().members) <= 1:
+            await self.get_history()
+            if self._is_new:
+                await self.archive(status().cluster_id or "").ensure_history()
 
     async def get_history(self) -> History | None:
         """Return the history of the timeline, or None if the cluster's data version is too old for one.
@@ -60,18 +66,22 @@ class OwnTimeline:
         async with self._beginning:
             if self._history is None:
                 driver = await self._backend.core.wait_for_driver()
-                replica = driver.replica
-                if read_timeline(replica.state) is None:
-                    if replica.raft.log.configurations.newest.version < TIMELINES_SINCE:
+                if self._own_command(driver) is None:
+                    if driver.replica.raft.log.configurations.newest.version < TIMELINES_SINCE:
                         return None
                     await driver.confirm_read()
-                if read_timeline(replica.state) is None:
+                if self._own_command(driver) is None:
+                    self._is_new = True
                     await self._begin()
                     await driver.confirm_read()
-                if (command := read_timeline(replica.state)) is None:
+                if (command := self._own_command(driver)) is None:
                     raise OSError(errno.EAGAIN, "the cluster has not begun its timeline yet")
                 self._history = decode_history(command.history)
             return self._history
+
+    def _own_command(self, driver: ReplicaDriver) -> BeginTimeline | None:
+        command = read_timeline(driver.replica.state)
+        return command if command is not None and command.cluster_id == self._backend.core.cluster_id else None
 
     async def _begin(self) -> None:
         backend, origin, cluster_id = self._backend, self._origin, self._backend.status().cluster_id or ""
@@ -84,6 +94,8 @@ class OwnTimeline:
             restored = Restored(origin.cluster, origin.revision, is_latest=bool(origin.latest_of))
             counts_as_write = not self._is_latest or floor != origin.first_revision
         timeline = Timeline(floor, cluster_id, backend.clock.utc() // 10**6, counts_as_write=counts_as_write)
-        command = history_of_cluster(survey, timeline, restored).command(bytes.fromhex(cluster_id))
+        previous = read_timeline(backend.replica.state())
+        lost = None if previous is None else decode_history(previous.history)
+        command = history_of_cluster(survey, timeline, restored, lost).command(bytes.fromhex(cluster_id))
         with suppress(CommandFailed):  # Another member was faster.
             await submit(backend, command, ChangeResult)

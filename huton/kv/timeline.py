@@ -3,7 +3,7 @@
     state key       state value
     "T"             the cluster's ``BeginTimeline`` command
 
-The record is replicated, so that any member can store the history.
+The record is replicated, so that any member can store the history. A recovered cluster has the lost one's at first.
 """
 
 from __future__ import annotations

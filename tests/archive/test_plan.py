@@ -28,7 +28,7 @@ class Prefix(MemoryStore):
         return self.now_ms
 
     def survey(self) -> Survey:
-        return trio.run(survey_prefix, self)
+        return trio.run(lambda: survey_prefix(self, whole=True))
 
     def choices(self) -> list[str]:
         return [each.timeline or each.name for each in plan.choices(self.survey())]
@@ -71,7 +71,7 @@ class Cluster:
         return self
 
     def prune(self) -> Cluster:
-        for path in plan.prune_plan(self.prefix.survey(), self.history, RETENTION):
+        for path in plan.prune_plan(trio.run(survey_prefix, self.prefix, self.history), self.history, RETENTION):
             del self.prefix.objects[path]
         return self
 
@@ -84,7 +84,7 @@ def prefix(monkeypatch: pytest.MonkeyPatch) -> Prefix:
 
 
 def restart_often(prefix: Prefix) -> Cluster:
-    return [prefix.start().write().store(BASE).prune() for _ in range(6)][-1]
+    return [prefix.start().write().write().store(BASE).prune() for _ in range(6)][-1]
 
 
 def test_an_idle_predecessor_is_no_conflict_until_it_writes(prefix: Prefix) -> None:

@@ -142,7 +142,7 @@ async def choose(store: Store, source: Path | str, time_ms: int | None = None) -
     archive = ARCHIVE_NAME.fullmatch(name)
     if name and archive is None:
         return RestorePlan(name), None
-    survey = await survey_prefix(store, whole=time_ms is not None or archive is not None)
+    survey = await survey_prefix(store, whole=before is None)
     if before is not None:
         return backup_before(survey, before), survey
     return restore_plan(survey, time_ms, archive[1] if archive else ""), survey
@@ -184,6 +184,8 @@ async def _continue_latest(config: Config, env: Env, store: Store) -> tuple[Init
         log.warning("cannot write to %s, so the next start may repeat revisions: %s", store.url, error.strerror)
         floor = next_floor(survey)
     plan = _plan_start(survey)
+    if plan and plan.catalog and plan.catalog.last and not plan.catalog.leading_to(plan.catalog.last.last):
+        plan = _plan_start(survey := await survey_prefix(store, whole=True))
     if plan is None:
         log.warning("%s has no backup yet: starting without data", store.url)
         path = staging_directory(config).path / "empty.backup"

@@ -78,7 +78,10 @@ class StoredBackups:
     async def prune(self, newest: BackupFile) -> None:
         """Delete the ``expired_backups`` of this cluster and of those that it continues."""
         earlier = set()
-        if self._archive is not None and (history := await self._archive.get_history()):
+        history = None
+        with suppress(RequestError):  # The node is stopping before its timeline has begun.
+            history = None if self._archive is None else await self._archive.get_history()
+        if self._archive is not None and history is not None:
             survey = await self._archive.survey()
             earlier = {each.cluster for each in shares_retention(survey, history.timeline)}
             await self._archive.prune(survey)

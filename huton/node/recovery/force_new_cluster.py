@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
 from huton.bootstrap.force_new_cluster import apply_all_entries, inherited_state_records, next_cluster_info
 from huton.bootstrap.salvage import lost_session_records, repair_state
 from huton.errors import StorageError
+from huton.kv.timeline import read_timeline
 from huton.peers import AddressBook
 from huton.raft.quorum import majority
 from huton.raft.types import Member, NodeId, RaftConfig
@@ -153,7 +155,11 @@ def _create_data_directory(
     try:
         me = Member(storage.identity.node_id, local_member(salvaged).address)
         cluster_info = next_cluster_info(salvaged.cluster_info, me, randbytes)
-        storage.save_cluster_info(cluster_info, inherited_state_records(applied))
+        # The lost cluster may never have stored its history, which says what backups this one continues.
+        lost = read_timeline(applied.overlay)
+        storage.save_cluster_info(
+            cluster_info, chain(inherited_state_records(applied), [lost.record()] if lost else [])
+        )
         return cluster_info
     finally:
         storage.close()

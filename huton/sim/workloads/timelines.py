@@ -106,6 +106,7 @@ class _Instance(ShippingProcess):
         if any(abs(floor - other) < 1 << 32 for other in deployment.floors):
             raise Violation("archive", f"two instances have claimed the numbers from {floor} on")
         deployment.floors.append(floor)
+        survey = await survey_prefix(self, whole=True) if survey.unparsed else survey
         if len(choices(survey)) != 1:
             if deployment.has_second_writer:
                 return False

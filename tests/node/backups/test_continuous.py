@@ -300,8 +300,9 @@ def test_diverged_archives_are_listed_as_choices() -> None:
         with start("job") as job:
             ship(job, b"job")
             choice = f"huton-{job.status().cluster_id[:8]}.archive"
-        ship(service, b"service")
+        service.bucket("b").set("k", b"service")
         wait_until(lambda: "a restore cannot choose" in (service.metrics().backups.log_error or ""))
+        assert service.metrics().backups.log_lag
 
     with pytest.raises(huton.ConfigError, match=f"2 clusters.*huton-{choice[6:14]}"):
         start("refused")
