@@ -236,7 +236,8 @@ def _save_and_trim(replica: Replica, storage: LmdbStorage) -> None:
     upto = min(limit, saved)
     if is_log_long and upto > storage.log_base and (term := raft.log.term_at(upto)) is not None:
         base = Snapshot(upto, term, raft.log.last_cluster_time, raft.log.configurations.at(upto))
-        storage.persist([Persist(0, None, None, Index(0), (), base)])
+        write = Persist(seq=0, hard_state=None, truncate_from=None, first_index=Index(0), entries=(), compact_to=base)
+        storage.persist([write])
 
 
 def _on_disk(storage: Storage) -> LmdbStorage | None:

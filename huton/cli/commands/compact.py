@@ -10,10 +10,10 @@ import click
 from huton.base.cli_output import exit_with_error
 from huton.base.text import escape_controls
 from huton.cli.client.http_client import NodeClient
-from huton.cli.options import EXIT_FAILED, DurationType
+from huton.cli.options import EXIT_FAILED, EXIT_UNAVAILABLE, DurationType
 from huton.cli.output import json_option, print_json
 from huton.cli.requests import client_options
-from huton.errors import OrderRefused
+from huton.errors import OrderRefused, OutcomeUnknown
 
 __all__ = ["compact"]
 
@@ -45,7 +45,6 @@ def compact(client: NodeClient, names: tuple[str, ...], timeout: float, as_json:
 
     Each member needs free space for a copy of its remaining data. An interruption loses nothing.
     """
-    client.check_writable()
     members = {member["name"]: member for member in sorted(client.members(), key=lambda member: member["leader"])}
     if unknown := [name for name in names if name not in members]:
         message = f"there is no member {unknown[0]!r}; the members are {', '.join(sorted(members))}"
@@ -62,6 +61,9 @@ def compact(client: NodeClient, names: tuple[str, ...], timeout: float, as_json:
                 result["error"] = "unreachable"
         except OrderRefused as error:
             result["error"] = str(error)
+        except OutcomeUnknown as error:
+            # The member may still be at work, so the next one must not begin.
+            exit_with_error(EXIT_UNAVAILABLE, escape_controls(f"stopped at {name}: {error}"))
         results.append(result)
         if not as_json:
             text = result["error"] or f"{_mib(result['bytes_before'])} -> {_mib(result['bytes_after'])}"
