@@ -57,9 +57,9 @@ class TaskOptions(TypedDict, total=False):
     ``CurrentRun.token``.
 
     A *rate* spaces the starts evenly, in the cluster's time, and also counts retries and a workflow's replays. Up to a
-    tenth of the starts can come at once. Busy workers do not make up for the starts that they miss. Each function
-    begins one commit later, so leave a margin below a strict limit of another service. Waiting runs start by priority,
-    and then in the order of enqueueing.
+    tenth of the starts can come at once. The spacing grows by the time of about three commits, so the average is lower,
+    and busy workers do not make up for the starts that they miss. Each function begins one commit later, so leave a
+    margin below a strict limit of another service. Waiting runs start by priority, and then in the order of enqueueing.
 
     The worker that started last decides the limit and the rate. If no worker has that declaration for about 20 s,
     another one restores its own. A run that has started keeps its slot. After a change of more than the numbers, the
