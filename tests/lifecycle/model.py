@@ -1,0 +1,603 @@
+"""What restore on start promises, as a model of one deployment. It observes only the public API and the commands."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import tarfile
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+import trio
+
+import huton
+from huton.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
+from tests.lifecycle.world import Machine, World
+from tests.support.archives import extract
+
+SAMPLES = {
+    path.stem.removeprefix("prefix-"): path for path in sorted(Path(__file__).parents[1].glob("released/*/prefix-*"))
+}
+
+TTL_S = 30
+KEEP = 2
+DAY_S = 86_400
+PATIENCE_S = 90
+DATA_SUFFIXES = (".base", ".segment", ".backup")
+
+STEPS = {}
+"""The weight of each event in the life of a deployment, by the name of its method."""
+
+
+class Setup(NamedTuple):
+    """*origin* is "empty", "fleet", or a release whose prefix the deployment inherits."""
+
+    storage: str = "s3"
+    log_interval: int | None = 1
+    interval: int = DAY_S
+    origin: str = "empty"
+    seed: int = 0
+
+    def run(self, function):
+        """Return the result of ``await function(deployment)``."""
+
+        async def begin_and_call():
+            await deployment.begin()
+            return await function(deployment)
+
+        with TemporaryDirectory() as root:
+            deployment = Deployment(Path(root), self)
+            return deployment.world.run(begin_and_call)
+
+
+class State(NamedTuple):
+    """The data that never expires."""
+
+    keys: frozenset = frozenset()
+    jobs: int = 0
+
+
+def draw_history(seed, length=10):
+    """Return a setup and its steps. Each step has a seed of its own, so that others can be removed."""
+    random = Random(seed)
+    setup = Setup(
+        storage=random.choice(["directory", "directory", "s3", "s3", "basic-s3"]),
+        log_interval=random.choice([1, 1, 1, None]),
+        interval=random.choice([DAY_S, 4]),
+        origin=random.choice(["empty", "empty", "empty", "fleet", *SAMPLES]),
+        seed=seed,
+    )
+    names = random.choices(list(STEPS), list(STEPS.values()), k=length)
+    return setup, " ".join(f"{name}:{random.randrange(100)}" for name in [*names, "replace", "restore_moment"])
+
+
+def check_history(setup, steps):
+    setup.run(lambda deployment: deployment.take(steps))
+
+
+def step(weight):
+    def register(method):
+        STEPS[method.__name__] = weight
+        return method
+
+    return register
+
+
+async def read_state(node):
+    keys = frozenset(each.key.decode() for each in await node.bucket("keys").scan())
+    return State(keys, (await node.queue("jobs").counts()).ready)
+
+
+async def eventually(condition, promise):
+    deadline, pause = trio.current_time() + PATIENCE_S, 0.01
+    while not await condition():
+        assert trio.current_time() < deadline, promise
+        await trio.sleep(pause := min(1.5 * pause, 0.5))
+
+
+class Deployment:
+    """One application, whose instances follow each other on one prefix.
+
+    Attributes:
+        machine: that of the current instance.
+        states: what a restore may yield: the last state that huton called safe, and all later ones.
+        deadlines: when the TTL and the delay that were written with a key end.
+        highest: the last number of each kind that was issued.
+        moments: times at which the state was safe, each with that state.
+        retired: former machines that have no write that the backups lack.
+        exempt, protected: the objects that retention need not delete, and those that it must not.
+    """
+
+    def __init__(self, root, setup):
+        self.setup, self.random, self.inherited = setup, Random(setup.seed), []
+        if setup.origin in SAMPLES:
+            with tarfile.open(SAMPLES[setup.origin]) as sample:
+                extract(sample, root)
+            (root / "prefix").rename(root / "backups")
+            self.inherited = json.loads((root / "expected.json").read_text())
+        epoch = int(self.inherited[-1]["time"]) + 60 if self.inherited else 1_800_000_000
+        self.world = World(root, setup.seed, setup.storage, epoch)
+        self.settings = {
+            "restore": self.world.target,
+            "backup_dir" if setup.storage == "directory" else "backup_url": self.world.target,
+            "backup_interval": setup.interval,
+            "backup_keep": KEEP,
+            "backup_log_interval": setup.log_interval,
+        }
+        self.machine, self.states, self.key_count = Machine(self.world), [State()], 0
+        self.deadlines, self.highest, self.moments, self.retired = {}, {}, [], []
+        self.exempt, self.protected = set(), set()
+        self.has_had_failures = False
+
+    async def begin(self):
+        if self.inherited:
+            self.states = [State(frozenset(self.inherited[-1]["keys"]), self.inherited[-1]["jobs"])]
+            for instance in self.inherited:
+                self.highest |= {kind: max(n, self.highest.get(kind, 0)) for kind, n in instance["numbers"].items()}
+            self.protected = self.exempt_objects()
+            if self.setup.seed % 2:  # The upgrade keeps the disk, whose cluster goes on pruning its scheduled backups.
+                (self.world.root / "data").rename(self.machine.disk)
+                own = "-".join(self.inherited[-1]["backup"].split("-")[:2]) + "-"
+                self.protected = {name for name in self.protected if not name.startswith(own)}
+        elif self.setup.origin == "fleet":
+            await self.operate_fleet(await self.bootstrap_fleet())
+
+    async def take(self, steps):
+        for each in steps.split():
+            name, _, seed = each.partition(":")
+            print(f"{trio.current_time():.3f} {each}")
+            self.random = Random(seed)
+            await getattr(self, name)()
+            await self.check()
+
+    # ------------------------------------------------------------------ promises that always hold
+
+    async def check(self):
+        assert self.protected <= self.world.objects().keys(), "older releases' and replaced backups stay"
+        if node := self.machine.node:
+            await self.expect(self.machine, self.states[-1:], "a start continues the last one")
+            await self.check_deadlines(node)
+            status = await self.machine.backup_status()
+            assert self.has_had_failures or not (status.error or status.log_error), f"backups work: {status}"
+            if status.log_lag == 0:
+                self.mark_safe()
+        has_archive = self.setup.log_interval and any(key.startswith("key") for key in self.states[0].keys)
+        if has_archive and len(self.states) == 1:
+            self.moments.append((self.world.time() + 0.02, self.states[0]))
+            await trio.sleep(0.04)
+
+    async def expect(self, machine, states, promise):
+        state = await read_state(machine.node)
+        assert state in states, f"{promise}: {machine.name} has {state}, expected one of {states}"
+        return state
+
+    async def check_deadlines(self, node):
+        for key in [key for key in self.deadlines if key in self.states[-1].keys][-3:]:
+            left, bucket = self.deadlines[key] - self.world.time(), node.bucket("tokens")
+            ttl = await bucket.ttl(key) if await bucket.get(key) else 0
+            assert abs(ttl - max(0, left)) < 1.1, f"time passes: {key} has {ttl} s left, expected {left}"
+            if left > 1.1:
+                assert (await node.queue(key).counts()).delayed, "no delay ends early"
+            elif left < -1.1:
+                started_at = trio.current_time()
+                while not (await node.queue(key).counts()).ready:
+                    assert trio.current_time() < started_at + 2, "time passes for delayed jobs"
+                    await trio.sleep(0.1)
+
+    def check_number(self, kind, number):
+        assert number > self.highest.get(kind, 0), f"each {kind} is higher: {number} after {self.highest[kind]}"
+        self.highest[kind] = number
+
+    def check_retention(self):
+        names = sorted(self.world.objects().keys() - self.exempt)
+        for suffix in (".base", ".backup"):
+            copies = [name for name in names if name.endswith(suffix)]
+            assert len(copies) <= 2 * KEEP + 2, f"backup_keep bounds the storage: {copies}"
+
+    def mark_safe(self):
+        del self.states[:-1]
+
+    def exempt_objects(self):
+        names = {name for name in self.world.objects() if name.endswith(DATA_SUFFIXES)}
+        self.exempt |= names
+        return names
+
+    # ------------------------------------------------------------------ the application
+
+    async def start(self):
+        if self.machine.node is None:
+            await self.machine.start(**self.settings)
+        return self.machine.node
+
+    async def start_another(self):
+        machine = Machine(self.world)
+        await machine.start(**self.settings)
+        return machine
+
+    @step(8)
+    async def write(self, node=None):
+        node, state = node or await self.start(), self.states[-1]
+        self.key_count += 1
+        key = f"key{self.key_count}"
+        if self.random.random() < 0.5:
+            await node.bucket("tokens").set(key, b"1", ttl=TTL_S)
+            self.deadlines[key] = self.world.time() + TTL_S
+            await node.queue(key).put(b"", delay=TTL_S)
+        self.states.append(state._replace(keys=state.keys | {key}))
+        # The ids of clients' sessions are revisions too.
+        self.check_number("revision", await node.bucket("keys").set(key, b""))
+
+    @step(6)
+    async def take_numbers(self, node=None):
+        node, state = node or await self.start(), self.states[-1]
+        async with node.lock(str(self.highest)) as held:
+            self.check_number("fencing token", held.fence)
+        self.states.append(state._replace(jobs=state.jobs + 1))
+        self.check_number("job id", await node.queue("jobs").put(b""))
+
+    @step(4)
+    async def wait(self):
+        await trio.sleep(self.random.choice([0.3, 1.5, 5]))
+
+    @step(3)
+    async def wait_for_backup(self, machine=None):
+        """Return as soon as the lag is zero."""
+        machine = machine or self.machine
+
+        async def has_no_lag():
+            return (await machine.backup_status()).log_lag == 0
+
+        if self.setup.log_interval and machine.node:
+            await eventually(has_no_lag, "the lag returns to zero")
+            self.mark_safe()
+
+    async def make_safe(self):
+        if not self.setup.log_interval:
+            await self.stop()
+        await self.start()
+        await self.wait_for_backup()
+
+    # ------------------------------------------------------------------ stops and crashes
+
+    @step(2)
+    async def stop(self):
+        if self.machine.node:
+            failure = await self.machine.stop()
+            assert failure is None, f"a stop succeeds: {failure}"
+            self.mark_safe()
+
+    async def lose_disk(self):
+        self.machine = await self.start_another()
+        self.states = [await self.expect(self.machine, self.states, "safe writes survive")]
+
+    @step(5)
+    async def replace(self):
+        await self.stop()
+        self.retired.append(self.machine)
+        await trio.sleep(self.random.choice([0, 0, 7, TTL_S]))
+        await self.lose_disk()
+
+    async def kill(self):
+        """The node loses the storage before or during its stop. It must not report success unless all is safe."""
+        if self.machine.node:
+            if await self.machine.kill(self.random.choice([0, 0, self.random.randrange(12)])) is None:
+                self.mark_safe()
+            self.has_had_failures = True
+
+    @step(4)
+    async def crash(self):
+        await self.kill()
+        await self.lose_disk()
+
+    @step(2)
+    async def crash_and_keep_disk(self):
+        await self.kill()
+        await self.start()
+
+    @step(2)
+    async def crash_without_lag(self):
+        await self.random.choice([self.write, self.take_numbers])()
+        await self.wait_for_backup()
+        await self.crash()
+
+    @step(2)
+    async def crash_early(self):
+        """A new instance loses the storage during its start or its first uploads."""
+        await self.stop()
+        self.machine = Machine(self.world)
+        self.machine.requests_left = self.random.randrange(25)
+        with suppress(huton.ConfigError):
+            await self.take_numbers()
+            await trio.sleep(1.5)
+        await self.kill()
+        self.machine.repair()
+        await self.random.choice([self.start, self.lose_disk])()
+
+    @step(2)
+    async def terminate(self):
+        """The program gets SIGTERM, may finish a request, and is killed."""
+        await self.write()
+        failure = await self.machine.receive_sigterm(survived := trio.Event())
+        assert failure is None, f"the backup after SIGTERM succeeds: {failure}"
+        if self.setup.log_interval:
+            await self.write()
+        self.mark_safe()
+        if self.random.random() < 0.7:  # Otherwise, other programs continue to use the node.
+            await self.crash()
+        survived.set()
+
+    @step(2)
+    async def fail_storage(self):
+        async def has_no_error():
+            return not (await self.machine.backup_status()).log_error
+
+        await self.start()
+        self.machine.failure_rate, self.has_had_failures = self.random.choice([0.2, 0.5, 1]), True
+        for _ in range(3):
+            await self.write()
+            await self.wait()
+            await self.check()
+        if self.random.random() < 0.5:
+            if await self.machine.stop() is None:
+                self.mark_safe()
+            await self.lose_disk()
+        else:
+            self.machine.repair()
+            await self.wait_for_backup()
+            await eventually(has_no_error, "the error ends with its cause")
+
+    @step(1)
+    async def start_with_failing_storage(self):
+        await self.stop()
+        self.machine, self.has_had_failures = Machine(self.world), True
+        self.machine.failure_rate = 0.15
+        with suppress(huton.ConfigError):
+            await self.start()
+        self.machine.repair()
+        await self.start()
+
+    @step(1)
+    async def run_scripts(self):
+        """No process lives long enough for maintenance in the background."""
+        keeps_disk = self.random.random() < 0.5
+        for _ in range(2 * KEEP + 4):
+            await self.write()
+            await self.stop()
+            await trio.sleep(self.setup.interval)
+            self.machine = self.machine if keeps_disk else Machine(self.world)
+        self.check_retention()
+
+    # ------------------------------------------------------------------ several instances
+
+    @step(2)
+    async def overlap_with_reader(self):
+        """A deployment fails, and displaces nobody."""
+        await self.start()
+        reader = await self.start_another()
+        await self.expect(reader, self.states, "safe writes survive")
+        await self.write()
+        await self.wait()
+        await self.random.choice([reader.stop, reader.kill])()
+
+    @step(3)
+    async def overlap_with_idle_predecessor(self):
+        await self.make_safe()
+        self.retired.append(predecessor := self.machine)
+        await self.lose_disk()
+        for event in self.random.sample([self.wait, self.write, self.wait], 2):
+            await event()
+        failure = await predecessor.stop()
+        assert failure is None, f"an idle predecessor stops without an error: {failure}"
+
+    @step(1)
+    async def reopen_retired_disk(self):
+        if self.retired:
+            machine = self.random.choice(self.retired)
+            await machine.start(**self.settings)
+            await self.wait()
+            await machine.stop()
+
+    @step(1)
+    async def open_without_settings(self):
+        """A script reads a new directory, or writes to the current one, before the application starts."""
+        await self.start()
+        await self.stop()
+        if is_new := self.random.random() < 0.6:
+            self.machine = Machine(self.world)
+        await self.machine.start()
+        await (read_state if is_new else self.write)(self.machine.node)
+        await self.machine.stop()
+        await self.start()
+
+    @step(1)
+    async def start_twice_at_once(self):
+        async def try_start():
+            with suppress(huton.BackupUnavailable):
+                started.append(await self.start_another())
+
+        await self.write()
+        await self.stop()
+        started = []
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(try_start)
+            nursery.start_soon(try_start)
+        assert started, "one of two simultaneous restores succeeds"
+        assert len(started) == 1 or self.setup.storage != "s3", "one of two simultaneous restores fails"
+        self.machine = self.random.choice(started)
+        for other in started:
+            if other is not self.machine:
+                await other.stop()
+
+    @step(1)
+    async def write_on_two_instances(self):
+        """huton must not choose between two histories. The operator does."""
+
+        async def is_reported():
+            statuses = [await each.backup_status() for each in pair]
+            return any(status.error or status.log_error for status in statuses)
+
+        await self.make_safe()
+        pair, revisions = self.random.sample([self.machine, await self.start_another()], 2), set()
+        for machine in pair:
+            revisions.add(await machine.node.bucket("keys").set(machine.name, b""))
+            await self.wait()
+        assert len(revisions) == 2, "two instances issue different revisions"
+        self.check_number("revision", max(revisions))
+        if self.setup.log_interval or self.setup.interval < DAY_S:
+            await eventually(is_reported, "a node reports a conflict")
+        for machine in pair:
+            await machine.stop()
+        with suppress(huton.ConfigError):
+            await self.start_another()
+            raise AssertionError("a conflict blocks the start")
+        assert await self.restore_and_verify() is None, "a conflict blocks a restore"
+        await self.roll_back(may_crash=False)
+
+    # ------------------------------------------------------------------ fleets
+
+    async def start_member(self, machine, **settings):
+        await machine.start(**self.settings | {"restore": None}, bind=machine.address, **settings)
+
+    async def bootstrap_fleet(self):
+        async def start(machine):
+            await self.start_member(machine, name=machine.name, expect=3, peers=[each.address for each in fleet])
+
+        fleet = [Machine(self.world) for _ in range(3)]
+        async with trio.open_nursery() as nursery:
+            for machine in fleet:
+                nursery.start_soon(start, machine)
+        return fleet
+
+    @step(1)
+    async def grow_into_fleet(self):
+        async def has_three_voters():
+            return all([member.part for member in each.node.status().members] == ["voter"] * 3 for each in fleet)
+
+        await self.start()
+        await self.stop()
+        fleet = [self.machine, Machine(self.world), Machine(self.world)]
+        await self.start_member(self.machine)
+        for machine in fleet[1:]:
+            await self.start_member(machine, name=machine.name, join=self.machine.address)
+        await eventually(has_three_voters, "members join")
+        await self.operate_fleet(fleet)
+
+    async def operate_fleet(self, fleet):
+        """Use and disturb *fleet*, and then lose it. A single node continues from its backups or from a disk."""
+        for _ in range(3):
+            writer, other = self.random.sample(fleet, 2)
+            await self.random.choice([self.write, self.take_numbers])(writer.node)
+            if (choice := self.random.random()) < 0.4:
+                await other.kill()
+                await self.start_member(other)
+            elif choice < 0.7:
+                other.failure_rate = 1  # If it leads, a follower steps in.
+                await self.wait_for_backup(writer)
+                other.repair()
+            await self.wait()
+        await self.write(writer.node)
+        for machine in fleet:
+            await self.expect(machine, self.states[-1:], "all members have each write")
+        await self.wait_for_backup(self.random.choice(fleet))
+        await self.take_numbers(writer.node)
+        for machine in fleet:
+            machine.requests_left = 0
+        for machine in fleet:
+            await machine.kill()
+        self.machine, self.has_had_failures = writer, True
+        await self.random.choice([self.lose_disk, self.recover_disk])()
+
+    @step(1)
+    async def recover(self):
+        await self.take_numbers()
+        await self.random.choice([self.stop, self.kill])()
+        await self.recover_disk()
+
+    async def recover_disk(self):
+        # Unlike ``huton recover``, this also accepts a sole member without damage.
+        force_new_cluster(
+            open_salvaged_directories([self.machine.disk], 1 << 30)[0], 1 << 30, self.world.random.randbytes
+        )
+        self.deadlines = {}
+        self.exempt_objects()
+        await self.random.choice([self.start, self.write])()
+        await self.wait_for_backup()
+
+    # ------------------------------------------------------------------ the operator
+
+    async def restore(self, name="", *options):
+        """Restore on a new machine. Return it, and its state or the command's error."""
+        machine = Machine(self.world)
+        source = f"{self.world.target}/{name}".rstrip("/")
+        result = await machine.command("restore", source, *options, "--data-dir", machine.disk)
+        assert not machine.requests.keys() & {"put", "delete"}, "a restore never changes its source"
+        if result.error:
+            return machine, result.error
+        # The operator's directory stays as the command has left it.
+        shutil.copytree(machine.disk, (copy := Machine(self.world)).disk)
+        await copy.start()
+        state = await read_state(copy.node)
+        await copy.stop()
+        return machine, state
+
+    async def restore_and_verify(self):
+        """Return the latest state, or None if it cannot be restored."""
+        machine, state = await self.restore()
+        error = (await machine.command("backup", "--verify", self.world.target)).error
+        assert bool(error) != isinstance(state, State), f"--verify agrees with a restore: {error}, but {state}"
+        return None if error else state
+
+    async def restore_listed(self):
+        """Restore a random name or time among those that ``--list`` prints."""
+        row = self.random.choice((await Machine(self.world).command("restore", self.world.target, "--list")).rows)
+        options = [] if row["name"].endswith(".backup") else ["--at", row[self.random.choice(["from", "to"])]]
+        machine, state = await self.restore(row["name"], *options)
+        assert isinstance(state, State), f"whatever is listed restores: {row} {options}: {state}"
+        return machine, state
+
+    @step(1)
+    async def restore_beside(self):
+        await self.write()
+        await self.make_safe()
+        state = await self.restore_and_verify()
+        assert state == self.states[-1], f"without lag, a restore has every write: {state}"
+
+    @step(3)
+    async def restore_moment(self):
+        if self.moments:
+            moment, expected = self.random.choice(self.moments)
+            machine, state = await self.restore("", "--at", f"{moment:.3f}")
+            if isinstance(state, State) or self.world.time() - moment < KEEP * self.setup.interval:
+                assert state == expected, f"a moment restores: {moment:.3f} has {state}, expected {expected}"
+                return machine, state
+        return None
+
+    @step(1)
+    async def damage_object(self):
+        await self.stop()
+        if names := [name for name, size in self.world.objects().items() if size and name not in self.protected]:
+            content = (path := self.world.backups / self.random.choice(names)).read_bytes()
+            path.write_bytes(content[:-8] + bytes(byte ^ 255 for byte in content[-8:]))
+            state = await self.restore_and_verify()
+            assert state in (None, *self.states), f"damage never loses writes silently: {path.name}"
+            path.write_bytes(content)
+
+    @step(2)
+    async def roll_back(self, may_crash=True):
+        if may_crash:
+            await self.take_numbers()
+            await self.stop()
+        restored = await self.restore_moment() if self.random.random() < 0.5 else None
+        self.machine, state = restored or await self.restore_listed()
+        self.states.append(state)
+        self.deadlines = {}  # An explicit restore keeps the remaining times.
+        names = self.exempt_objects()
+        await self.random.choice([self.start, self.take_numbers])()
+        if may_crash and self.random.random() < 0.3:
+            await self.crash()
+        else:
+            await self.make_safe()
+            self.protected |= names

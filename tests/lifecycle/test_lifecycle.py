@@ -1,0 +1,167 @@
+"""Fixed histories of a deployment with restore on start. ``python -m tests.lifecycle`` searches for others."""
+
+from __future__ import annotations
+
+import shutil
+from collections import Counter
+
+import pytest
+import trio
+
+import huton
+from huton.archive import plan
+from tests.lifecycle.model import SAMPLES, Setup, State, check_history, draw_history, read_state
+from tests.lifecycle.world import Machine
+
+pytestmark = pytest.mark.slow
+
+with_and_without_log = pytest.mark.parametrize("log_interval", [1, None])
+
+
+@pytest.mark.parametrize("seed", range(8, 20))
+def test_random_history_keeps_each_promise(seed):
+    check_history(*draw_history(seed))
+
+
+@with_and_without_log
+@pytest.mark.parametrize(
+    "steps",
+    [
+        "take_numbers crash:1 take_numbers crash:1 take_numbers",
+        "write stop overlap_with_idle_predecessor:81 write reopen_retired_disk:5 replace",
+        "write open_without_settings:72 write replace",
+        "roll_back:90 take_numbers replace",
+        "run_scripts:1 run_scripts:2 replace",
+        "recover write replace",
+        "write_on_two_instances replace",
+        "start_twice_at_once write replace",
+    ],
+)
+def test_history_keeps_each_promise(steps, log_interval):
+    check_history(Setup(log_interval=log_interval, interval=4), steps)
+
+
+def test_write_of_a_stopping_node_fails_unless_it_is_shipped():
+    @Setup().run
+    async def _(deployment):
+        await deployment.write()
+        await deployment.machine.receive_sigterm(trio.Event())
+        deployment.machine.requests_left = 0
+        with pytest.raises(huton.OutcomeUnknown, match="in no backup"):
+            await deployment.machine.node.bucket("b").set("k", b"")
+        deployment.machine.repair()
+        await deployment.take("write replace")
+
+
+@with_and_without_log
+@pytest.mark.parametrize(("is_paused", "left"), [(False, 885), (True, 985)])
+def test_downtime_counts_unless_time_is_paused(log_interval, is_paused, left):
+    @Setup(log_interval=log_interval).run
+    async def _(deployment):
+        deployment.settings["pause_time_while_down"] = is_paused
+        await (await deployment.start()).bucket("b").set("k", b"", ttl=1000)
+        await trio.sleep(15)
+        await deployment.take("write stop" if is_paused else "stop")
+        await trio.sleep(100)
+        await deployment.lose_disk()
+
+        assert await deployment.machine.node.bucket("b").ttl("k") == pytest.approx(left, abs=2)
+
+
+def test_start_keeps_rate_limits_and_uploads_no_copy_of_the_data():
+    @Setup().run
+    async def _(deployment):
+        assert (await (await deployment.start()).rate_limit("mail", 1, per=3600)).allowed
+        await deployment.take("wait wait_for_backup stop")
+        before = deployment.world.objects().keys()
+        await deployment.take("replace write wait_for_backup crash")
+
+        assert not (await deployment.machine.node.rate_limit("mail", 1, per=3600)).allowed
+        assert not [name for name in deployment.world.objects().keys() - before if name.endswith((".base", ".backup"))]
+
+
+def test_directory_that_took_a_write_is_never_restored_over():
+    @Setup().run
+    async def _(deployment):
+        await deployment.take("write stop")
+        await (machine := Machine(deployment.world)).start()
+        await machine.node.bucket("keys").set("own", b"")
+        await machine.stop()
+        await machine.start(**deployment.settings)
+
+        assert (await read_state(machine.node)).keys == {"own"}
+
+
+# ------------------------------------------------------------------ the prefixes of earlier releases
+
+
+@pytest.mark.parametrize("release", SAMPLES)
+def test_released_backups_and_moments_still_restore_after_an_upgrade(release):
+    @Setup(origin=release, interval=4).run
+    async def _(deployment):
+        await deployment.take("take_numbers run_scripts")
+        for instance in deployment.inherited:
+            assert (await deployment.restore(instance["backup"]))[1] == (set(instance["keys"]), instance["jobs"])
+        listing = await deployment.machine.command("restore", deployment.world.target, "--list")
+        ends = [row["to"] for row in listing.rows if any(n.startswith(f"{row['name']}/") for n in deployment.protected)]
+        states = [(await deployment.restore("", "--at", end))[1] for end in ends]
+
+        written = [State(frozenset(each["keys"]), each["jobs"]) for each in deployment.inherited if each["numbers"]]
+        assert states == ([] if release == "0.4.0" else written)
+
+
+@pytest.mark.parametrize("release", SAMPLES)
+def test_late_write_of_a_replaced_release_is_a_conflict(release):
+    @Setup(origin=release).run
+    async def _(deployment):
+        await deployment.take("write stop")
+        shutil.copytree(deployment.world.root / "late", deployment.world.backups, dirs_exist_ok=True)
+
+        with pytest.raises(huton.ConfigError, match="Choose one"):
+            await deployment.start_another()
+
+
+# ------------------------------------------------------------------ costs
+
+
+@with_and_without_log
+@pytest.mark.parametrize(("restarts", "warmup"), [(45, 30), pytest.param(1000, 200, marks=pytest.mark.long)])
+def test_storage_and_requests_do_not_grow_with_restarts(restarts, warmup, log_interval, monkeypatch):
+    """Each interval has five instances. One of them only reads, and one crashes."""
+    if warmup < plan.TIMELINES_REMEMBERED:
+        monkeypatch.setattr(plan, "TIMELINES_REMEMBERED", 5)
+
+    async def measure(deployment):
+        costs = []
+        for number in range(restarts):
+            await trio.sleep_until(20 * number)
+            machine = await deployment.start_another()
+            requests = machine.requests.total()
+            if number % 5 != 1:
+                await machine.node.bucket("b").increment("count")
+            await (machine.kill() if number % 5 == 3 else machine.stop())
+            shutil.rmtree(machine.disk)
+            sizes = deployment.world.objects().values()
+            costs.append({"requests": requests, "objects": len(sizes), "bytes": sum(sizes)})
+        assert int(await (await deployment.start()).bucket("b").get("count")) == restarts * 3 // 5
+        return costs
+
+    costs = Setup(log_interval=log_interval, interval=100).run(measure)
+
+    for kind in costs[0]:
+        early, late = max(each[kind] for each in costs[:warmup]), max(each[kind] for each in costs[warmup:])
+        print(f"{kind}: at most {early} in the first {warmup} starts, and {late} later")
+        assert late <= 1.2 * early, kind
+
+
+def test_busy_fleet_makes_fewer_listings_than_uploads():
+    @Setup().run
+    async def _(deployment):
+        fleet = await deployment.bootstrap_fleet()
+        for number in range(150):
+            await fleet[number % 3].node.bucket("b").increment("count")
+            await trio.sleep(0.2)
+
+        requests = sum((machine.requests for machine in fleet), Counter())
+        print(requests)
+        assert requests["list"] < requests["put"] < 50

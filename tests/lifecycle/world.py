@@ -1,0 +1,364 @@
+"""Machines that run real nodes and the real ``huton`` command in one event loop, on virtual time.
+
+Only the clock, the threads, the network and obstore's client are replaced. Data directories are real.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import pkgutil
+import threading
+import time
+import zlib
+from collections import Counter
+from contextlib import contextmanager, nullcontext
+from contextvars import ContextVar, copy_context
+from functools import partial
+from importlib import import_module
+from queue import SimpleQueue
+from random import Random
+from types import SimpleNamespace
+
+import outcome
+import pytest
+import trio
+import trio.testing
+from click.testing import CliRunner
+
+import huton
+from huton.cli.main import main
+from huton.node import backups, system
+from huton.node.backups import directory, object_store
+
+PREFIX = "shop/"
+URL = f"s3://bucket/{PREFIX[:-1]}"
+
+current_machine = ContextVar("current_machine")
+
+
+class World:
+    """The backups are the files in ``self.backups``, whether ``self.target`` is that directory or ``URL``."""
+
+    def __init__(self, root, seed, storage, epoch):
+        self.root, self.random, self.storage, self.epoch = root, Random(seed), storage, epoch
+        self.backups = root / "backups"
+        self.backups.mkdir(exist_ok=True)
+        self.target = self.backups if storage == "directory" else URL
+        self.clock = trio.testing.MockClock(autojump_threshold=0)
+        self.machines, self.listeners = [], {}
+
+    def time(self):
+        return self.epoch + self.clock.current_time()
+
+    def objects(self):
+        """Return the size of each stored object, by name."""
+        paths = [f"{folder}/{name}" for folder, _, names in os.walk(self.backups) for name in names]
+        return {path.removeprefix(f"{self.backups}/"): os.lstat(path).st_size for path in sorted(paths)}
+
+    def run(self, function):
+        async def run_machines():
+            async with trio.open_nursery() as self.nursery:
+                result = await outcome.acapture(function)
+                for machine in self.machines:
+                    await machine.kill()
+            return result
+
+        run = trio.run
+        with pytest.MonkeyPatch.context() as patch:
+            self._replace_system(patch)
+            return run(run_machines, clock=self.clock).unwrap()
+
+    def _replace_system(self, patch):
+        for each in pkgutil.iter_modules(backups.__path__, f"{backups.__name__}."):
+            if hasattr(module := import_module(each.name), "run_sync"):
+                patch.setattr(module, "run_sync", run_in_thread)
+        patch.setattr(directory, "run_sync", self._use_directory if self.storage == "directory" else Threads().run_sync)
+        patch.setattr(object_store, "run_sync", self._use_bucket)
+        patch.setattr(object_store, "find_spec", lambda _: True)
+        patch.setattr(object_store.ObjectStore, "_connect", lambda *_: Bucket(self))
+        patch.setattr(system, "_SystemClock", lambda: Clock(self))
+        patch.setattr(system, "_ThreadOffload", lambda *_, **__: Threads())
+        patch.setattr(system, "_TcpNetwork", lambda: Network(self.listeners))
+        patch.setattr(system, "SystemRandom", lambda: Random(self.random.random()))
+        patch.setattr(system, "read_boot_id", lambda: current_machine.get().name.encode())
+        patch.setattr(time, "time", self.time)
+        patch.setattr(trio, "run", call_loop)
+        patch.setattr(trio.from_thread, "run", call_loop)
+        patch.setattr(trio.from_thread, "check_cancelled", lambda: None)
+        # trio provides these two for pytest-trio and Hypothesis.
+        patch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
+        patch.setattr("trio._core._run._r", Random(self.random.random()))
+
+    async def _use_directory(self, function, **_):
+        await trio.sleep(self.random.uniform(0, 0.004))
+        with self._unmounted() if current_machine.get().next_request_fails() else nullcontext():
+            return function()
+
+    @contextmanager
+    def _unmounted(self):
+        hidden = self.backups.rename(self.root / "unmounted")
+        try:
+            yield
+        finally:
+            hidden.rename(self.backups)
+
+    async def _use_bucket(self, function, *args, **_):
+        await trio.sleep(self.random.uniform(0, 0.01))
+        result = function(*args)
+        await trio.sleep(self.random.uniform(0, 0.01))
+        return result
+
+
+class Machine:
+    """A disk, and the node that may be running on it.
+
+    Attributes:
+        requests: the number of requests to object storage, by kind.
+        requests_left: after this many more requests, the machine no longer reaches the backups.
+        failure_rate: the fraction of requests that fail before then.
+    """
+
+    def __init__(self, world):
+        world.machines.append(self)
+        self.world, self.name = world, f"m{len(world.machines)}"
+        self.disk, self.address = world.root / self.name, f"127.0.0.1:{10_000 + len(world.machines)}"
+        self.node, self.requests = None, Counter()
+        self.repair()
+
+    def repair(self):
+        self.requests_left, self.failure_rate = float("inf"), 0
+
+    def next_request_fails(self):
+        self.requests_left -= 1
+        return self.requests_left < 0 or self.world.random.random() < self.failure_rate
+
+    async def start(self, **settings):
+        async def run(task_status):
+            current_machine.set(self)
+            try:
+                async with huton.open(self.disk, shared=False, handle_sigterm=False, **settings) as self.node:
+                    task_status.started()
+                    await self._stopping.wait()
+            except huton.StorageError as error:
+                if not self._stopping.is_set():
+                    raise
+                self._failure = error
+            finally:
+                self.node = None
+                self._stopped.set()
+
+        self._stopping, self._stopped, self._failure = trio.Event(), trio.Event(), None
+        await self.world.nursery.start(run)
+
+    async def stop(self):
+        """Close the node, and return the error that this raises, if any."""
+        if self.node is None:
+            return None
+        self._stopping.set()
+        await self._stopped.wait()
+        return self._failure
+
+    async def kill(self, after_requests=0):
+        """Like ``stop``, but the backups see a crash."""
+        self.requests_left = min(self.requests_left, after_requests)
+        failure = await self.stop()
+        self.repair()
+        return failure
+
+    async def receive_sigterm(self, survived):
+        """Do what the handler of SIGTERM does, and return the reason for a failure."""
+        current_machine.set(self)
+        return await self.node._backend.core.prepare_for_kill(survived)
+
+    async def backup_status(self):
+        return (await self.node.metrics()).backups
+
+    async def command(self, *words):
+        """Run ``huton WORDS --json``. The result has either ``rows`` or an ``error``."""
+        current_machine.set(self)
+        result = await run_in_thread(
+            partial(CliRunner().invoke, main, [*map(str, words), "--json"], catch_exceptions=False)
+        )
+        if result.exit_code:
+            return SimpleNamespace(rows=None, error=f"exit code {result.exit_code}: {result.output}")
+        return SimpleNamespace(rows=[json.loads(line) for line in result.stdout.splitlines()], error=None)
+
+
+class Bucket:
+    """The methods of obstore's client that huton calls. The storage "basic-s3" has no conditional writes."""
+
+    def __init__(self, world):
+        self._world = world
+
+    @contextmanager
+    def _request(self, kind, path=PREFIX):
+        machine = current_machine.get()
+        machine.requests[kind] += 1
+        fails = machine.next_request_fails()
+        if machine.requests_left < 0:
+            raise OSError("status code: 403 Forbidden")
+        error = OSError(f"status code: {self._world.random.choice([403, 503, 503])}")
+        if fails and self._world.random.random() < 0.5:
+            raise error
+        yield self._world.backups / path.removeprefix(PREFIX)
+        if fails:  # Only the reply is lost.
+            raise error
+
+    def _list(self, prefix):
+        with self._request("list"):
+            found = [{"path": PREFIX + name, "size": size} for name, size in self._world.objects().items()]
+            return [each for each in found if each["path"].startswith(prefix)]
+
+    def list(self, prefix, offset=None, chunk_size=1000):
+        while page := [each for each in self._list(prefix) if each["path"] > (offset or "")][:chunk_size]:
+            yield page
+            offset = page[-1]["path"]
+
+    def list_with_delimiter(self, prefix):
+        found = [(each, *each["path"].removeprefix(prefix).partition("/")[:2]) for each in self._list(prefix)]
+        return {
+            "objects": [each for each, _, slash in found if not slash],
+            "common_prefixes": sorted({prefix + name for _, name, slash in found if slash}),
+        }
+
+    def put(self, path, content, mode=None, **_):
+        with self._request("put", path) as file:
+            if mode is not None and self._world.storage == "basic-s3":
+                raise OSError("status code: 501 Not Implemented")
+            if mode not in (None, {"e_tag": zlib.crc32(file.read_bytes())} if file.exists() else "create"):
+                raise PreconditionError
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(content if isinstance(content, bytes) else b"".join(content))
+
+    def head(self, path):
+        return {"size": len(self.get_range(path))}
+
+    def get(self, path):
+        content = self.get_range(path)
+        return SimpleNamespace(bytes=lambda: content, meta={"e_tag": zlib.crc32(content), "version": None})
+
+    def get_range(self, path, start=0, end=None):
+        with self._request("get", path) as file:
+            return file.read_bytes()[start:end]
+
+    def delete(self, path):
+        with self._request("delete", path) as file:
+            file.unlink()
+            for folder in file.parents:
+                if folder == self._world.backups or any(folder.iterdir()):
+                    break
+                folder.rmdir()
+
+
+class PreconditionError(Exception):
+    """huton recognizes obstore's errors by their names."""
+
+
+class Clock:
+    """The clock of every machine."""
+
+    def __init__(self, world):
+        self._world = world
+
+    def now(self):
+        return round(self._world.clock.current_time() * 1e9) + 10**9
+
+    def utc(self):
+        return (self._world.epoch - 1) * 10**9 + self.now()
+
+    async def sleep_until(self, deadline_ns):
+        await trio.sleep(max(0, deadline_ns - self.now() + 1_000) / 1e9)
+
+
+class Threads:
+    """An ``Offload`` that runs each function in the event loop."""
+
+    may_run_inline = True
+
+    def run_timed(self, function):
+        return function()
+
+    def start(self, function, on_done):
+        async def deliver(result):
+            on_done(result)
+
+        trio.lowlevel.spawn_system_task(deliver, function())
+
+    async def run_sync(self, function, **_):
+        await trio.lowlevel.cancel_shielded_checkpoint()
+        return function()
+
+
+_thread = threading.local()
+
+
+async def run_in_thread(function, *args, **_):
+    """Run *function* in a thread. The event loop runs only while that thread is in ``call_loop``."""
+    calls, results = SimpleQueue(), SimpleQueue()
+
+    def run():
+        _thread.calls, _thread.results = calls, results
+        calls.put(outcome.capture(function, *args))
+
+    threading.Thread(target=copy_context().run, args=(run,), daemon=True).start()
+    while not isinstance(call := calls.get(), outcome.Outcome):
+        results.put(await outcome.acapture(*call))
+    return call.unwrap()
+
+
+def call_loop(*call):
+    _thread.calls.put(call)
+    return _thread.results.get().unwrap()
+
+
+class Network(trio.abc.Listener):
+    """One node's ``Network`` of memory streams, which is also its listener, and a poller that watches nothing."""
+
+    def __init__(self, listeners):
+        self._listeners = listeners
+        self._connect, self._accept = trio.open_memory_channel(float("inf"))
+
+    async def listen(self, host, port):
+        self._port, self._listeners[port] = port, self
+        return [self]
+
+    async def connect(self, host, port):
+        await trio.sleep(0.001)
+        if port not in self._listeners:
+            raise ConnectionRefusedError
+        near, far = trio.testing.memory_stream_pair()
+        self._listeners[port]._connect.send_nowait(far)
+        return near
+
+    async def accept(self):
+        return await self._accept.receive()
+
+    async def aclose(self):
+        self._listeners.pop(self._port, None)
+
+    async def resolve(self, host):
+        return [host]
+
+    def bound_port(self, _):
+        return self._port
+
+    def peer_host(self, _):
+        return "127.0.0.1"
+
+    source_host = peer_host
+
+    def disconnect(self, stream):
+        stream.send_stream.close()
+        stream.receive_stream.put_eof()
+
+    def poller(self):
+        return self
+
+    async def wait(self):
+        await trio.sleep_forever()
+
+    def close(self, *_):
+        pass
+
+    watch = poll = set_send_timeout = close
