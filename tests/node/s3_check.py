@@ -1,4 +1,4 @@
-"""Backups on a real S3 server. ``nox -s s3`` runs these tests, which need obstore and SeaweedFS."""
+"""Backups on a real S3 server. ``nox -s s3`` runs these tests, which need obstore, uvicorn and SeaweedFS."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ import logging
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import time
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any, Final
 
@@ -363,6 +365,53 @@ def test_node_under_load_loses_only_unshipped_writes_with_its_disk(s3: Prefix, l
             pool.submit(write)
             wait_until(has_shipped_more)
         shutil.rmtree("data")
+
+
+@pytest.mark.parametrize("replacements", [2, pytest.param(20, marks=pytest.mark.long)])
+def test_web_application_loses_nothing_after_sigterm_and_only_its_tail_after_sigkill(s3: Prefix, replacements: int) -> None:
+    port = int(str(free_addresses(1)[0]).rpartition(":")[2])
+    command = [sys.executable, Path(__file__).parents[1] / "lifecycle" / "shop.py", str(port)]
+    settings = {**s3.automatic, "backup_log_interval": 1, "request_timeout": DEADLINE_S}
+    # The acknowledged orders with their times, of which the first ``safe`` must survive.
+    orders: list[tuple[str, float]] = []
+    revisions, safe = [], 0
+
+    def get(path: str) -> Any:
+        with closing(HTTPConnection("127.0.0.1", port, timeout=DEADLINE_S)) as connection:
+            connection.request("GET", path)
+            return json.load(connection.getresponse())
+
+    def place_orders() -> None:
+        with suppress(OSError, HTTPException):
+            while True:
+                revisions.append(get(f"/place/{(order := os.urandom(8).hex())}"))
+                orders.append((order, time.monotonic()))
+
+    def count_shipped() -> int:
+        until = time.monotonic() - get("/lag")
+        return sum(at < until for _, at in orders.copy())
+
+    def run_instance(number: int) -> int:
+        environment = {**os.environ, "SHOP_SETTINGS": json.dumps({**settings, "shared": number % 4 < 2})}
+        with ThreadPoolExecutor() as pool, subprocess.Popen(command, env=environment, stdin=subprocess.PIPE) as shop:
+            (found,) = wait_until(lambda: [set(get("/keys/orders"))], ignoring=ConnectionError)
+            kept = [each for each in orders if each[0] in found]
+            print(f"instance {number} has {len(kept)} of {len(orders)} orders, of which {safe} were safe")
+            assert kept == orders[: max(safe, len(kept))]
+            if number == replacements:
+                return wait_until(lambda: found <= set(get("/keys/deliveries")))
+            orders[:] = kept
+            client = pool.submit(place_orders)
+            wait_until(lambda: count_shipped() > len(kept))
+            shipped = count_shipped()
+            shop.communicate(b"%d" % (signal.SIGKILL if number % 2 else signal.SIGTERM), DEADLINE_S)
+        client.result()
+        return shipped if number % 2 else len(orders)
+
+    for number in range(replacements + 1):
+        safe = run_instance(number)
+        shutil.rmtree("data")
+    assert revisions == sorted(set(revisions))
 
 
 def test_listing_of_an_archive_has_pages_and_bounds(s3: Prefix, monkeypatch: pytest.MonkeyPatch) -> None:
