@@ -6,6 +6,7 @@ import gzip
 import json
 import logging
 import os
+import random
 import re
 import shutil
 import signal
@@ -22,14 +23,15 @@ from typing import Any, Final
 
 import pytest
 import trio
-from huton.node.backups.lineage import list_backups
-from huton.node.backups.objects import OWNER, BackupObjects
 
 import huton
+from huton.archive.lineage import list_backups
 from huton.backend import backup_scheduler
 from huton.base.object_url import parse_object_url
 from huton.cli.client.http_client import HttpClient
 from huton.node.backups import object_store
+from huton.node.backups.restore_source import OWNER
+from huton.node.backups.target import StoredBackups
 from tests.support.agents import free_addresses
 from tests.support.command import huton as run_command
 from tests.support.s3 import BUCKET, KEY_ID, SECRET, FaultyProxy, open_bucket, run_s3_server
@@ -37,7 +39,7 @@ from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
-LARGE: Final = bytes(range(251)) * 25_000
+LARGE: Final = random.Random(0).randbytes(6_275_000)
 """A value whose backup is transferred in two parts."""
 
 OLD_NAME: Final = "huton-00000000-20200101T000000Z-1.backup"
@@ -190,14 +192,14 @@ def test_retention_deletes_only_this_clusters_backups(s3: Prefix) -> None:
         wait_for_error(db, "403")
 
         assert others <= s3.names()
-        assert len(s3.names() - others) == 2
+        assert len({name for name in s3.names() - others if not name.endswith(".history")}) == 2
 
 
 def test_unrecorded_upload_is_found_unless_it_is_damaged(s3: Prefix) -> None:
     with open_node("data", backup_url=s3.url, backup_interval=300 * 86_400) as db:
         wait_until(lambda: db.metrics().backups.file is not None)
         name, cluster_id = db.metrics().backups.file, db.status().cluster_id
-    target = BackupObjects(huton.Config(name="b", data_dir="data", backup_url=s3.url), cluster_id)
+    target = StoredBackups(huton.Config(name="b", data_dir="data", backup_url=s3.url), cluster_id)
 
     assert trio.run(target.find, 0, 2**63).name == name
     s3.objects.put(name, b"damaged")
@@ -368,7 +370,9 @@ def test_node_under_load_loses_only_unshipped_writes_with_its_disk(s3: Prefix, l
 
 
 @pytest.mark.parametrize("replacements", [2, pytest.param(20, marks=pytest.mark.long)])
-def test_web_application_loses_nothing_after_sigterm_and_only_its_tail_after_sigkill(s3: Prefix, replacements: int) -> None:
+def test_web_application_loses_nothing_after_sigterm_and_only_its_tail_after_sigkill(
+    s3: Prefix, replacements: int
+) -> None:
     port = int(str(free_addresses(1)[0]).rpartition(":")[2])
     command = [sys.executable, Path(__file__).parents[1] / "lifecycle" / "shop.py", str(port)]
     settings = {**s3.automatic, "backup_log_interval": 1, "request_timeout": DEADLINE_S}
@@ -421,9 +425,9 @@ def test_listing_of_an_archive_has_pages_and_bounds(s3: Prefix, monkeypatch: pyt
     store = object_store.ObjectStore(parse_object_url(s3.url))
 
     assert trio.run(store.names) == ["a/"]
-    assert trio.run(store.folder("a").sizes, "segments/") == dict.fromkeys("12345", 1)
-    assert trio.run(store.folder("a").sizes, "segments/", "1", "5") == dict.fromkeys("234", 1)
-    assert trio.run(store.folder("a").sizes, "segments/", "4") == {"5": 1}
+    assert trio.run(store.sizes, "a/segments/") == dict.fromkeys("12345", 1)
+    assert trio.run(store.sizes, "a/segments/", "1", "5") == dict.fromkeys("234", 1)
+    assert trio.run(store.sizes, "a/segments/", "4") == {"5": 1}
 
 
 def test_environment_never_replaces_the_endpoint_in_the_url(s3: Prefix, monkeypatch: pytest.MonkeyPatch) -> None:
