@@ -451,6 +451,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "random-deployments": Check("python -m tests.tasks.random_deployments", nightly=Form(seeds(300), 10)),
     "random-workflows": Check("python -m tests.tasks.random_workflows", nightly=Form(seeds(8), 10)),
     "routes": Check(PYTEST, nightly=Form("tests/routes/search_check.py", 10)),
+    "lifecycle": Check("python -m tests.lifecycle", nightly=Form(seeds(400), 10)),
     "trials": Check("python -m tests.trials", nightly=Form(str, 10), default="0"),
     "mistakes": Check("python -m tests.testing.mistakes", nightly=Form("", 40)),
     "hypothesis-mistakes": Check(
@@ -613,7 +614,7 @@ define("dask", "The Dask example, and campaigns on Dask.", f"-e .[dask] {groups(
     "campaign": Check("pytest", release=Form("tests/sim/dask_check.py", 0.7)),
     "lowest": Check("pytest", release=Form("tests/sim/dask_check.py", 0.6), needs=LOWEST_DASK),
 })
-define("s3", "Backups on a real S3 server.", f"-e .[s3] {groups('quick')}", {
+define("s3", "Backups on a real S3 server.", f"-e .[s3] uvicorn {groups('quick')}", {
     "backups": Check(
         "pytest tests/node/s3_check.py", gate=Form("-m 'not long'", 0.4), release=Form("-m long", 0.5), default="",
     ),
