@@ -158,15 +158,20 @@ class _Handler:
             return
         try:
             if is_blocking:
-                _start_thread(_back_up_all)
+                _start_thread(self._back_up_all)
             else:
-                _back_up_all()
+                self._back_up_all()
         finally:
             self._call_previous(number, frame)
 
+    def _back_up_all(self) -> None:
+        is_fatal = not callable(self.previous) and signal.getsignal(signal.SIGTERM) is self
+        for entry in _open_entries():
+            _back_up(entry, is_fatal)
+
     def _back_up_and_repeat(self) -> None:
         try:
-            _back_up_all()
+            self._back_up_all()
         finally:
             self._is_repeated = True
             request_own_stop()
@@ -218,14 +223,9 @@ def _open_entries() -> list[_Entry]:
     return [entry for each in _entries.keyrefs() if (owner := each()) is not None and (entry := _entries.get(owner))]
 
 
-def _back_up_all() -> None:
-    for entry in _open_entries():
-        _back_up(entry)
-
-
-def _back_up(entry: _Entry) -> None:
+def _back_up(entry: _Entry, is_fatal: bool) -> None:
     try:
-        reason = _back_up_shared(entry.config) if entry.config.shared else _back_up_embedded(entry)
+        reason = _back_up_shared(entry.config) if entry.config.shared else _back_up_embedded(entry, is_fatal)
     except (TimeoutError, Empty):
         reason = f"the node did not respond within {REPLY_TIMEOUT_S:g} seconds"
     except OSError as error:
@@ -234,12 +234,12 @@ def _back_up(entry: _Entry) -> None:
         log.error("the backup after SIGTERM failed, so the last writes may be only in the data directory: %s", reason)
 
 
-def _back_up_embedded(entry: _Entry) -> str | None:
+def _back_up_embedded(entry: _Entry, is_fatal: bool) -> str | None:
     core, replies = cast("LocalBackend", entry.node._backend).core, SimpleQueue[str | None]()
 
     async def prepare() -> None:
         assert core.prepare_for_kill is not None, "the node has restore on start"
-        replies.put(await core.prepare_for_kill(trio.Event()))
+        replies.put(await core.prepare_for_kill(None if is_fatal else trio.Event()))
 
     def start() -> None:
         if core.guard.is_open:  # Otherwise, the loop may be ending, and refuse a new task.

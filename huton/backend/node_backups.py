@@ -105,10 +105,11 @@ class NodeBackups:
                     if self._restores_on_start and core.shipper.has_uploaded:
                         await self._use_archive(ClusterArchive.prune)
 
-    async def prepare_for_kill(self, survived: trio.Event) -> str | None:
+    async def prepare_for_kill(self, survived: trio.Event | None) -> str | None:
         """Back up the writes so far, because the node may be killed at any moment. Return the reason for a failure.
 
         With continuous backup, a sole member then acknowledges writes only once they are shipped, until *survived*.
+        None means that the process is about to end. Later writes then wait even without continuous backup.
         """
         core = self._backend.core
         if core.driver is None or not core.guard.is_open:
@@ -120,11 +121,12 @@ class NodeBackups:
         return core.final_backup_error  # The node has closed meanwhile.
 
     async def _ship_each_write(
-        self, driver: ReplicaDriver, outcome: trio.MemorySendChannel[str | None], survived: trio.Event
+        self, driver: ReplicaDriver, outcome: trio.MemorySendChannel[str | None], survived: trio.Event | None
     ) -> None:
         scheduler, shipper = self._get_scheduler(), self._backend.core.shipper
+        ship_log = shipper.flush if shipper else None
         with outcome, scheduler.paused(), ExitStack() as stack:
-            if shipper is None:
+            if shipper is None and survived is not None:
                 outcome.send_nowait(await scheduler.flush(None))
                 return
 
@@ -136,19 +138,20 @@ class NodeBackups:
             def end_hold() -> None:
                 driver.holds -= 1
 
-            outcome.send_nowait(await scheduler.flush(shipper.flush, hold_results))
+            outcome.send_nowait(await scheduler.flush(ship_log, hold_results))
             with trio.move_on_after(STOPPING_S_MAX):
-                while not survived.is_set() or not driver.is_open:
+                while survived is None or not survived.is_set() or not driver.is_open:
                     await trio.sleep(STOPPING_POLL_S)
                     if ids := list(driver.held_results):
-                        reason = await scheduler.flush(shipper.flush)
+                        reason = await scheduler.flush(ship_log)
                         driver.release_results(
                             ids, reason and f"this node is stopping, and the write is in no backup: {reason}"
                         )
         # A cancellation skips this, and the closing driver then fails the held writes.
         if not driver.holds:
             driver.release_results(list(driver.held_results))
-            shipper.end_flush()
+            if shipper is not None:
+                shipper.end_flush()
 
     def _get_scheduler(self) -> BackupScheduler:
         if self._scheduler is None:

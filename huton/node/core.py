@@ -138,7 +138,7 @@ class NodeCore:
         self.is_handing_over = False
         self.ship_log: Callable[[ReplicaDriver, Storage], Awaitable[None]] | None = None
         self.shipper: Shipper | None = None
-        self.prepare_for_kill: Callable[[trio.Event], Awaitable[str | None]] | None = None
+        self.prepare_for_kill: Callable[[trio.Event | None], Awaitable[str | None]] | None = None
         self.final_backup_error: str | None = None
         self._holds_data_version = False
         self._storage_lock = trio.Lock()

@@ -54,7 +54,8 @@ def exit_at_once(*_):
     os._exit(0)
 
 async def main():
-    settings = dict(backup_log_interval=3600, shared="shared" in sys.argv, request_timeout={DEADLINE_S})
+    interval = None if "scheduled" in sys.argv else 3600
+    settings = dict(backup_log_interval=interval, shared="shared" in sys.argv, request_timeout={DEADLINE_S})
     async with huton.open("data", restore="backups", backup_dir="backups", **settings) as db:
         while True:
             print(orders := await db.bucket("b").increment("orders"), flush=True)
@@ -67,7 +68,7 @@ trio.run(main)
 """
 
 
-@pytest.mark.parametrize("mode", ["embedded", "embedded handler", "shared handler"])
+@pytest.mark.parametrize("mode", ["embedded scheduled", "embedded handler", "shared handler"])
 def test_busy_trio_program_loses_no_acknowledged_write(tmp_path, mode):
     (tmp_path / "backups").mkdir()
     command = [sys.executable, "-c", TRIO_PROGRAM, *mode.split()]
