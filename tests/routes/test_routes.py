@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import itertools
 import os
+import sys
 import threading
+import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -171,6 +173,10 @@ class Routes(RuleBasedStateMachine):
         self.watched_from = self.revision = store.node.bucket("other").set("key", b"")
         # The state before and after each write that the watches have yet to report, and whether it was a single call.
         self.history: dict[int, tuple[Model, Model, bool]] = {}
+
+    def teardown(self) -> None:
+        if isinstance(sys.exception(), Exception):
+            traceback.print_exc()  # If an error depends on timing, Hypothesis may only report that the test is flaky.
 
     def resolve(self, call: Call) -> Call:
         if "min_revision" in call.options:
