@@ -62,8 +62,7 @@ After that, each completed checkpoint reports how many changes fit on the disk.
 """
 
 SKIPS_MIN: Final = 8192
-SKIPS_PER_CHANGE: Final = 4
-"""A checkpoint is also due once scans have spent about as long on deleted keys as the checkpoint would take."""
+"""A checkpoint is also due once scans have passed this many deleted keys, plus one for each change that it saves."""
 
 ENTRY_BYTES: Final = 64
 """The fixed overhead in bytes that is added to each log entry's size when estimating what a restart must replay."""
@@ -281,7 +280,7 @@ class AppliedState:
     @property
     def slows_scans(self) -> bool:
         """Whether scans keep passing deleted keys, which stay in the overlay until the next checkpoint."""
-        return self.overlay.skipped_deletions > SKIPS_MIN + SKIPS_PER_CHANGE * self.overlay.changes_active
+        return self.overlay.skipped_deletions > SKIPS_MIN + self.overlay.changes_active
 
     def start_checkpoint(self, log: RaftLog) -> Checkpoint:
         """Start a checkpoint, and return the ``Checkpoint`` effect, which includes a summary of *log*.
