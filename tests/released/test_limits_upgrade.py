@@ -1,0 +1,121 @@
+"""Three members and their workers are upgraded from 0.5.0 while runs wait for limits."""
+
+from __future__ import annotations
+
+import runpy
+import subprocess
+import sys
+import time
+from collections import defaultdict
+from contextlib import ExitStack
+from itertools import accumulate
+
+import pytest
+
+from huton.raft.types import DATA_VERSION
+from tests.cluster.test_upgrade import data_version, replace, start
+from tests.support.agents import make_agents, stop_on_exit
+from tests.support.releases import released_python
+from tests.support.waiting import DEADLINE_S, wait_until
+
+pytestmark = [pytest.mark.long, pytest.mark.real_time]
+
+BATCH_RUNS = 20
+LIMITS = {"serial-a": 1, "serial-b": 1, "pair-a": 2, "held": 1, "paced": 1_000}
+
+JOBS = f"""
+import os, pathlib, time
+from huton.tasks import Tasks
+
+here = pathlib.Path(__file__).parent
+tasks = Tasks(os.environ["MEMBERS"], timeout={DEADLINE_S}, request_timeout={DEADLINE_S})
+options = dict(tries=1, lease={DEADLINE_S})
+
+def record(*words):
+    with (here / "events").open("a") as file:
+        file.write(" ".join(map(str, (*words, time.time()))) + "\\n")
+
+def act(line: str, number: int):
+    record(line, number, 1)
+    time.sleep(0.05 if (here / "hurry").exists() else 3)
+    record(line, number, -1)
+
+serial = tasks.task(act, name="serial", limit=1, limit_by="line", **options)
+pair = tasks.task(act, name="pair", limit=2, limit_by="line", **options)
+paced = tasks.task(act, name="paced", rate=(2, 1), **options)
+
+@tasks.workflow(name="held", limit=1, **options)
+def held(context, line: str, number: int):
+    context.step("begin", record, line, number, 1)
+    if not number:
+        context.event("go")
+    context.step("end", record, line, number, -1)
+
+@tasks.on_start
+def announce():
+    (here / str(os.getpid())).touch()
+
+def enqueue(batch):
+    for line in {list(LIMITS)}:
+        calls = [(line, batch * {BATCH_RUNS} + number) for number in range({BATCH_RUNS})]
+        tasks.registered[line.partition("-")[0]].enqueue_many(calls)
+"""
+
+
+def test_no_run_is_lost_and_no_limit_is_exceeded(tmp_path, monkeypatch):
+    old, agents = released_python("7a52dae2", tmp_path / "released"), make_agents(["a", "b", "c"], tmp_path)
+    new_agent = agents[0].command
+    for agent in agents:
+        agent.command = (*old, "-m", "huton.demo")
+    (tmp_path / "jobs.py").write_text(JOBS)
+    monkeypatch.setenv("MEMBERS", ",".join(str(agent.peer) for agent in agents))
+    jobs = runpy.run_path(str(tmp_path / "jobs.py"), run_name="jobs")
+    tasks, enqueued_at = jobs["tasks"], []
+
+    def start_worker(python):
+        options = ["--concurrency", "4", "--grace", str(DEADLINE_S), "--log-level", "warning"]
+        worker = subprocess.Popen([*python, "-m", "huton", "worker", "jobs:tasks", *options], cwd=tmp_path)
+        stack.enter_context(worker)
+        stack.callback(worker.kill)
+        wait_until((tmp_path / str(worker.pid)).exists)
+        return worker
+
+    def enqueue(python):
+        code = f"import runpy; runpy.run_path('jobs.py', run_name='jobs')['enqueue']({len(enqueued_at)})"
+        enqueued_at.append(time.time())
+        subprocess.run([*python, "-c", code], cwd=tmp_path, check=True, timeout=DEADLINE_S)
+
+    with stop_on_exit(agents), ExitStack() as stack:
+        start(agents)
+        workers = [start_worker(old) for _ in agents]
+        enqueue(old)
+        for agent in agents:
+            replace(agent, new_agent)
+        wait_until(lambda: {data_version(agent) for agent in agents} == {DATA_VERSION})
+        for worker, producer in zip(workers, (old, [sys.executable], old), strict=True):
+            enqueue(producer)
+            worker.terminate()
+            assert worker.wait(DEADLINE_S) == 0
+            start_worker([sys.executable])
+        queue = stack.enter_context(tasks.node).queue("tasks/default")
+        wait_until(lambda: queue.counts().blocked >= 4 * BATCH_RUNS - 1)  # The line "held" is in the queue now.
+        enqueue([sys.executable])
+        enqueue(old)
+        (tmp_path / "hurry").touch()
+        (first,) = [info for info in tasks.runs("waiting", limit=1_000) if info.waiting_for == "go"]
+        tasks.run(first.id).send("go")
+        for info in reversed(tasks.runs(limit=1_000)):
+            tasks.run(info.id).result(DEADLINE_S)
+
+    events = defaultdict(list)
+    for line, number, edge, at in map(str.split, (tmp_path / "events").read_text().splitlines()):
+        events[line].append((int(number), int(edge), float(at)))
+    for line, limit in LIMITS.items():
+        order = [number for number, edge, _ in events[line] if edge == 1]
+        assert sorted(order) == list(range(len(enqueued_at) * BATCH_RUNS)), line
+        assert max(accumulate(edge for _, edge, _ in events[line])) <= limit, line
+        # A producer that is older than all workers keeps the bounds, but not the order.
+        assert limit > 1 or [each for each in order if each < 5 * BATCH_RUNS] == list(range(5 * BATCH_RUNS)), line
+    for batch, since in enumerate(enqueued_at):  # A stall can bunch the starts, but makes none of them early.
+        times = sorted(at for number, edge, at in events["paced"] if edge == 1 and number >= batch * BATCH_RUNS)
+        assert all(at - since >= count // 2 - 1 for count, at in enumerate(times))
