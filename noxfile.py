@@ -452,6 +452,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "random-workflows": Check("python -m tests.tasks.random_workflows", nightly=Form(seeds(8), 10)),
     "routes": Check(PYTEST, nightly=Form("tests/routes/search_check.py", 10)),
     "lifecycle": Check("python -m tests.lifecycle", nightly=Form(seeds(400), 10)),
+    "task-limits": Check("python -m tests.tasks.limits_model", nightly=Form(seeds(500), 10)),
     "trials": Check("python -m tests.trials", nightly=Form(str, 10), default="0"),
     "mistakes": Check("python -m tests.testing.mistakes", nightly=Form("", 40)),
     "hypothesis-mistakes": Check(

@@ -105,43 +105,6 @@ def test_a_whole_line_follows_its_task_to_another_queue(tasks):
     assert (order, leftovers(tasks)) == (list(range(8)), [])
 
 
-@simulated
-def test_a_run_keeps_its_slot_through_retries_and_waits(tasks):
-    events = []
-
-    @tasks.workflow(limit=1, limit_by=lambda number: number % 2, tries=2)
-    def flow(context, number: int):
-        context.sleep("nap", 1 / (number + 1))
-        events.append(number)
-        if not number:
-            raise ValueError
-
-    start_worker(tasks, concurrency=2)
-    flow.enqueue(0)
-    flow.enqueue(2).result()
-
-    assert events == [0, 0, 2]
-
-
-@simulated
-def test_delayed_and_retried_runs_join_the_end_of_the_line(tasks):
-    order = []
-    work = tasks.task(lambda name: order.append(name) or time.sleep(1), name="work", limit=1, tries=1)
-
-    delayed = work.using(delay=0.5).enqueue("delayed")
-    first, second, _, _ = [work.enqueue(name) for name in "abcd"]
-    second.cancel()
-    first.cancel()
-    start_worker(tasks, concurrency=2)
-    time.sleep(0.7)
-    second.retry()
-    delayed.result()
-    second.result()
-
-    assert order == ["c", "d", "delayed", "b"]
-    assert not leftovers(tasks)
-
-
 @pytest.mark.parametrize("ending", ["timeout", "step timeout", "cancel", "delete"])
 @simulated
 def test_a_thread_that_outlives_its_run_keeps_the_slot(tasks, ending):
