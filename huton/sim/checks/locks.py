@@ -208,7 +208,8 @@ class LockSafety(Check):
             if not isinstance(outcome, TransactionResult):
                 is_correct = len(transaction.then) > 1 or now < lock.available_at(part.token)
             elif isinstance(part, ReleasePart):
-                is_correct = outcome.results[position] == ChangeResult(lock.release(part, now))
+                # The transaction's condition has shown that its client holds the lock.
+                is_correct = lock.release(part, now) and outcome.results[position] == ChangeResult(True)
             else:
                 fence = lock.hold(part, context.revision, now)
                 is_correct = fence > 0 and outcome.results[position] == LockResult(fence, lock.expires_at, now)
