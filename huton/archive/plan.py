@@ -211,7 +211,10 @@ def restore_plan(survey: Survey, time_ms: int | None = None, cluster: str = "") 
         return _plan_archive(survey, cluster, time_ms)
     if time_ms is not None:
         return _plan_moment(survey, time_ms)
-    source = only_choice(choices(survey))
+    return _plan_source(survey, only_choice(choices(survey)))
+
+
+def _plan_source(survey: Survey, source: Source) -> RestorePlan:
     if not source.is_archive:
         previous = next((each.name for each in survey.backups if each < source), "")
         return RestorePlan(source.name, source.timeline, previous=previous)
@@ -271,6 +274,18 @@ def _archive_of(survey: Survey, name: str) -> RestorePlan:
     return RestorePlan(archive_name(survey.timelines[name].cluster), name, survey.catalog(name))
 
 
+def _before_first_base(survey: Survey, timeline: Timeline, time_ms: int) -> RestorePlan | None:
+    """Return the backup from which *timeline* started, if its first base shows that it was idle until *time_ms*."""
+    first, source = min(survey.objects.get(timeline.name, []), default=None), survey.ends.get(timeline.parent)
+    if first is None or first.time_ms <= time_ms or first.revision > timeline.floor or timeline.counts_as_write:
+        return None
+    if not timeline.parent and len(old := survey.lineage().heads()) == 1:
+        source = Source.from_listed(old[0])
+    if timeline.fork or source is None or source.written_s > time_ms // 1000:
+        return None
+    return _plan_source(survey, source)
+
+
 def _plan_archive(survey: Survey, cluster: str, time_ms: int | None) -> RestorePlan:
     plans = [
         _archive_of(survey, name) for name in reversed(survey.objects) if survey.timelines[name].cluster == cluster
@@ -296,6 +311,8 @@ def _plan_moment(survey: Survey, time_ms: int) -> RestorePlan:
         current, later = rival, []
     elif started := [each for each in served if each.started_ms <= time_ms]:
         current, later = started[-1], served[served.index(started[-1]) + 1 :]
+    if current and (quiet := _before_first_base(survey, current, time_ms)):
+        return quiet
     # The descendants have the same log, and their objects help to outvote a wrong clock.
     while current and later and later[0].parent == current.name and _has_parents_writes(survey, later[0]):
         current, later = later[0], later[1:]
@@ -402,7 +419,10 @@ def expired_objects(bases: Sequence[Archived], paths: Sequence[str], retention: 
     ordered = sorted(bases, key=lambda each: (each.folder, each.last), reverse=True)
     first_of_interval = {retention.interval_of(base): (base.folder, base.last) for base in ordered}
     # The current interval has just begun, and the oldest one's base may be near its end.
-    folder, last = min(list(first_of_interval.values())[: retention.keep + 2], default=("", 0))
+    count = retention.keep + 2
+    if len(first_of_interval) < count:
+        return []  # Another member may still be uploading an earlier base.
+    folder, last = min(list(first_of_interval.values())[:count])
     first_base, first_segment = f"{folder}{BASES}{last:020}", f"{folder}{SEGMENTS}{last + 1:020}"
     segments = sorted([path for path in paths if path < first_segment and path.endswith((SEGMENT, PENDING))])
-    return [path for path in paths if path < first_base and path.endswith(BASE)] + segments if bases else []
+    return [path for path in paths if path < first_base and path.endswith(BASE)] + segments

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from contextlib import suppress
+from typing import Final
 
 import trio
 
@@ -23,6 +24,8 @@ from huton.node.backups.restore_source import claim
 from huton.node.driver import ReplicaDriver
 
 __all__ = ["OwnTimeline"]
+
+UPGRADE_HEARTBEATS: Final = 5
 
 
 class OwnTimeline:
@@ -50,10 +53,13 @@ class OwnTimeline:
         return self._archive
 
     async def reserve_numbers(self) -> None:
-        """Begin the timeline of a restored or recovered sole member, so that later starts exceed its numbers."""
+        """Begin the timeline of a restored, recovered or upgraded sole member, which later starts then exceed."""
         status = self._backend.status
         if (self._origin is not None or self._restores_on_start) and len(status().members) <= 1:
-            await self.get_history()
+            # The directory of an older release is upgraded at a heartbeat, unless an old client prevents that.
+            for _ in range(UPGRADE_HEARTBEATS):
+                if await self.get_history() is None:
+                    await trio.sleep(self._backend.core.config.heartbeat_interval)
             if self._is_new:
                 await self.archive(status().cluster_id or "").ensure_history()
 

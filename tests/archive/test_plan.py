@@ -157,6 +157,15 @@ def test_a_moment_is_ambiguous_only_once_both_clusters_have_written(prefix: Pref
         plan.restore_plan(prefix.survey(), prefix.tick())
 
 
+def test_a_quiet_moment_before_the_first_base_restores_the_backup_of_the_start(prefix: Prefix) -> None:
+    old = prefix.create()
+    old.revision += 1
+    old.back_up()
+    new, moment_ms = prefix.start(), prefix.tick()
+    new.store(BASE).write()
+    assert plan.restore_plan(prefix.survey(), moment_ms).name == old.backup
+
+
 def test_before_ignores_the_backup_of_a_stale_reader(prefix: Prefix) -> None:
     service, reader = prefix.create(), prefix.start()
     service.write().back_up()
