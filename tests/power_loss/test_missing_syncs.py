@@ -16,7 +16,7 @@ from tests.support.releases import ROOT
     ("scenario", "pattern"),
     [
         ("writes", "journal"),
-        ("compact", "compact/data.mdb"),
+        ("compact", "snapshots/compact"),
         ("snapshot", "state.*/data.mdb"),
         ("restore", "state.1/data.mdb"),
         ("recover", "successor.new/log"),
