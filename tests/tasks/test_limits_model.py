@@ -70,6 +70,11 @@ PINNED = {
         do("deploy", limit=1),
         *[do("enqueue", kind=kind) for kind in ("sleeps", "flaky", "polls", "hangs", "quick")],
     ],
+    "an added limit keeps the order of runs from one tick of the clock": [
+        do("deploy", rate=(1, 1)),
+        do("enqueue", keys="xxxxxx", how="many", delay=3),
+        do("deploy", limit=1),
+    ],
     "tasks share a named limit": [
         do("deploy", named=True, limit=2, total=3, by=True, workers=2),
         do("enqueue", keys="xxy", kind="slow"),
