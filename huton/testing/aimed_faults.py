@@ -38,13 +38,14 @@ Moment = Literal["before", "sending", "during", "after"]
 """The point of a call at which a fault starts.
 
 "sending" and "during" apply only to writes. At "sending", the write has not reached another member yet. At "during", it
-has, so it will probably be committed, and the caller has no reply yet.
+has, so it will probably be committed, and the caller has no reply yet. For a request over TCP, "during" means that
+the server has acted, and is about to send its reply.
 """
 
 
 @attrs.frozen
 class CallSite:
-    """A place in the user's code that calls huton.
+    """A place in the user's code that calls huton, or another program over TCP.
 
     Attributes:
         key: the ``Call.site`` of its calls.
@@ -57,6 +58,7 @@ class CallSite:
     visits: int
     writes: bool
     is_late: bool
+    is_tcp: bool = False
 
 
 @attrs.frozen(kw_only=True)
@@ -71,6 +73,7 @@ class AimedFault(Fault):
         other: selects "$other" among the other members.
         ordinal: if not 0, it replaces *site*: 1 is the first site that reaches *moment* after the fault is armed.
         after_site: for a random call, a site that must have been reached before.
+        hits_server, drops_connection: see ``Scenario``.
     """
 
     moment: Moment
@@ -80,6 +83,8 @@ class AimedFault(Fault):
     other: int
     ordinal: int = 0
     after_site: object = None
+    hits_server: bool = attrs.field(default=False, repr=False)
+    drops_connection: bool = attrs.field(default=False, repr=False)
 
 
 SHORT_MS: Final = (500, 1_000, 2_000, 3_000)
@@ -101,6 +106,8 @@ class Scenario:
     Attributes:
         kinds: the kinds of fault that can cause it.
         other: if not None, the fault hits this one of the other members, instead of the caller's member.
+        hits_server: whether the fault hits the other end of the call's TCP connection, if that is a member.
+        drops_connection: whether the network forgets that connection, as a firewall can, so that no reply ever arrives.
     """
 
     moment: Moment
@@ -108,6 +115,8 @@ class Scenario:
     durations_ms: tuple[int, ...]
     needs_write: bool = False
     other: int | None = None
+    hits_server: bool = False
+    drops_connection: bool = False
 
 
 SCENARIOS: Final = (
@@ -128,6 +137,22 @@ SCENARIOS: Final = (
     Scenario("before", CUTS, (3_000, *MEDIUM_MS, *LONG_MS), needs_write=True, other=0),
     Scenario("before", CUTS, (3_000, *MEDIUM_MS, *LONG_MS), needs_write=True, other=1),
 )
+
+TCP_SCENARIOS: Final = (
+    # The server has acted, but its reply is late, never arrives, or is lost in a reset or a crash.
+    Scenario("during", CUTS, MEDIUM_MS + LONG_MS, needs_write=True),
+    Scenario("during", CUTS, SHORT_MS, needs_write=True, drops_connection=True),
+    Scenario("during", ("break_links",), SHORT_MS, needs_write=True),
+    Scenario("during", ("crash",), SHORT_MS + MEDIUM_MS, needs_write=True),
+    Scenario("during", ("crash",), SHORT_MS + MEDIUM_MS, needs_write=True, hits_server=True),
+    # The server is unreachable or down. A delayed request can arrive after its caller has given up.
+    Scenario("before", ("isolate", "partition"), MEDIUM_MS + LONG_MS[:2]),
+    Scenario("before", ("crash",), SHORT_MS + LONG_MS[:2], hits_server=True),
+    Scenario("before", ("pause",), MEDIUM_MS + LONG_MS, needs_write=True, hits_server=True),
+    # The caller sends its request after its lease has expired.
+    Scenario("before", ("pause",), LONG_MS, needs_write=True),
+)
+"""Replaces ``SCENARIOS`` at the sites that use TCP. A test without such sites draws none of them."""
 
 EXTRA_SCENARIOS: Final = (
     Scenario("before", ("pause",), SHORT_MS + MEDIUM_MS),
@@ -164,7 +189,10 @@ def find_call_sites(event_log: ProgramEventLog, seconds: float) -> tuple[CallSit
     early_sites = {call.site for call in early}
     calls = early + [call for call in calls if call.site not in early_sites]
     writing, visits = {call.site for call in calls if call.has_writes}, Counter(call.site for call in calls)
-    return tuple(CallSite(key, count, key in writing, key not in early_sites) for key, count in visits.items())
+    tcp = {call.site for call in calls if call.connection is not None}
+    return tuple(
+        CallSite(key, count, key in writing, key not in early_sites, key in tcp) for key, count in visits.items()
+    )
 
 
 def generate_aimed_faults(
@@ -199,9 +227,12 @@ def _generate_for_sites(
     faults: list[Fault] = []
     pairs = [
         (scenario, site)
-        for scenario in SCENARIOS
+        for table in (SCENARIOS, TCP_SCENARIOS)
+        for scenario in table
         for site in sites
-        if {*scenario.kinds} & {*kinds} and (site.writes or not scenario.needs_write)
+        if site.is_tcp == (table is TCP_SCENARIOS)
+        and {*scenario.kinds} & {*kinds}
+        and (site.writes or not scenario.needs_write)
     ]
     if pairs:
         pass_number, position = divmod(seed - 1, len(pairs))
@@ -212,7 +243,8 @@ def _generate_for_sites(
         faults.append(attrs.evolve(_generate_fault(rng, 0, scenario, kinds), site=site.key, visit=visit))
         if pass_number == 0 and rng.chance(SINGLE_FAULT_PROBABILITY, "single"):
             return faults
-    scenarios = [scenario for scenario in SCENARIOS + EXTRA_SCENARIOS if {*scenario.kinds} & {*kinds}]
+    tcp = TCP_SCENARIOS if any(site.is_tcp for site in sites) else ()
+    scenarios = [scenario for scenario in (*SCENARIOS, *EXTRA_SCENARIOS, *tcp) if {*scenario.kinds} & {*kinds}]
     if scenarios:
         for number in range(len(faults), 1 + rng.choice(RANDOM_FAULT_COUNTS, "aimed")):
             faults.append(_generate_fault(rng, number, rng.choice(scenarios, "aimed", number), kinds))
@@ -235,6 +267,8 @@ def _generate_fault(rng: KeyedRandom, number: int, scenario: Scenario, kinds: Se
         moment=scenario.moment,
         chance=rng.choice(CHANCES, *key, "chance"),
         other=scenario.other or 0,
+        hits_server=scenario.hits_server,
+        drops_connection=scenario.drops_connection,
     )
 
 
@@ -287,6 +321,10 @@ class AimedFaults:
         """Like ``before_call``, for a call that is about to return its result."""
         return self._start(self._choose("after", call), call)
 
+    def before_reply(self, call: Call) -> bool:
+        """Like ``before_call``, in the server that is about to answer the TCP request *call*."""
+        return call.outcome is None and self._start(self._choose("during", call), call)
+
     def on_write(self, call: Call, command: bytes) -> None:
         """Possibly start a fault while *command*, which *call* has just submitted, is being replicated."""
         if (fault := self._choose("sending", call)) is not None:
@@ -326,18 +364,29 @@ class AimedFaults:
         # A write that was delayed until after its call ended is no longer a target.
         if self._is_stopped or (fault.moment in ("sending", "during") and call.outcome is not None):
             return
-        others = [name for name in world.members if name != call.member] or [call.member]
+        member, connection = call.member, call.connection
+        if connection is not None:
+            ends = [host for host in (connection.client, connection.server) if host in world.members]
+            member = ends[-1] if fault.hits_server else ends[0]
+        others = [name for name in world.members if name != member] or [member]
         # In a larger cluster, the two choices of ``other`` reach different members with each seed.
         others = world.rng.shuffled(others, "others") if len(others) > 2 else others
         other = others[fault.other % len(others)]
-        resolved = inject.resolve_targets(world, fault, world.members[call.member], other)
+        resolved = inject.resolve_targets(world, fault, world.members[member], other)
         assert resolved is not None, "an aimed fault needs no leader"
+        is_remote = connection is not None and connection.client != connection.server
+        if connection is not None and is_remote and fault.do in ("one_way", "partition"):
+            resolved = attrs.evolve(resolved, groups=((connection.server,), (connection.client,)))
         if self._is_late or fault.ordinal:
             self.extension_ns += fault.for_ns
         if fault.do == "pause" and fault.for_ns >= LONG_MS[0] * MS:
-            extension_ns = max(0, self._ttl_by_member.get(call.member, 0) + TTL_MARGIN_NS - fault.for_ns)
+            extension_ns = max(0, self._ttl_by_member.get(member, 0) + TTL_MARGIN_NS - fault.for_ns)
             self.extension_ns += extension_ns
             resolved = attrs.evolve(resolved, for_ns=fault.for_ns + extension_ns)
         self._event_log.fault_targets[fault.id] = (fault.moment, call)
         world.record_fault(resolved)
         inject.inject_fault(world, resolved)
+        if connection is not None and is_remote and fault.drops_connection:
+            connection.drop()
+            text = f"the network drops this connection without telling {connection.client}"
+            self._event_log.record(world.now, "note", "", text)

@@ -41,7 +41,7 @@ from huton.testing.event_log import FAULT_ERRORS
 from huton.testing.runtime.cooperative_thread import CooperativeThread, activity, current
 from huton.testing.simulation import UserProcess
 
-__all__ = ["record_calls"]
+__all__ = ["calling_lines", "record_calls", "yield_to_fault"]
 
 import_late(*SYNC_MODULES)  # During a simulation, the modules would get simulated locks.
 
@@ -230,15 +230,16 @@ def _new_recorder(
     thread, process = current.thread, simulated_process.get()
     if thread is None or thread.terminating or not isinstance(process, UserProcess):
         return None
-    stack = _user_stack(sys._getframe(2))
+    stack = calling_lines(skipped=2)
     return None if stack is None else _CallRecorder(process, thread, stack, receiver, method, args, kwargs)
 
 
-def _user_stack(frame: FrameType | None) -> tuple[SourceLine, ...] | None:
-    """Return the innermost lines of the user's code, starting at the caller's *frame*.
+def calling_lines(skipped: int = 0) -> tuple[SourceLine, ...] | None:
+    """Return the innermost lines of the user's code, outside the caller's *skipped* innermost frames.
 
     Return None if huton itself made the call, as a part of a recorded call or in a background task.
     """
+    frame: FrameType | None = sys._getframe(skipped + 1)
     lines: list[SourceLine] = []
     has_outside_caller = False
     while frame is not None and len(lines) < STACK_LINES_MAX:
@@ -292,7 +293,7 @@ class _CallRecorder:
             call.on_write = partial(aimed_faults.on_write, call)
             call.on_lease = partial(aimed_faults.note_ttl, call.member)
             if aimed_faults.before_call(call):
-                self._yield_to_fault()
+                yield_to_fault(self._thread)
             ttl = self._ttl.total_seconds() if isinstance(self._ttl, timedelta) else self._ttl
             if isinstance(ttl, int | float):
                 aimed_faults.note_ttl(call.member, ttl)
@@ -318,7 +319,7 @@ class _CallRecorder:
             outcome = format_result(self._receiver, self._method, self.result)
         log.end_call(now, call, outcome, "retried" if call.request_errors else "")
         if self._is_target and self._simulation.fault_plan.aimed_faults.after_call(call):
-            self._yield_to_fault()
+            yield_to_fault(self._thread)
         if self._assertion is not None:
             self._errors.on_received(self._assertion, is_raised=True)
 
@@ -346,10 +347,11 @@ class _CallRecorder:
                     f"a local read that may be stale: {member.name} is at revision {own}, the cluster at {newest}"
                 )
 
-    def _yield_to_fault(self) -> None:
-        """Let the scheduler inject the fault. After a pause, this returns late; after a crash, only to terminate."""
-        self._thread.sleep(1e-9)
-        with suppress(RuntimeError):  # The program does not run on trio.
-            clock = trio.lowlevel.current_clock()
-            if isinstance(clock, trio.testing.MockClock):
-                clock.jump(max(0.0, self._thread.now / 1e9 - clock.current_time()))
+
+def yield_to_fault(thread: CooperativeThread) -> None:
+    """Let the scheduler inject the fault. After a pause, this returns late; after a crash, only to terminate."""
+    thread.sleep(1e-9)
+    with suppress(RuntimeError):  # The program does not run on trio.
+        clock = trio.lowlevel.current_clock()
+        if isinstance(clock, trio.testing.MockClock):
+            clock.jump(max(0.0, thread.now / 1e9 - clock.current_time()))

@@ -15,7 +15,7 @@ import attrs
 
 from huton.sim.explain.recording import RecordedRequest
 
-__all__ = ["Call", "SourceLine", "current_call", "is_library_file"]
+__all__ = ["Call", "Connection", "SourceLine", "current_call", "is_library_file"]
 
 STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib") + os.sep
 
@@ -48,14 +48,22 @@ class SourceLine(NamedTuple):
         return linecache.getline(self.filename, self.number).strip()
 
 
+class Connection(NamedTuple):
+    """The hosts of a TCP connection, and a function that makes the network forget it."""
+
+    client: str
+    server: str
+    drop: Callable[[], object]
+
+
 @attrs.define(eq=False)
 class Call:
-    """One call of a public method, such as ``Bucket.get``.
+    """One call of a public method, such as ``Bucket.get``, or one step on a TCP connection.
 
     Attributes:
         program: the name of the program that made the call.
         activity: what the program was working on, such as "request 7", or "".
-        member: the name of the program's member, or "" for the test itself.
+        member: the name of the program's member or fake host, or "" for the test itself.
         stack: the lines of the user's code that led to the call, outermost first.
         method: the qualified name of the method.
         visit: the number of calls from the same ``site`` so far, including this one; 0 if no fault may be aimed at it.
@@ -70,6 +78,7 @@ class Call:
         writes: its write requests. Set only if the run has a ``Recording``.
         on_lease: called with the TTL, in seconds, of each lock that the call requests.
         on_write: called with each encoded command that the call submits.
+        connection: set for a handshake or a request over TCP. A request counts as a write.
     """
 
     program: str
@@ -92,6 +101,7 @@ class Call:
     writes: list[RecordedRequest] = attrs.Factory(list)
     on_lease: Callable[[float], object] | None = None
     on_write: Callable[[bytes], object] | None = None
+    connection: Connection | None = None
 
     @property
     def site(self) -> object:

@@ -44,6 +44,7 @@ from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.simulated_bridge import running_invariant
 from huton.testing.simulated_node import LeaderReplica
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram
+from huton.testing.socket_calls import SocketCalls
 from huton.testing.web.start import start_app
 
 if TYPE_CHECKING:
@@ -67,6 +68,7 @@ class BaseCluster(ABC, Generic[H]):
         self._simulation = simulation
         self._process = process
         self._loop_kind = loop
+        simulation.sockets.new_observer = partial(SocketCalls, simulation)
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -135,6 +137,30 @@ class BaseCluster(ABC, Generic[H]):
         _check_call(main, args, str(len(args)))
         return self._start_programs(main, on, self._loop_kind_for(main, loop), partial(_call, main, args))
 
+    def start_fake(
+        self, host: str, main: Callable[[*Ts], object], *args: *Ts, loop: Literal["trio", "asyncio"] | None = None
+    ) -> None:
+        """Run ``main(*args)``, a server that imitates an external service, under the name *host*.
+
+        A fake has no node, never crashes or pauses, and ``finished`` does not wait for it. Faults do affect its
+        connections to members, and ``partition`` accepts its name. Start it before the programs that call it.
+
+        Programs, fakes and the test, whose host is ``test``, can use TCP over IPv4 on trio and asyncio. If a member's
+        server listens on 127.0.0.1, only that member and the test reach it. ``kill`` closes a member's connections, but
+        half of the random crashes leave its peers waiting. Keepalive options have no effect. TLS works, but the seed
+        does not determine its bytes. Code that runs directly in an ``open_cluster`` block has real sockets.
+
+        Raises:
+            InvalidRequest: *host* is not a host name or is that of a member, or *main* cannot be called with *args*.
+        """
+        _check_call(main, args, str(len(args)))
+        loop_kind, host = self._loop_kind_for(main, loop), self._simulation.network.add_fake(host)
+
+        async def run(process: UserProcess) -> None:
+            await _call(main, args)
+
+        self._simulation.start(UserProgram(self._program_name(main, host), None, loop_kind, run, fake_host=host))
+
     def _start_programs(
         self,
         function: Callable[..., object],
@@ -157,18 +183,18 @@ class BaseCluster(ABC, Generic[H]):
 
         for member in self._members(on):
             simulation.fault_plan.start()
-            programs.append(UserProgram(self._program_name(function, member), member, loop_kind, main))
+            programs.append(UserProgram(self._program_name(function, member.name), member, loop_kind, main))
             simulation.start(programs[-1])
         return self._new_handle(programs, results)
 
     @abstractmethod
     def _new_handle(self, programs: Sequence[UserProgram], results: dict[str, Any]) -> H: ...
 
-    def _program_name(self, function: Callable[..., object], member: SimMember) -> str:
+    def _program_name(self, function: Callable[..., object], host: str) -> str:
         """Return a name that no other program has, such as "pay on n1" or "pay #2 on n1"."""
         name = _name_of(function)
         taken = {program.name for program in self._simulation.programs}
-        names = (f"{name}{f' #{number}' if number > 1 else ''} on {member.name}" for number in count(1))
+        names = (f"{name}{f' #{number}' if number > 1 else ''} on {host}" for number in count(1))
         return next(name for name in names if name not in taken)
 
     def _loop_kind_for(self, function: Callable[..., object], loop: Literal["trio", "asyncio"] | None) -> LoopKind:
@@ -178,13 +204,16 @@ class BaseCluster(ABC, Generic[H]):
 
     def _members(self, where: MemberSelector) -> list[SimMember]:
         members = self._simulation.world.members
+        return [members[name] for name in self._select(where, self.names)]
+
+    def _select(self, where: MemberSelector, known: tuple[str, ...]) -> tuple[str, ...]:
         if not isinstance(where, Iterable):
             raise InvalidRequest(f'expected a member name, a sequence of names or "*", got {where!r}')
-        names = tuple(members) if where == "*" else (where,) if isinstance(where, str) else tuple(where)
-        unknown = [name for name in names if name not in tuple(members)]
+        names = self.names if where == "*" else (where,) if isinstance(where, str) else tuple(where)
+        unknown = [name for name in names if name not in known]
         if unknown:
-            raise InvalidRequest(f"unknown member {unknown[0]!r}: expected one of {', '.join(members)}")
-        return [members[name] for name in names]
+            raise InvalidRequest(f"unknown member {unknown[0]!r}: expected one of {', '.join(known)}")
+        return names
 
     def _unfinished_programs(self) -> list[UserProgram]:
         programs = self._simulation.programs
@@ -252,9 +281,10 @@ class BaseCluster(ABC, Generic[H]):
     def partition(self, *groups: MemberSelector, seconds: Seconds = FAULT_DURATION_DEFAULT_S) -> None:
         """Block all messages between the *groups* of members for *seconds*, or until ``heal``.
 
-        If you pass only one group, that group is isolated from all other members.
+        If you pass only one group, that group is isolated from all other members. A group can also name fakes,
+        and ``test``, which otherwise stay connected to all members.
         """
-        named = [[member.name for member in self._members(group)] for group in groups]
+        named = [list(self._select(group, tuple(self._simulation.network.addresses))) for group in groups]
         if len(named) == 1:
             named.append([name for name in self.names if name not in named[0]])
         self._simulation.fault_plan.inject_fault("partition", to_seconds(seconds), groups=named)
@@ -267,6 +297,7 @@ class BaseCluster(ABC, Generic[H]):
     def heal(self) -> None:
         """End all active faults, cancel the random faults that are still to come, and restart members that are down."""
         self._simulation.fault_plan.heal()
+        self._simulation.network.heal()
 
 
 @public("huton.testing")

@@ -54,6 +54,7 @@ class ProgramEventLog(Trace):
         entries: the events, in chronological order.
         disturbances: those of ``DISTURBANCES`` that have occurred.
         fault_targets: the moment and the call at which each aimed fault started, by the fault's id.
+        fault_listeners: called with each fault that is about to start.
         outcomes: the outcome of each applied write, by session and sequence number. Filled only with a *recording*.
     """
 
@@ -64,6 +65,7 @@ class ProgramEventLog(Trace):
         self.disturbances: Final[set[str]] = set()
         self.fault_targets: Final[dict[str, tuple[str, Call]]] = {}
         self.outcomes: Final[dict[tuple[int, int], WriteOutcome]] = {}
+        self.fault_listeners: Final[list[Callable[[Fault], object]]] = []
         self._members: dict[str, SimMember] = {}
         self._open_calls: dict[Call, None] = {}
         self._calls_by_request: dict[tuple[str, RequestId], Call] = {}
@@ -107,6 +109,8 @@ class ProgramEventLog(Trace):
 
     def on_fault(self, now: int, fault: Fault) -> None:
         self.record(now, "fault", "", fault)
+        for listener in self.fault_listeners:
+            listener(fault)
         if fault.do in ("crash", "pause") and fault.id in self.fault_targets:
             self.disturbances.add("interrupted")
         if self.recording is not None:

@@ -6,6 +6,7 @@ reader may still come, so they are judged when the run ends.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import sys
 import warnings
@@ -28,6 +29,9 @@ __all__ = ["FailedAssertionWarning", "HiddenErrors", "ProcessErrors", "watch_log
 
 EXPECTED_ERRORS: Final = (*FAULT_ERRORS, LockLost, LeaseLost, Closed, TimeoutError)
 """One fault raises these in several concurrent calls, of which a correct program may receive only the first."""
+
+CONNECTION_ERRORS: Final = (ConnectionError, TimeoutError, asyncio.IncompleteReadError)
+"""A broken connection leaves these in asyncio's own futures, and ends the task that serves it."""
 
 
 @public("huton.testing")
@@ -97,16 +101,29 @@ class ProcessErrors:
     Args:
         note: adds a row to the timeline.
         is_test: whether the process is the test itself, which may catch and inspect its own assertions.
+        uses_sockets: returns whether the process has opened a socket.
     """
 
-    def __init__(self, errors: HiddenErrors, name: str, note: Callable[[str], None], *, is_test: bool) -> None:
+    def __init__(
+        self,
+        errors: HiddenErrors,
+        name: str,
+        note: Callable[[str], None],
+        *,
+        is_test: bool,
+        uses_sockets: Callable[[], bool],
+    ) -> None:
         self.name: Final = name
         self._errors = errors
         self._note = note
         self._is_test = is_test
+        self._uses_sockets = uses_sockets
 
     def _add(self, error: BaseException, place: str, **details: Any) -> None:
         if _is_terminating():
+            return
+        is_disconnect = any(isinstance(each, CONNECTION_ERRORS) for each in _with_causes(error))
+        if is_disconnect and self._uses_sockets() and not _is_assertion(error):
             return
         if (known := self._errors.find(error)) is not None:
             if known.work is not None or not (known.is_stored or "work" in details):

@@ -41,7 +41,9 @@ from huton.testing.runtime.cooperative_thread import (
     unwind,
 )
 from huton.testing.runtime.loops import LOOP_ADAPTERS, LoopKind, trio_scheduler_rng
+from huton.testing.runtime.network import TEST_HOST, Network
 from huton.testing.runtime.private_modules import PrivateModules
+from huton.testing.runtime.sockets import ProcessSockets, SocketTable
 from huton.testing.runtime.stdlib_patches import rng
 from huton.testing.simulated_bridge import SimulatedLoop
 from huton.testing.simulated_node import SimulatedBackend, SimulatedNodeCore
@@ -99,6 +101,7 @@ class UserProgram:
         is_server: whether it serves requests until the run ends, so that the test does not wait for it.
         process: its current process, or None while it is down.
         ended: whether the function has returned.
+        fake_host: the host name of a fake, which has no member.
     """
 
     name: str
@@ -108,6 +111,7 @@ class UserProgram:
     is_server: bool = False
     process: UserProcess | None = None
     ended: bool = False
+    fake_host: str = ""
 
 
 async def _noop(process: UserProcess) -> None:
@@ -121,7 +125,7 @@ class UserProcess:
 
     Attributes:
         main: the thread that runs the program.
-        member: the member it runs on, or None for the test itself.
+        member: the member it runs on, or None for the test itself and for a fake.
         on_exit: functions to call when the process ends or crashes.
         resources: releases what the operating system would release when the process ends, such as file locks.
     """
@@ -140,13 +144,17 @@ class UserProcess:
         self._modules: PrivateModules | None = None
         self.on_exit: Final[list[Callable[[], object]]] = []
         self.resources: Final = simulation.cleanup.enter_context(ExitStack())
+        host = program.fake_host or (TEST_HOST if program.member is None else program.member.name)
+        self.sockets: Final = ProcessSockets(simulation.sockets, host, program.name)
+        self.resources.callback(self.sockets.release)
         self._data_dir: Path | None = None
         self._thread_count = 0
         self.errors: Final = ProcessErrors(
             simulation.hidden_errors,
             program.name,
             lambda text: simulation.event_log.record(simulation.world.now, "note", program.name, text),
-            is_test=main is not None or program.member is None,
+            is_test=main is not None or host == TEST_HOST,
+            uses_sockets=lambda: self.sockets.is_used,
         )
         self._locals: dict[object, Any] = {}
 
@@ -205,7 +213,8 @@ class UserProcess:
 
     def join(self, config: Config) -> SimulatedBackend:
         if self.member is None:
-            raise NotSimulated("the test itself cannot open a node: open it in a program started with cluster.start")
+            who = "a fake" if self.program.fake_host else "the test itself"
+            raise NotSimulated(f"{who} cannot open a node: open it in a program started with cluster.start")
         if isinstance(config, DirectoryConfig):
             if self._data_dir not in (None, config.data_dir):
                 raise NotSimulated(
@@ -270,6 +279,9 @@ class Simulation:
         self.world: Final = World(make_schedule(seed, nodes), self.event_log, (_LifecycleHooks,))
         self.requests: Final = SimulatedRequests(lambda: self.world.now, self.event_log)
         self.fault_plan: Final = FaultPlan(self.world, faults, fault_window_s)
+        self.network: Final = Network(self.world, lambda text: self.event_log.record(self.world.now, "note", "", text))
+        self.sockets: Final = SocketTable(self.network)
+        self.event_log.fault_listeners.append(self.network.on_fault)
         self.programs: Final[list[UserProgram]] = []
         self.checks: Final[list[Callable[[], None]]] = []
         self.cleanup: Final = ExitStack()
@@ -337,6 +349,7 @@ class Simulation:
         return process
 
     def _on_member_start(self, member: SimMember) -> None:
+        self.network.on_restart(member.name)
         for program in self.programs:
             if program.member is member and not program.ended:
                 self._spawn(program)
@@ -468,7 +481,7 @@ class Simulation:
             and not program.member.lost_reason
             for program in self.programs
         )
-        return not (has_timer or will_restart or self.requests.pending_count)
+        return not (has_timer or will_restart or self.requests.pending_count or self.network.is_retransmitting)
 
     def describe_programs(self) -> str:
         """Return the state of each unfinished program, for error messages."""

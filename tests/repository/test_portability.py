@@ -14,8 +14,11 @@ import pytest
 
 from tests.repository.test_conventions import MODULES, PACKAGE, offences_in, position
 
-EXEMPT: Final = ("system", "bench", "testing/real_nodes", "testing/runtime/file_locks.py")
-"""The benchmarks and the simulation of real nodes do not run on Windows. The last module replaces ``fcntl``."""
+REPLACEMENTS: Final = ("file_locks", "socket_patches", "sockets", "trio_sockets")
+"""These modules imitate ``fcntl``, ``select`` and ``socket`` for simulated programs."""
+
+EXEMPT: Final = ("system", "bench", "testing/real_nodes", *(f"testing/runtime/{name}.py" for name in REPLACEMENTS))
+"""The benchmarks and the simulation of real nodes do not run on Windows."""
 
 PORTABLE_NAMES: Final = {
     **dict.fromkeys(("fcntl", "grp", "msvcrt", "pty", "pwd", "resource", "select", "termios", "_winapi"), ""),

@@ -132,6 +132,8 @@ class SimNetwork:
         self._loss, self._duplicate, self._straggle = (
             int(UINT32_RANGE * (share + flaky)) for share in (options.loss, options.double, options.straggle)
         )
+        # TCP turns all three into a delay.
+        self.loss_threshold = self._loss + self._duplicate + self._straggle
 
     def send(self, source: str, target: str, message: PeerMessage) -> None:
         """Send *message* from *source* to *target*. The message may be dropped, delivered once, or delivered twice."""
@@ -198,6 +200,10 @@ class SimNetwork:
             draw = self._rng.series("message", source, target)
             link_state = self._link_states[source, target] = LinkState((source, target), draw)
         return link_state
+
+    def is_cut(self, source: str, target: str) -> bool:
+        """Return whether a fault blocks the link from *source* to *target*."""
+        return self._link_state(source, target).cuts > 0
 
     def is_connected(self, first: str, second: str) -> bool:
         """Return whether the link between the two members is open in both directions, as a stream requires."""

@@ -122,10 +122,6 @@ class TcpNetwork(SimNetwork):
         self.streams.retransmit_all()
         self.streams.retry_connects()
 
-    def _update_thresholds(self) -> None:
-        super()._update_thresholds()
-        self.loss_threshold = self._loss + self._duplicate + self._straggle
-
 
 class MemberProcess:
     """One simulated process of a member. It implements the callbacks of ``huton.peers``.

@@ -100,13 +100,12 @@ class SimSocket:
 
 
 class LinkConditions(Protocol):
-    """The state of the network links between hosts.
+    """The state of the network links between hosts."""
 
-    Attributes:
-        loss_threshold: the probability that a segment is lost and retransmitted, multiplied by ``UINT32_RANGE``.
-    """
-
-    loss_threshold: int
+    @property
+    def loss_threshold(self) -> int:
+        """The probability that a segment is lost and retransmitted, multiplied by ``UINT32_RANGE``."""
+        ...
 
     def allows(self, source: str, target: str) -> bool:
         """Return whether data can currently pass from host *source* to host *target*."""
@@ -122,6 +121,7 @@ class SimTcp:
         schedule: calls a function after a delay in nanoseconds.
         delay_ns: the maximum delay of a segment that is not retransmitted.
         links: the state of the links between hosts.
+        user_timeout_ns: replaces ``USER_TIMEOUT_NS``.
     """
 
     def __init__(
@@ -131,12 +131,15 @@ class SimTcp:
         schedule: CallLater,
         delay_ns: int,
         links: LinkConditions,
+        *,
+        user_timeout_ns: int = USER_TIMEOUT_NS,
     ) -> None:
         self._rng = rng
         self._clock = clock
         self._schedule = schedule
         self._delay_ns = delay_ns
         self._links = links
+        self._user_timeout_ns = user_timeout_ns
         self._listeners: dict[str, tuple[str, Callable[[SimSocket], None]]] = {}
         self._sockets: dict[str, list[SimSocket]] = {}
         self._crash_counts: dict[str, int] = {}
@@ -176,15 +179,24 @@ class SimTcp:
             if listener is None:
                 self._schedule(latency, lambda: on_failed("connection refused"))
                 return
-            ours, theirs = self._new_socket(host, f"{number}>"), self._new_socket(listener[0], f"{number}<")
-            theirs.peer = ours
-            ours.peer = theirs
-            for sock in (ours, theirs):
-                self._sockets.setdefault(sock.host, []).append(sock)
+            ours, theirs = self._new_pair(host, listener[0], number)
             listener[1](theirs)
             self._schedule(latency, lambda: on_connected(ours) if ours.is_open else on_failed("connection reset"))
 
         self._schedule(latency, arrive)
+
+    def pair(self, host: str, other: str) -> tuple[SimSocket, SimSocket]:
+        """Return both ends of a new connection, for a caller that simulates the handshake itself."""
+        self._connections += 1
+        return self._new_pair(host, other, self._connections)
+
+    def _new_pair(self, host: str, other: str, number: int) -> tuple[SimSocket, SimSocket]:
+        ours, theirs = self._new_socket(host, f"{number}>"), self._new_socket(other, f"{number}<")
+        theirs.peer = ours
+        ours.peer = theirs
+        for sock in (ours, theirs):
+            self._sockets.setdefault(sock.host, []).append(sock)
+        return ours, theirs
 
     def _new_socket(self, host: str, name: str) -> SimSocket:
         return SimSocket(host, self._crash_counts.get(host, 0), name, _ignore, _ignore, self._rng.series("piece", name))
@@ -284,7 +296,7 @@ class SimTcp:
         """Start the timeout that breaks the connection unless the data sent from *sock* is acknowledged in time."""
         if not sock.user_timeout_armed:
             sock.user_timeout_armed = True
-            self._schedule(USER_TIMEOUT_NS, lambda: self._on_user_timeout(sock))
+            self._schedule(self._user_timeout_ns, lambda: self._on_user_timeout(sock))
 
     def _on_user_timeout(self, sock: SimSocket) -> None:
         sock.user_timeout_armed = False

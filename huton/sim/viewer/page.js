@@ -299,11 +299,11 @@ function add(parent, name, className, text = "") {
   return parent.appendChild(Object.assign(document.createElement(name), {className, textContent: text}));
 }
 
-// Fill the table of calls. It has a column for each member that runs a program, and one for the test.
+// Fill the table of calls. It has a column for each host that runs a program, and one for the test.
 function fillCalls() {
-  const columnOf = (call) => data.members.includes(call.member) ? call.member : "The test";
+  const columnOf = (call) => call.member || "The test";
   const used = new Set(data.calls.filter((call) => call.actor).map(columnOf));
-  const columns = ["The test", ...data.members].filter((name) => used.has(name));
+  const columns = [...new Set(["The test", ...data.members, ...used])].filter((name) => used.has(name));
   const table = byId("calls");
   for (const name of columns.length ? columns : ["Event"]) add(table.tHead.rows[0], "th", "", name);
   for (const call of data.calls) {

@@ -22,8 +22,10 @@ import attrs
 import trio
 import trio.testing
 
+from huton.testing.runtime.asyncio_sockets import NetworkLoop
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, Killed, unsimulated
-from huton.testing.runtime.futures import WatchedLoop
+from huton.testing.runtime.socket_patches import find_socket
+from huton.testing.runtime.trio_sockets import use_simulated_network
 
 __all__ = [
     "LOOP_ADAPTERS",
@@ -74,6 +76,7 @@ def _run_trio(thread: CooperativeThread, function: Callable[[], Awaitable[None]]
 
     async def main() -> None:
         clock.jump(thread.now / 1e9)
+        use_simulated_network(thread)
         with trio.CancelScope() as scope:
             trio.lowlevel.spawn_system_task(_drive_clock, thread, clock, scope)
             thread.in_user_code = True
@@ -152,35 +155,52 @@ def trio_scheduler_rng() -> Random:
 
 
 class _Selector(selectors.SelectSelector):
-    """A selector that never reports I/O. Instead of blocking, it yields to the scheduler."""
+    """A selector for simulated sockets. Instead of blocking, it yields to the scheduler."""
 
     def __init__(self, thread: CooperativeThread) -> None:
         super().__init__()
         self._thread = thread
-        self._busy_iterations = 0
+        self.busy_iterations = 0
         self.task: asyncio.Task[None] | None = None
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         thread = self._thread
-        self._busy_iterations += 1
-        if timeout == 0 and thread.terminating and self._busy_iterations > SHUTDOWN_ITERATIONS_MAX:
+        self.busy_iterations += 1
+        if thread.terminating and self.task is None and timeout is None and (ended := self._poll(is_ending=True)):
+            return ended  # A server's cleanup code may wait for its connections to end.
+        if timeout != 0 and self._poll():
+            timeout = 0
+        if timeout == 0 and thread.terminating and self.busy_iterations > SHUTDOWN_ITERATIONS_MAX:
             # anyio keeps the loop busy until its cancelled tasks have ended, and they may be waiting for a worker.
             thread.let_others_run()
             timeout = BUSY_WAIT_S
-        elif timeout == 0 and self._busy_iterations > BUSY_ITERATIONS_MAX:
+        elif timeout == 0 and self.busy_iterations > BUSY_ITERATIONS_MAX:
             timeout = BUSY_WAIT_S
         if timeout is None or timeout > 0:
-            self._busy_iterations = 0
+            self.busy_iterations = 0
             if self.task is None or not thread.terminating:
                 thread.wait(NEVER if timeout is None else thread.now + ceil(timeout * 1e9))
             if thread.terminating and self.task is not None:
                 task, self.task = self.task, None
                 task.cancel()
         thread.run_callbacks()
-        return []
+        return self._poll()
+
+    def _poll(self, *, is_ending: bool = False) -> list[tuple[selectors.SelectorKey, int]]:
+        """Return the sockets that are ready, or all connections if *is_ending*. Any change wakes this thread."""
+        ready = []
+        for key in self.get_map().values() if is_ending or not self._thread.terminating else ():
+            if (sock := find_socket(key.fd)) is not None:
+                sock.on_change = self._thread.send
+                events = selectors.EVENT_READ * sock.is_readable() | selectors.EVENT_WRITE * sock.is_writable()
+                if is_ending:
+                    events = key.events if sock.peer_host else 0
+                if events & key.events:
+                    ready.append((key, events & key.events))
+        return ready
 
 
-class VirtualTimeLoop(WatchedLoop):
+class VirtualTimeLoop(NetworkLoop):
     """The standard asyncio event loop, on virtual time."""
 
     def __init__(self, thread: CooperativeThread) -> None:
@@ -191,6 +211,10 @@ class VirtualTimeLoop(WatchedLoop):
         self._clock_resolution = 1e-9
         self._thread = thread
         self._workers = ThreadPoolExecutor(WORKER_THREADS_MAX)
+
+    def close(self) -> None:
+        self.selector.busy_iterations = 0  # Closing the transports takes a few iterations, which must not wait.
+        super().close()
 
     def time(self) -> float:
         return self._thread.now / 1e9

@@ -1,4 +1,4 @@
-"""Standard library patches that give simulated programs virtual time, seeded randomness and simulated threads.
+"""Standard library patches that give simulated programs virtual time, seeded randomness, threads and sockets.
 
 During a simulation, the patched functions are replaced in every module that has imported them, under any name. In
 threads that do not belong to a simulated program, the replacements call the originals. Real I/O raises an error.
@@ -12,6 +12,7 @@ import os
 import pkgutil
 import random
 import signal
+import socket
 import sys
 import tempfile
 import time
@@ -30,6 +31,7 @@ from huton.testing.runtime.file_locks import FILE_LOCK_FUNCTIONS
 from huton.testing.runtime.futures import watch_submission
 from huton.testing.runtime.loops import VirtualTimeLoop, run_nested_trio, trio_scheduler_rng
 from huton.testing.runtime.private_modules import PrivateLoader
+from huton.testing.runtime.socket_patches import SOCKET_FUNCTIONS, new_socket
 from huton.testing.runtime.stored_functions import StoredFunctions
 from huton.testing.runtime.threads import THREAD_FUNCTIONS, THREAD_METHODS, SimulatedLock, patch_simple_queue
 from huton.testing.runtime.wall_clock import START_UNIX_TIME_S, patch_datetime, wall_ns
@@ -37,7 +39,7 @@ from huton.testing.runtime.wall_clock import START_UNIX_TIME_S, patch_datetime, 
 __all__ = ["START_UNIX_TIME_S", "patch_stdlib", "rng"]
 
 BLOCKED_AUDIT_EVENTS: Final = {
-    "socket.__new__": "a socket",
+    "socket.__new__": "a socket that blocks, or that neither trio nor asyncio manages",
     "socket.getaddrinfo": "a DNS lookup",
     "socket.gethostbyname": "a DNS lookup",
     "subprocess.Popen": "a subprocess",
@@ -147,6 +149,10 @@ _RANDOM_FUNCTIONS: Final = [
 ]
 
 
+def _use_network(real: Callable[..., Any], thread: CooperativeThread, /, *args: Any, **kwargs: Any) -> Any:
+    return (real if _is_importing_shared_module() else SOCKET_FUNCTIONS[real])(*args, **kwargs)
+
+
 def _print_exc(real: Callable[..., None], thread: CooperativeThread, /, *args: Any, **kwargs: Any) -> None:
     """Treat a printed error like a logged one. The simulation checks each new log record for a failed assertion."""
     logging.makeLogRecord({})
@@ -185,6 +191,7 @@ _VIRTUAL_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     signal.signal: _set_signal_handler,
     **THREAD_FUNCTIONS,
     **FILE_LOCK_FUNCTIONS,
+    **{real: partial(_use_network, real) for real in SOCKET_FUNCTIONS},
     trio.run: partial(run_nested_trio, trio.run),
     asyncio.new_event_loop: VirtualTimeLoop,
     asyncio.run_coroutine_threadsafe: partial(watch_submission, asyncio.run_coroutine_threadsafe),
@@ -224,6 +231,7 @@ def _refuse_real_node(real: object, *args: object) -> NoReturn:
 _VIRTUAL_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     **THREAD_METHODS,
     (random.Random, "seed"): _seed,
+    (socket.socket, "__new__"): new_socket,
     (TrioLoop, "new_waiter"): _refuse_real_node,
     (TrioLoop, "_schedule"): _refuse_real_node,
 }

@@ -36,6 +36,12 @@ MOMENT_TEXTS: Final = {
     "after": "just after {actor} has completed {call}, and before its next statement",
 }
 
+TCP_MOMENT_TEXTS: Final = {
+    "before": "just before this step of {actor}: {call}",
+    "during": "after the server has acted, and before its reply to {actor}: {call}",
+    "after": "just as the reply reaches {actor}: {call}",
+}
+
 
 @attrs.define(eq=False)
 class TimelineRow:
@@ -158,7 +164,8 @@ def _fault_rows(at: int, fault: Fault, log: ProgramEventLog, end_ns: int) -> Ite
     if fault.id in log.fault_targets:
         moment, call = log.fault_targets[fault.id]
         place = f" at {call.stack[-1]}" if call.stack else ""
-        row.remarks.append(MOMENT_TEXTS[moment].format(actor=call.actor, call=call.text + place))
+        texts = MOMENT_TEXTS if call.connection is None else TCP_MOMENT_TEXTS
+        row.remarks.append(texts[moment].format(actor=call.actor, call=call.text + place))
     yield row
     if fault.do not in ("crash", "sync_error") and at < at + fault.for_ns <= end_ns:
         yield TimelineRow(at + fault.for_ns, "cluster", f"fault {fault.id} ends")
