@@ -277,6 +277,8 @@ class Declarations:
         store.positions[run_id] = position or _position(store, refiling, run_id, call)
         after = store.refile(run_id, before, gate, passes_on=False)
         filed = Gate.of(after)
+        if filed is not None and is_busy and not filed.has_started:  # The run itself gets no slot until its next try.
+            store.hold_stray(run_id, filed)
         # Only its job knows the tries and the backoff of a run that has begun, so ``Start`` refuses that job later.
         is_untried = filed is not None and not filed.has_started and (before.started_at is None or position is not None)
         if is_untried and (ancestor := store.competing_ancestor(after)) is not None:

@@ -75,6 +75,11 @@ PINNED = {
         do("enqueue", keys="xxxxxx", how="many", delay=3),
         do("deploy", limit=1),
     ],
+    "an added limit counts the thread of a try that has timed out": [
+        do("deploy", threads=1),
+        do("enqueue", keys="xy", kind="hangs"),
+        do("deploy", limit=1),
+    ],
     "tasks share a named limit": [
         do("deploy", named=True, limit=2, total=3, by=True, workers=2),
         do("enqueue", keys="xxy", kind="slow"),
