@@ -21,6 +21,7 @@ from huton.runs.records import Step, timeout_name
 from huton.runs.store import Waits
 from huton.tasks.attempt import Attempt, leaves
 from huton.tasks.endings import mismatch
+from huton.tasks.frontiers import CALLS_MAX, Frontier
 from huton.tasks.history import LAST, History, Order
 from huton.tasks.journal import Journal
 from huton.tasks.runtimes import TRIO, current_runtime
@@ -30,12 +31,12 @@ __all__ = ["Block", "Blocks", "Expired", "Timeout", "calling", "enclosing", "fir
 
 IN_TIME: Final = "in time"
 
-CALLS_MAX: Final = 10
-"""How many of the calls that an expiry has interrupted the journal lists."""
-
 
 class Expired(BaseException):
     """Unwinds a plain workflow to the block that has expired. It bypasses ``except Exception`` within that block."""
+
+    def __str__(self) -> str:
+        return f"the timeout {self.args[0].name!r} has interrupted this call"
 
 
 @attrs.define(eq=False)
@@ -56,6 +57,7 @@ class Block:
     deadline: float
     is_active: bool
     landmarks: tuple[list[str], str] | None
+    frontier: Frontier
     expiry: tuple[Order, Step] | None = None
     has_expired: bool = False
     calls: dict[str, None] = attrs.Factory(dict)
@@ -84,16 +86,24 @@ def timers_of(blocks: Iterable[Block]) -> Waits:
 
 
 @contextmanager
-def calling(blocks: tuple[Block, ...], call: str) -> Iterator[None]:
+def calling(attempt: Attempt, blocks: tuple[Block, ...], call: str) -> Iterator[None]:
     """Surround a *call* of the context within *blocks*."""
     for block in blocks:
         block.calls[call] = None
+        if block.is_active:
+            block.frontier.begin(call)
         if block.landmarks and call in block.landmarks[0]:
             block.landmarks = None
+    failure = None
     try:
         yield
+    except BaseException as error:
+        failure = error
+        raise
     finally:
         for block in blocks:
+            if block.is_active:
+                block.frontier.end(call, Suspended() if failure and attempt.is_over else failure)
             block.calls.pop(call, None)
             block.last_call = call
             if block.landmarks and call == block.landmarks[1]:
@@ -158,7 +168,8 @@ class Blocks:
         attempt, journal, key, timer = self._attempt, self._journal, f"block/{name}", timeout_name(name)
         earlier = journal.get(key)
         landmarks = (earlier[0], earlier[1]) if isinstance(earlier, list) and earlier[1] else None
-        block = Block(name, self._timers.get(timer, deadline), earlier != IN_TIME, landmarks)
+        frontier = Frontier(name, self._history, journal)
+        block = Block(name, self._timers.get(timer, deadline), earlier != IN_TIME, landmarks, frontier)
         self._open[block] = None
         self._find_expiry(block)
         if (is_running := bool(timers_of([block]))) and timer not in self._timers:

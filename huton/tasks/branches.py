@@ -256,7 +256,7 @@ class Branches:
                 await trio.lowlevel.cancel_shielded_checkpoint()  # The other waits check theirs before any unwinds.
             raise
         finally:
-            del self._timeouts.open_waits[ending.key]
+            self._timeouts.end_wait(ending)
 
     async def look(self, waits: Waits) -> None:
         """Read the history again if one of *waits* has ended, and queue the callers that it has outcomes for."""

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from huton.errors import InvalidRequest
-from huton.runs.records import Call, derive_id, evolve
+from huton.runs.records import Call, Step, derive_id, evolve
 from huton.tasks.history import History
 from huton.tasks.task import Task
 
@@ -21,6 +21,9 @@ __all__ = ["Enqueues", "arguments_to_keep"]
 
 KEPT_CHARACTERS_MAX: Final = 64 << 10
 """Larger arguments are not copied to the step. They can be compared only until the enqueued run expires."""
+
+SKIPPED_MAX: Final = 10
+"""With how many skipped calls a new one is compared, in case they were moved and not removed."""
 
 # Any, throughout this module: the arguments and results of tasks.
 
@@ -32,6 +35,7 @@ class Enqueues:
         self._history: Final = history
         self._counts: Final = Counter[str]()
         self._unrepeated: Final = {task: names.copy() for task, names in history.enqueued.items()}
+        self._passed = 0  # The latest revision at which a wait of this replay has ended.
 
     @property
     def repeated(self) -> list[str]:
@@ -39,24 +43,34 @@ class Enqueues:
         saved = self._history.enqueued
         return [name for task, left in self._unrepeated.items() for name in saved[task] if name not in left]
 
+    def pass_wait(self, outcome: Step) -> None:
+        """Note that a wait has ended with *outcome*. The replay has skipped older calls that it has not repeated."""
+        if (record := self._history.records.get((outcome.kind, outcome.name))) is not None:
+            self._passed = max(self._passed, record[0])
+
     async def name(self, task: Task[..., Any], call: Call, read: Callable[[str], Awaitable[Call | None]]) -> str:
         """Return the name of the step for *call*. *read* returns the call of the run with an id.
 
         Raises:
-            InvalidRequest: the call is new, although the replay has yet to repeat an earlier one of *task*.
+            InvalidRequest: the call is new, although the replay has yet to repeat or skip an earlier one of *task*.
         """
         self._counts[stem := f"enqueue {task.name} {_digest_of(call)[:16]}"] += 1
         name, unrepeated = f"{stem} {self._counts[stem]}", self._unrepeated.get(task.name, {})
         if name in unrepeated or not unrepeated:
             unrepeated.pop(name, None)
             return name
-        for name in sorted(unrepeated, key=unrepeated.__getitem__):
-            found = self._history.find("transact", name)
+        oldest_first = sorted(unrepeated, key=unrepeated.__getitem__)
+        skipped = [each for each in oldest_first if unrepeated[each] < self._passed]
+        expected = oldest_first[len(skipped) :]
+        for saved in (*expected, *skipped[:SKIPPED_MAX]):
+            found = self._history.find("transact", saved)
             assert found is not None
             earlier = evolve(call, **found[1].exact) if found[1].exact else await read(found[1].value)
-            if earlier is not None and name in unrepeated and _is_repeated(task, earlier, call):
-                del unrepeated[name]
-                return name
+            if earlier is not None and saved in unrepeated and _is_repeated(task, earlier, call):
+                del unrepeated[saved]
+                return saved
+        if not expected:
+            return name
         raise InvalidRequest(
             f"the workflow has enqueued {task.name} before, with other arguments than in this replay: "
             "use context.start, or compute the arguments in a step"

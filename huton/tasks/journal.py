@@ -6,6 +6,7 @@ change. So a replay notes such facts, and they are saved before its next step be
     key                  value
     wait/KIND/NAME/N     the step that ended the N-th such wait, or "interrupted"; see ``huton.tasks.endings``
     block/NAME           how a block of ``Context.timeout`` ended; see ``huton.tasks.blocks``
+    frontier/NAME        how far the run has come in that block; see ``huton.tasks.frontiers``
     point/PLACE          the native timeouts that were running at a point; see ``huton.tasks.timeouts``
     expiry/NAME          what the expiry of one of those did
     polling/STEP         the deadline of a native timeout around a step that polls; see ``huton.tasks.unfollowed``

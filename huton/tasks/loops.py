@@ -20,6 +20,7 @@ import attrs
 import huton
 from huton.tasks.attempt import Attempt, current_attempt
 from huton.tasks.runtimes import ASYNCIO, AsyncRuntime, Spawn, call_into, current_runtime, start_thread
+from huton.tasks.subtasks import begin_subtask
 
 __all__ = [
     "AttemptExecutor",
@@ -220,6 +221,8 @@ def _create_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any
     known = {} if attempt.coroutines is None or is_own else attempt.coroutines
 
     async def run() -> Any:
+        if known is attempt.coroutines:
+            begin_subtask(coroutine)
         return await _metered(coroutine)
 
     def forget(_task: object) -> None:

@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-__all__ = ["WAITS_MAX", "Point"]
+__all__ = ["WAITS_MAX", "Point", "places_in_branches"]
 
 WAITS_MAX: Final = 10
 
@@ -23,12 +23,14 @@ class Point:
             within that.
         waits: the keys of the last ``WAITS_MAX`` waits that were in progress.
         later_wait: the latest wait during which all these timeouts were still running.
+        branches: by the name of each new timeout in a subtask, its place; see ``places_in_branches``.
     """
 
     counts: dict[str, int]
     timeouts: dict[str, tuple[int, str, int]]
     waits: list[str]
     later_wait: str | None = None
+    branches: dict[str, Sequence[str | int]] = attrs.Factory(dict)
 
     @property
     def landmarks(self) -> list[str]:
@@ -40,8 +42,19 @@ class Point:
         is_subset = bool(waits) and all(each in self.waits for each in waits)
         return not self.waits or is_subset or any(each in waits for each in self.landmarks)
 
-    def match(self, functions: Sequence[str]) -> dict[int, str]:
-        """Return the stored names by position, for running timeouts in these *functions*.
+    def match(self, functions: Sequence[str], branches: Sequence[str | None]) -> dict[int, str]:
+        """Return the stored names by position, for running timeouts in these *functions* and *branches*.
+
+        A branch that has the same wait and as many timeouts as before keeps their names, wherever it has moved.
+        """
+        names = {tuple(place): name for name, place in self.branches.items()}
+        places = places_in_branches(branches).items()
+        found = {names[tuple(place)]: position for position, place in places if tuple(place) in names}
+        others = {position: name for position, name in self._match_functions(functions).items() if name not in found}
+        return others | {position: name for name, position in found.items()}
+
+    def _match_functions(self, functions: Sequence[str]) -> dict[int, str]:
+        """Like ``match``, without regard to branches.
 
         A function that has as many timeouts as before keeps their names. If only the total is the same, functions
         were renamed, split or merged, and the positions decide. Any other timeout could be a new one.
@@ -57,3 +70,14 @@ class Point:
             for name, (_, function, index) in self.timeouts.items()
             if counts[function] == self.counts[function]
         }
+
+
+def places_in_branches(branches: Sequence[str | None]) -> dict[int, Sequence[str | int]]:
+    """Return, by position, the branch of each timeout that has one, its number there, and the total there."""
+    totals, numbers = Counter(branches), Counter[str]()
+    places: dict[int, Sequence[str | int]] = {}
+    for position, branch in enumerate(branches):
+        if branch is not None:
+            numbers[branch] += 1
+            places[position] = [branch, numbers[branch], totals[branch]]
+    return places

@@ -165,9 +165,12 @@ class BaseContext:
         """Return the saved step, or the one that *operation* saves. See ``Branches.step`` for *may_cancel*."""
         attempt, branches, blocks = self._attempt, self._branches_for(runtime), enclosing.get()
         is_reaction = name in self._used  # A call of ``enqueue`` leaves a failed step its tries.
-        with calling(blocks, f"{kind}/{name}") if blocks else nullcontext():
+        with calling(attempt, blocks, f"{kind}/{name}") if blocks else nullcontext():
             if (found := self._history.find(kind, name)) is None:
-                await self._admit(runtime, kind, name, blocks)
+                has_begun = attempt.overrun is not None and attempt.overrun.step == name
+                exempt = tuple(each for each in blocks if has_begun or each.frontier.has_passed(f"{kind}/{name}"))
+                with stepping(exempt):
+                    await self._admit(runtime, kind, name, tuple(each for each in blocks if each not in exempt))
                 with stepping(blocks):
                     return await self._perform(runtime, kind, name, operation, may_cancel)
             (order, step), reacts_to = found, len(attempt.raised) if is_reaction else 0
@@ -419,6 +422,9 @@ class BaseContext:
             data = await self._attempt.persist(runtime, partial(runtime.call, bucket.get, keys_of(run_id)[0]))
             return None if data is None else Call.decode(data)
 
+        for _, step in self._attempt.raised:
+            if step.kind == "event":  # An expired timeout also ends a wait.
+                self._enqueues.pass_wait(step)
         branches = self._branches_for(runtime)
         try:
             with nullcontext() if branches is None else branches.working():
@@ -452,7 +458,7 @@ class BaseContext:
         order, step = self._history.first(waits)
         if not ending.was_interrupted:
             ending.expect(step)
-        with calling(blocks, ending.key) if blocks else nullcontext():
+        with calling(self._attempt, blocks, ending.key) if blocks else nullcontext():
             if (branches := self._branches_for(runtime)) is not None:
                 await branches.wait(ending, order, waits, blocks)
                 if step := step or self._history.first(waits)[1]:
@@ -462,9 +468,10 @@ class BaseContext:
                     self._blocks.unwind(block)
                 finally:
                     ending.interrupted()
-        ending.expect(step)
-        if step is None:
-            self._suspend({**waits, **self._blocks.timers()})
+            ending.expect(step)
+            if step is None:
+                self._suspend({**waits, **self._blocks.timers()})
+        self._enqueues.pass_wait(step)
         ending.returned(step, has_rivals=method == "first" or self._history.expiries > 0)
         return step
 

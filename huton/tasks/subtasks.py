@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 from collections.abc import Iterator
-from contextvars import Context
+from contextvars import Context, ContextVar
 from types import FrameType
 from typing import Any, Final, cast
 
@@ -15,7 +15,16 @@ from huton.tasks.attempt import Attempt, current_attempt
 from huton.tasks.runtimes import TRIO, current_runtime
 from huton.tasks.unwinding import Suspended
 
-__all__ = ["awaits_future", "is_busy", "is_huton", "may_have_subtasks", "subtasks", "unwind_collector"]
+__all__ = [
+    "awaits_future",
+    "begin_subtask",
+    "is_busy",
+    "is_huton",
+    "lineage",
+    "may_have_subtasks",
+    "subtasks",
+    "unwind_collector",
+]
 
 LIBRARIES: Final = ("asyncio", "trio", "anyio")
 
@@ -23,6 +32,11 @@ WAITS_FOR_TASKS: Final = ("wait", "_wait_for_one", "acquire", "get", "put", "joi
 """The functions of these libraries that wait for another task, and not for time or I/O."""
 
 ASYNCIO_WAIT: Final = ("asyncio.tasks", "_wait")
+
+LINEAGE_MAX: Final = 10
+"""How many generations of asyncio tasks are kept. Each task of an endless chain could start the next."""
+
+_lineage: Final[ContextVar[tuple[object, ...]]] = ContextVar("lineage", default=())
 
 # Any, throughout this module: tasks and coroutines.
 
@@ -50,6 +64,22 @@ def subtasks(attempt: Attempt, main: object) -> Iterator[Any]:
     else:
         own = [task for task in asyncio.all_tasks() if _context_of(task).get(current_attempt) is attempt]
         yield from (task.get_coro() for task in sorted(own, key=lambda each: (len(each.get_name()), each.get_name())))
+
+
+def begin_subtask(coroutine: object) -> None:
+    """Report that the calling asyncio task runs *coroutine*."""
+    _lineage.set((coroutine, *_lineage.get())[:LINEAGE_MAX])
+
+
+def lineage() -> Iterator[object]:
+    """Yield the coroutine of the calling task, and those of the tasks that are known to have started it."""
+    if current_runtime() is TRIO:
+        task = trio.lowlevel.current_task()
+        while task.parent_nursery is not None:
+            yield task.coro
+            task = task.parent_nursery.parent_task
+    elif (own := asyncio.current_task()) is not None:
+        yield from _lineage.get() or [own.get_coro()]
 
 
 def _context_of(task: Any) -> Context:

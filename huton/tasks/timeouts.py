@@ -41,9 +41,9 @@ from huton.tasks.attempt import Attempt
 from huton.tasks.endings import Ending, mismatch
 from huton.tasks.history import LAST, STEP, SUSPENSION, History, Order
 from huton.tasks.journal import Journal
-from huton.tasks.points import WAITS_MAX, Point
+from huton.tasks.points import WAITS_MAX, Point, places_in_branches
 from huton.tasks.runtimes import TRIO, current_runtime
-from huton.tasks.subtasks import is_busy, is_huton
+from huton.tasks.subtasks import is_busy, is_huton, lineage
 
 __all__ = ["Timeouts", "loop_time"]
 
@@ -70,13 +70,18 @@ EXITS: Final = ("__exit__", "__aexit__")
 
 @attrs.frozen
 class _Timeout:
-    """A timeout with a *deadline* on the event loop's clock. *subject* identifies it within one replay."""
+    """A timeout with a *deadline* on the event loop's clock. *subject* identifies it within one replay.
+
+    Attributes:
+        branch: in a subtask, the key of a wait in or below that task.
+    """
 
     subject: object
     deadline: Callable[[], float]
     has_ended: Callable[[], bool]
     expire: Callable[[], object]
     move: Callable[[float], object] = lambda _: None
+    branch: str | None = None
 
 
 @attrs.define
@@ -113,6 +118,7 @@ class Timeouts:
     def __init__(self, attempt: Attempt, history: History, journal: Journal, timers: Mapping[str, float]) -> None:
         self.turn = LAST
         self.open_waits: Final[dict[str, Ending]] = {}
+        self._lineages: Final[dict[str, list[object]]] = {}  # By the keys of ``open_waits``.
         self._attempt: Final = attempt
         self._journal: Final = journal
         self._history: Final = history
@@ -145,11 +151,15 @@ class Timeouts:
 
     def begin_wait(self, ending: Ending) -> None:
         self.open_waits[ending.key] = ending
+        self._lineages[ending.key] = list(lineage())
         for point in [point for point, landmarks in self._missed.items() if ending.key in landmarks]:
             del self._missed[point]
             self._points.append(point)
             self._points.sort(reverse=True)
             self.update()
+
+    def end_wait(self, ending: Ending) -> None:
+        del self.open_waits[ending.key], self._lineages[ending.key]
 
     def advance(self, coroutines: Iterable[Any], has_steps: bool) -> None:
         """Find the timeouts that an earlier replay has named at this point, or make one expire.
@@ -182,13 +192,15 @@ class Timeouts:
         if (point := self._read_point(order)) is None:  # Version 0.5 has suspended the run.
             point = self._name(running, order)[1]
             if len(stored) == len(running) == len(point.timeouts) == 1 and min(stored).startswith("<timeout 1 "):
-                point = attrs.evolve(point, timeouts=dict(zip(stored, point.timeouts.values(), strict=True)))
+                timeouts = dict(zip(stored, point.timeouts.values(), strict=True))
+                point = attrs.evolve(point, timeouts=timeouts, branches={})
             if stored.keys() <= point.timeouts.keys():
                 self._write_point(order, point)
         elif not point.is_reached(self.open_waits):
             self._missed[order] = point.landmarks
             return
-        for position, name in point.match([function for function, _ in running]).items():
+        matches = point.match([function for function, _ in running], [each.branch for _, each in running])
+        for position, name in matches.items():
             if name in stored and self._name_of(timeout := running[position][1]) is None:
                 found = self._history.find("event", name)
                 at = self._latest[name] if found is None else found[1].at
@@ -304,10 +316,11 @@ class Timeouts:
         for timer in self._timers.values():
             self._follow(timer, time.time() - loop_time())
         found: dict[object, tuple[str, _Timeout]] = {}
+        branches = {each: key for key in sorted(self._lineages) for each in self._lineages[key]}
         for coroutine in coroutines:
             for function, timeout in () if is_busy(coroutine) else _timeouts_in(coroutine):
                 if timeout.deadline() < inf and not timeout.has_ended():
-                    found.setdefault(timeout.subject, (function, timeout))
+                    found.setdefault(timeout.subject, (function, attrs.evolve(timeout, branch=branches.get(coroutine))))
         return list(found.values())
 
     def _name_of(self, timeout: _Timeout) -> str | None:
@@ -323,7 +336,9 @@ class Timeouts:
                 new[name] = position, function, counts[function]
             counts[function] += 1
             named[name] = timeout
-        return named, Point(dict(counts), new, list(self.open_waits)[-WAITS_MAX:])
+        places = places_in_branches([timeout.branch for _, timeout in running])
+        branches = {name: places[position] for name, (position, _, _) in new.items() if position in places}
+        return named, Point(dict(counts), new, list(self.open_waits)[-WAITS_MAX:], branches=branches)
 
 
 def _place(point: Order) -> str:

@@ -7,7 +7,7 @@ deploys an edit, and runs a worker. The model checks that:
 
 - no wait ends in two ways, and no step or enqueued task runs twice;
 - a dry run calls no step, writes nothing, and predicts each stop and no other;
-- unchanged code and the edits in ``SAFE`` stop no run;
+- unchanged code and the edits in ``SAFE`` stop no run, and skip no wait that has returned;
 - a stopped run finishes after a rollback.
 """
 
@@ -47,6 +47,7 @@ EDITS = (
     "widen",
     "remove call",
     "edit choices",
+    "reorder branches",
 )
 ROUNDS = 6
 
@@ -98,7 +99,8 @@ class Author:
             "remove timeout": ["named", "native"],
             "widen": ["named", "native"],
             "rename timeout": ["named"],
-            "remove call": [*WAITS, "step"],
+            "remove call": [*WAITS, "step", "enqueue"],
+            "reorder branches": ["fork"],
             "edit choices": ["first"],
         }.get(edit)
         places = [each for each in program.root.walk() if kinds is None or each[1].kind in kinds]
@@ -120,6 +122,8 @@ class Author:
             parent.body[index] = self.part("sequence", [self.part("step"), part])
         elif edit == "widen" and parent.body[index + 1 :] and parent.kind != "fork":
             part.body.append(parent.body.pop(index + 1))
+        elif edit == "reorder branches":
+            part.body.reverse()
         elif edit == "edit choices":
             part.has_timeout = not part.has_timeout
         return program
@@ -141,7 +145,7 @@ def source(program, style):
         if part.kind == "step":
             return [f"{wait}context.step({name!r}, act, {name!r})"]
         if part.kind == "enqueue":
-            return [f"{wait}{name}.{'a' * bool(wait)}enqueue(Order('{name} {number}'))" for number in range(2)]
+            return [f"{wait}notify.{'a' * bool(wait)}enqueue(Order('{name} {number}'))" for number in range(2)]
         if part.kind == "function":
             return [*block(f"{define} {name}()", inner), f"{wait}{name}()"]
         if part.kind == "fork":
@@ -162,7 +166,7 @@ class World:
 
     def __init__(self, style):
         self.style, self.endings, self.effects, self.log = style, {}, Counter(), []
-        self.seen = []
+        self.seen, self.skipped = [], set()
 
     @contextmanager
     def observing(self, name):
@@ -190,10 +194,7 @@ class World:
 
         notify.__annotations__["order"] = order
         names = {"asyncio": asyncio, "trio": trio, "suppress": suppress, "concurrently": concurrently, "Order": order}
-        names |= {"observing": self.observing, "act": self.act}
-        # Each place has its own task, because skipping a saved call fails the next new one; see ``Task.enqueue``.
-        places = [part.name for _, part in program.root.walk() if part.kind == "enqueue"]
-        names |= {name: tasks.task(notify, name=name) for name in places}
+        names |= {"observing": self.observing, "act": self.act, "notify": tasks.task(notify, name="notify")}
         self.log.append(source(program, self.style))
         exec(self.log[-1], names)  # generated above
         return tasks, tasks.workflow(names["flow"], name="flow", tries=1), order
@@ -212,6 +213,8 @@ class World:
             assert self.endings.get(name, ending) == ending, f"{name} ended with {self.endings[name]}, then {ending}"
             if attempt.refusal is None:  # A replay that stops saves nothing, and has begun no step on that basis.
                 self.endings[name] = ending
+        returned = {name for name, ending in self.endings.items() if ending != "interrupted"}
+        self.skipped = returned - {name for _, name, _ in self.seen}
         self.seen, info = [], run.info()
         self.log.append(f"{info.status} {self.endings} {info.errors[-1:]}")
         assert info.status != "failed", info.errors
@@ -258,6 +261,7 @@ def play(random, world):
             assert not world.work(tasks, run), "the rollback has not resumed the run"
         else:
             tasks, program, is_pristine = deployed, edited, is_pristine and edit in SAFE
+            assert not (is_pristine and world.skipped), f"a safe edit has skipped {world.skipped}"
     for event in (*events, "end"):
         run.send(event, "sent")
     for _ in range(20):

@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 import trio
 
-from huton.tasks import Retry, TaskFailed
+from huton.tasks import Retry, StepFailed, TaskFailed
 from huton.tasks.runtimes import complete
 from tests.tasks.random_workflows import concurrently, resolved
 from tests.tasks.simulated import simulated, start_worker
@@ -55,6 +55,7 @@ def test_a_timeout_spans_its_waits_without_a_worker_and_a_retry_starts_it_again(
 
     with pytest.raises(TaskFailed, match="TimeoutError: the timeout 'answer' has expired"):
         late.result(0)
+    assert "Block(" not in late.info().errors[-1]
     assert late.retry()
     work(tasks, style)
     assert [early.result(0), late.result(0)] == [1, 2]
@@ -171,3 +172,87 @@ def test_a_bad_name_or_duration_is_refused(tasks):
     for message, calls in cases.items():
         with pytest.raises(TaskFailed, match=f"InvalidRequest: .*{message}"):
             flow.enqueue(calls).result()
+
+
+@every_style
+@pytest.mark.parametrize(("before", "after"), [([], ["audit"]), (["audit"], [])], ids=["added", "removed"])
+@simulated
+def test_a_block_expires_where_the_run_had_come_to_although_its_steps_have_changed(tasks, style, before, after):
+    names = before.copy()
+
+    async def flow(context):
+        is_paid = False
+        with suppress(TimeoutError), context.timeout("order", 2):
+            for name in names:
+                await resolved(context.step(f"first {name}", int))
+            is_paid = await resolved(context.event("paid"))
+            for name in names:
+                await resolved(context.step(f"second {name}", int))
+            await resolved(context.event("packed"))
+            await resolved(context.step("too late", pytest.fail))
+        return "refund" if is_paid else "release"
+
+    (run := declare(tasks, style, flow).enqueue()).send("paid", True)
+    work(tasks, style)
+    run.send("packed")
+    names[:] = after
+    time.sleep(2.5)
+    work(tasks, style)
+
+    assert run.result(0) == "refund"
+
+
+@simulated
+def test_a_block_that_an_error_has_ended_does_not_expire_for_an_added_step(tasks):
+    due, names = datetime.fromtimestamp(time.time() + 1, UTC), []
+
+    @tasks.workflow
+    def flow(context):
+        with suppress(StepFailed), context.timeout("due", due):
+            for name in names:
+                context.step(name, int)
+            context.step("charge", int, "declined")
+        context.sleep("rest", 1.5)
+
+    run = flow.enqueue()
+    work(tasks, "plain")
+    names.append("new")
+    work(tasks, "plain", 2)
+
+    assert run.result(0) is None
+
+
+@simulated
+def test_a_timeout_ends_a_polling_step_after_all_its_steps_were_renamed(tasks):
+    def poll():
+        raise Retry(0.5, use_try=False)
+
+    @tasks.workflow
+    def flow(context):
+        with suppress(TimeoutError), context.timeout("export", 1):
+            context.step(f"begin {version}", int)
+            context.step(f"poll {version}", poll)
+
+    run, version = flow.enqueue(), 1
+    work(tasks, "plain")
+    version = 2
+    start_worker(tasks)
+
+    assert run.result(3) is None
+
+
+@simulated
+def test_a_step_that_moves_to_another_thread_finishes_after_the_deadline(tasks):
+    @tasks.around
+    def hook(_run):
+        yield
+
+    @tasks.workflow(tries=1)
+    def flow(context):
+        charge = None
+        with suppress(TimeoutError), context.timeout("checkout", 0.5):
+            charge = context.using(tries=2, timeout=1, backoff=0.1).step("charge", lambda: time.sleep(1.5) or "charged")
+        return [charge, context.using(timeout=1).step("mail", str, "mailed")]
+
+    start_worker(tasks)
+    assert flow.enqueue().result(5) == ["charged", "mailed"]

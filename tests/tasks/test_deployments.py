@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import field, make_dataclass
+from functools import partial
 from itertools import count
 
 import pytest
@@ -13,6 +15,7 @@ import trio
 
 from huton.tasks import Retry, TaskFailed, Tasks
 from tests.tasks import random_deployments
+from tests.tasks.random_workflows import concurrently
 from tests.tasks.simulated import simulated, start_worker
 from tests.tasks.test_blocks import work
 from tests.tasks.test_timeouts import with_fail_after, with_timeout, with_wait, with_wait_for
@@ -220,6 +223,55 @@ def test_an_enqueued_value_may_gain_fields_after_its_run_was_deleted(_tasks):
     version(("note", str, ""), ("serial", int, field(default_factory=count().__next__)))[0].work(burst=True)
 
     assert (run.result(0), mails) == (None, [7])
+
+
+@slow
+@pytest.mark.parametrize("limit", [0.5, 60])
+@simulated
+def test_a_removed_enqueue_does_not_fail_the_next_one(tasks, limit):
+    mails, greetings = [], ["welcome"]
+    mail = tasks.task(lambda subject: mails.append(subject), name="mail")
+
+    @tasks.workflow
+    def flow(context):
+        for subject in greetings:
+            mail.enqueue(subject)
+        with suppress(TimeoutError), context.timeout("limit", limit):
+            context.sleep("trial", 1)
+        mail.enqueue("invoice")
+        context.sleep("rest", 0)
+
+    run = flow.enqueue()
+    work(tasks, "plain")
+    greetings.clear()
+    work(tasks, "plain", 1.2)
+
+    assert (run.result(0), mails) == (None, ["welcome", "invoice"])
+
+
+@slow
+@pytest.mark.parametrize(
+    ("style", "limit"),
+    [("asyncio", with_wait_for), ("asyncio", with_wait), ("awork", with_timeout), ("trio", with_fail_after)],
+)
+@simulated
+def test_reordered_branches_keep_their_deadlines(tasks, style, limit):
+    limits, expired = [("payment", 1), ("review", 100)], []
+
+    @tasks.workflow
+    async def flow(context):
+        async def branch(name, seconds):
+            await limit(seconds, partial(context.event, name))
+            await context.step(f"expire {name}", expired.append, name)
+
+        await concurrently(*[partial(branch, *each) for each in limits])
+
+    flow.enqueue()
+    work(tasks, style)
+    limits.reverse()
+    work(tasks, style, 1.2)
+
+    assert expired == ["payment"]
 
 
 @slow
