@@ -17,7 +17,8 @@ import trustme
 
 import huton
 from huton.sim.explain import Recording
-from huton.testing import FAULTS, Cluster, Operation, TestFailed, check_linearizable
+from huton.testing import Cluster, Operation, TestFailed, check_linearizable
+from huton.testing.faults import parse_fault_kinds
 from huton.testing.search.failure_report import format_timeline
 from huton.testing.search.seed_search import SeedSearch
 from huton.testing.search.timeline import build_timeline
@@ -27,8 +28,8 @@ pytestmark = pytest.mark.slow
 EMBED_HTTP = runpy.run_path(str(Path(__file__).parents[2] / "examples/embed_http.py"))
 
 
-def new_search(test, loop="asyncio", kinds=tuple(FAULTS)) -> SeedSearch:
-    return SeedSearch(test, kinds, None, 3, loop, 3600)
+def new_search(test, loop="asyncio", kinds="all") -> SeedSearch:
+    return SeedSearch(test, parse_fault_kinds(kinds), None, 3, loop, 600)
 
 
 async def embed_http(cluster: Cluster) -> None:
@@ -134,7 +135,7 @@ async def checkout(cluster: Cluster, library: str, mistake: str = "") -> None:
     assert len(charges) == 1
 
 
-def find(library, mistake, kinds=tuple(FAULTS)):
+def find(library, mistake, kinds="all"):
     """Return the error and the report of the first failure of a default search, which must be reproducible."""
     search = new_search(partial(checkout, library=library, mistake=mistake), kinds=kinds)
     failure = search.find_first_failure(range(1, 101))
@@ -153,7 +154,7 @@ def test_a_double_charge_is_found(library) -> None:
 
 @pytest.mark.parametrize("kind", ["one_way", "partition", "isolate", "break_links"])
 def test_each_network_fault_can_lose_the_reply_of_a_fake(kind) -> None:
-    _, report = find("httpx", "new key", (kind,))
+    _, report = find("httpx", "new key", kind)
     assert "send POST /charges b'{\"cents\":500}' to bank.example:80" in report
     assert "bank.example DID read this request, and began its reply" in report
 
@@ -182,7 +183,7 @@ def test_a_reply_can_be_lost_over_tls() -> None:
 
 
 def test_a_crash_can_leave_the_caller_waiting() -> None:
-    assert "n2 loses power" in find("aiohttp", "no timeout", ("crash",))[1]
+    assert "n2 loses power" in find("aiohttp", "no timeout", "crash")[1]
 
 
 CORRECT = {

@@ -156,6 +156,8 @@ class Network:
             if fault.do == "isolate":
                 # The fault itself cuts only the links between members.
                 self._isolated_until[name] = max(self._isolated_until.get(name, 0), world.now + fault.for_ns)
+                if any(end.host == name and end.peer_host not in world.members for end in self.endpoints):
+                    self._note(f"{name} is also cut off from the fakes and the test")
             elif fault.do == "break_links":
                 for end in [end for end in self.endpoints if (end.host == name) != (end.peer_host == name)]:
                     end.fail(errno.ECONNRESET)
