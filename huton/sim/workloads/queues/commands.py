@@ -13,13 +13,14 @@ from huton.kv.commands import Increment, Set, TransactionCommand, encode_command
 from huton.kv.conditions import LeaseHeld
 from huton.kv.queues import commands
 from huton.kv.queues.commands import JobSettings, PutJobs, SettleJobs, Settlement, TakeJobs
+from huton.kv.queues.limit_changes import Start
 from huton.kv.queues.reads import queue_counts, ready_at
 from huton.kv.queues.state import LAST_JOB_ID_KEY, QUEUE_NAMESPACE
 from huton.kv.results import ChangeResult, DeleteResult, Delivery, JobsResult, PutResult, SettleResult, TakeResult
 from huton.sim.options import MS
 from huton.sim.workloads.queues.backend import JobBackend, JobProcess
 from huton.sim.workloads.queues.check import EFFECTS_BUCKET
-from huton.sim.workloads.queues.limits import random_limit_command
+from huton.sim.workloads.queues.limits import LIMITED_QUEUE, random_limit_command
 
 __all__ = ["FENCED_BUCKET", "QUEUE_NAMES", "CommandUser", "QueueUser", "wait_for_jobs"]
 
@@ -172,10 +173,14 @@ class CommandUser(QueueUser):
             await submit_transaction(self._process, TransactionCommand((held,), (*then, *follow_up), otherwise))
 
     async def use_limits(self) -> None:
-        """Submit a few commands on the queue that has limits."""
+        """Submit a few commands on the queue that has limits, and often start the jobs that they admit."""
         for _ in range(self._pick(2, 4, 8)):
             with suppress(CommandFailed):
                 await self._process.submit(encode_command(random_limit_command(self._process.state(), self._draw)))
+                if ready_at(self._process.state(), LIMITED_QUEUE) == 0 and self._draw(2):
+                    for job in (await submit(self._process, TakeJobs(LIMITED_QUEUE, 2), TakeResult)).jobs:
+                        start = Start(job.value.decode(), job.id)
+                        await submit(self._process, commands.ChangeLimits(LIMITED_QUEUE, (start,)), PutResult)
 
     # ------------------------------------------------------------------ operators
 

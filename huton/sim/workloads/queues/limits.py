@@ -44,7 +44,7 @@ def random_limit_command(state: StateReader, draw: Callable[[int], int]) -> Queu
         if kind < 10:
             return Hold(holder, limit, key, rules) if kind == 2 else Release(pick(holder, *started), not draw(5))
         settings = JobSettings(400 * MS, pick(1, 3), 0, 50 * MS)
-        return Put(holder, limit, key, rules, b"%d" % draw(10_000), settings, pick(0, 0, 1, 80 * MS), pick(0, 0, 5))
+        return Put(holder, limit, key, rules, holder.encode(), settings, pick(0, 0, 1, 80 * MS), pick(0, 0, 5))
 
     started = [holder.name for holder in _holders(state).values() if holder.has_started]
     leased, choice = _jobs(state, LEASED), draw(200)
