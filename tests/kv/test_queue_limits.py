@@ -14,6 +14,7 @@ from huton.kv.queries import HoldersQuery, LimitsQuery, QueueCountsQuery, SlotHo
 from huton.kv.queues import gate
 from huton.kv.queues import state as queue_state
 from huton.kv.queues.audit import audit_queues
+from huton.kv.queues.backup import iter_queue_records
 from huton.kv.queues.commands import ChangeLimits, DeleteJobs, TakeJobs
 from huton.kv.queues.limit_changes import Declare, Put, Release, Rules, Start
 from huton.kv.queues.repair import repair_queues
@@ -44,6 +45,10 @@ def pass_time(harness, duration):
     harness.sweep()
 
 
+def backed_up(state):
+    return [record for record, _ in iter_queue_records(state, 1_000 * SECOND, 1 << 20)]
+
+
 def play(seed, steps):
     harness, rng = CallHarness(), random.Random(seed)
     promises = LimitPromises(harness.state)
@@ -71,6 +76,12 @@ def test_random_commands_keep_the_promises_and_survive_a_restore_and_a_repair(se
     assert audit_queues(copy.state) == []
 
     damaged = harness.state.begin()
+    for key, _ in list(damaged.scan(b"j\0", b"k")):
+        if key[9:10] == b"p":  # A page of an index holds no data of its own.
+            damaged.delete(key)
+    assert repair_queues(damaged) == []
+    assert backed_up(damaged) == backed_up(harness.state)
+
     for key, _ in list(damaged.scan(b"j\0", b"k")):
         if not rng.randrange(8):
             damaged.delete(key)

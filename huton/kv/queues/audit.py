@@ -111,7 +111,8 @@ class _Audit:
             latest = gate.next_due(id, self._reader.cluster_time)
             if due.pop(id, 0) != limit.due or (latest and not 0 < limit.due <= latest):
                 self.problems.append(f"the limit {limit.name!r} has no timer for the time at which it is due")
-            for _, pool in gate.cooling(id):
+            for started_at, pool in gate.cooling(id):
+                self._claim(gate.start_key(id, started_at))
                 pools[pool].used += 1
         self.problems += [f"the timer of the limit {id.hex()} is leaked" for id in due]
         self._check_holders(queue, pools)

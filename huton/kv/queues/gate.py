@@ -19,6 +19,7 @@ Closing or tightening a limit begins a new *epoch*. A holder that has started ke
     "g" limit                               a ``Limit``
     "h" name                                a ``Holder``
     "s" pool                                a ``Pool``, unless it is unused
+    "c" limit time u64                      the pool of a start that is cooling down, from which a repair restores it
     "a" has-not-started u8 limit key name   empty: the holder has a slot of a key or of the total
 
 A limit and a key appear as digests, and a pool as its limit, stage and key. The index BLOCKED holds all lines. The
@@ -413,8 +414,12 @@ class Gate:
             started_at = max(started_at, last + 1)  # The time is the key.
             break
         timers.put(_COOLING + id + _pack_time(started_at), pool)
+        self._state.put(self.start_key(id, started_at), pool)
         self._pool(pool).used += 1
         self._changed_timers[id] = None
+
+    def start_key(self, id: bytes, started_at: int) -> bytes:
+        return self._prefix + b"c" + id + _pack_time(started_at)
 
     def cooling(self, id: bytes, *, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
         """Yield the time and the pool of each start of a limit whose slot is cooling down, the oldest first."""
@@ -432,6 +437,7 @@ class Gate:
                 limit.closed_until, limit.cursor = 0, id
             while count and (first := next(self.cooling(id), None)) and first[0] + limit.rules.cool_down <= now:
                 timers.remove(_COOLING + id + _pack_time(first[0]))
+                self._state.delete(self.start_key(id, first[0]))
                 self._free_slot(first[1])
                 count -= 1
 

@@ -12,7 +12,8 @@ from huton.base.text import quote_bytes
 from huton.kv.keyspace import prefix_end, scan_cleared_prefixes
 from huton.kv.keyspace_repair import unused_name
 from huton.kv.queues.due_index import NEXT_DUE_KEY
-from huton.kv.queues.gate import BLOCKED, Holder
+from huton.kv.queues.fields import TIME_BIAS
+from huton.kv.queues.gate import BLOCKED, ID_BYTES, Holder
 from huton.kv.queues.state import (
     DEAD,
     DELAY_HEADS,
@@ -87,6 +88,8 @@ def _rebuild(state: StateWriter, old: QueueState, records: Iterable[tuple[bytes,
                 if job.state != DEAD:
                     queue.claim_key(job)
                 continue
+        elif kind == b"c":
+            continue  # ``_rebuild_limits`` has replaced these.
         elif kind in (b"k", b"v") and queue.get(int.from_bytes(record if kind == b"k" else state_key[10:], "big")):
             continue
         state.delete(state_key)
@@ -100,12 +103,16 @@ def _rebuild(state: StateWriter, old: QueueState, records: Iterable[tuple[bytes,
 def _rebuild_limits(state: StateWriter, old: QueueState, queue: QueueState) -> dict[str, Holder]:
     """Give *queue* the readable limits and started holders of *old*. Return all holders of those limits by name."""
     limits, holders = list(old.gate.limits.stored()), list(old.gate.holders.stored())
-    for prefix in (old.prefix + kind for kind in (b"g", b"h", b"s")):
+    starts = list(state.scan(old.prefix + b"c", old.prefix + b"d"))
+    for prefix in (old.prefix + kind for kind in (b"c", b"g", b"h", b"s")):
         for state_key, _ in list(state.scan(prefix, prefix_end(prefix))):
             state.delete(state_key)
     for limit in limits:
         queue.enable_limits()
         queue.gate.restore_limit(limit.name, limit.rules, is_declared=limit.is_declared)
+    for state_key, pool in starts:
+        if queue.gate.limits[pool[:ID_BYTES]] is not None:
+            queue.gate.cool(pool, int.from_bytes(state_key[-8:], "big") - TIME_BIAS)
     readable = {holder.name: holder for holder in holders if queue.gate.limits[holder.limit] is not None}
     for holder in readable.values():
         if holder.has_started:
