@@ -6,6 +6,7 @@ import argparse
 import io
 import logging
 import sys
+import time
 from contextlib import redirect_stdout
 
 from tests.lifecycle.model import check_history, draw_history
@@ -54,13 +55,17 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", default="0..19", help="the first and the last seed")
     parser.add_argument("--steps", help="replay these steps in the first seed's setup, and print the nodes' logs")
+    parser.add_argument("--minutes", type=float, default=float("inf"), help="start no history after this time")
     options = parser.parse_args()
     first, _, last = options.seeds.partition("..")
     if options.steps is not None:
         return replay(draw_history(int(first))[0], options.steps)
     logging.disable()
-    broken, seeds = [], range(int(first), int(last or first) + 1)
-    for seed in seeds:
+    broken, count, deadline = [], 0, time.monotonic() + 60 * options.minutes
+    for seed in range(int(first), int(last or first) + 1):
+        if time.monotonic() > deadline:
+            break
+        count += 1
         setup, steps = draw_history(seed)
         promise, details = find_failure(setup, steps)
         if promise:
@@ -69,7 +74,7 @@ def main():
                 details = find_failure(setup, steps)[1]
             broken.append(promise)
             print(f"{details}\n  {setup}\n  python -m tests.lifecycle --seeds {seed} --steps '{steps}'", flush=True)
-    print(f"{len(broken)} of {len(seeds)} histories failed")
+    print(f"{len(broken)} of {count} histories failed")
     return bool(broken)
 
 

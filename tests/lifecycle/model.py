@@ -18,9 +18,9 @@ from huton.node.recovery.force_new_cluster import force_new_cluster, open_salvag
 from tests.lifecycle.world import Machine, World
 from tests.support.archives import extract
 
-SAMPLES = {
-    path.stem.removeprefix("prefix-"): path for path in sorted(Path(__file__).parents[1].glob("released/*/prefix-*"))
-}
+SAMPLES = {path.stem: path for path in sorted(Path(__file__).parents[1].glob("released/prefixes/*.tgz"))}
+
+WITHOUT_TIMELINES = ("0.4.0", "0.5.0")
 
 TTL_S = 30
 KEEP = 2
@@ -137,7 +137,8 @@ class Deployment:
             self.states = [State(frozenset(self.inherited[-1]["keys"]), self.inherited[-1]["jobs"])]
             for instance in self.inherited:
                 self.highest |= {kind: max(n, self.highest.get(kind, 0)) for kind, n in instance["numbers"].items()}
-            self.protected = self.exempt_objects()
+            names = self.exempt_objects()
+            self.protected = names if self.setup.origin in WITHOUT_TIMELINES else set()
             if self.setup.seed % 2:  # The upgrade keeps the disk, whose cluster goes on pruning its scheduled backups.
                 (self.world.root / "data").rename(self.machine.disk)
                 own = "-".join(self.inherited[-1]["backup"].split("-")[:2]) + "-"
@@ -437,7 +438,7 @@ class Deployment:
 
         async def is_reported():
             statuses = [await each.backup_status() for each in pair]
-            return any(status.error or status.log_error for status in statuses)
+            return any((status.log_error and status.log_lag) or status.error for status in statuses)
 
         await self.make_safe()
         pair, revisions = self.random.sample([self.machine, await self.start_another()], 2), set()

@@ -10,7 +10,7 @@ import trio
 
 import huton
 from huton.archive import plan
-from tests.lifecycle.model import SAMPLES, Setup, State, check_history, draw_history, read_state
+from tests.lifecycle.model import SAMPLES, WITHOUT_TIMELINES, Setup, State, check_history, draw_history, read_state
 from tests.lifecycle.world import Machine
 
 pytestmark = pytest.mark.slow
@@ -95,7 +95,25 @@ def test_directory_that_took_a_write_is_never_restored_over():
 # ------------------------------------------------------------------ the prefixes of earlier releases
 
 
-@pytest.mark.parametrize("release", SAMPLES)
+@pytest.mark.parametrize("release", sorted(SAMPLES.keys() - WITHOUT_TIMELINES))
+def test_released_timelines_restore_each_moment(release):
+    @Setup(origin=release).run
+    async def _(deployment):
+        for instance in deployment.inherited:
+            _, state = await deployment.restore("", "--at", instance["time"])
+            assert state == (set(instance["keys"]), instance["jobs"])
+
+
+@pytest.mark.parametrize("steps", ["write stop", "terminate:1"])
+def test_upgraded_directory_may_stop_at_once(steps):
+    check_history(Setup(origin="0.5.0", seed=1), f"{steps} replace write replace restore_moment")
+
+
+def test_recovery_continues_a_start_that_has_stored_no_write():
+    check_history(Setup("basic-s3", interval=4, seed=6), "write:68 crash_early:87 crash:89 recover:33 replace:84")
+
+
+@pytest.mark.parametrize("release", WITHOUT_TIMELINES)
 def test_released_backups_and_moments_still_restore_after_an_upgrade(release):
     @Setup(origin=release, interval=4).run
     async def _(deployment):
