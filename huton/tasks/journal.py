@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator
 from itertools import count
 from typing import Any, Final
 
-from huton.runs.records import State, Step, StepKind, evolve, is_timeout, journal_name
+from huton.runs.records import State, Step, StepKind, evolve, is_timeout, journal_name, timeout_name
 from huton.runs.store import RunStore
 
 __all__ = ["INTERRUPTED", "Journal"]
@@ -79,7 +79,10 @@ class Journal:
 
     def unrepeated(self) -> Iterator[str]:
         """Yield the names of the waits and blocks that have ended in an earlier replay, but not in this one."""
+        timers = {timeout_name(key.removeprefix("block/")) for key in self.repeated if key.startswith("block/")}
         for key in self._numbers:
+            if self.cause(key) in timers:  # The block has expired again, at a step that was added before this wait.
+                continue
             kind, _, name = key.partition("/")
             if kind in ("wait", "block") and key not in self.repeated and self.get(key) is not None:
                 yield name if kind == "block" else name.partition("/")[2].rpartition("/")[0]

@@ -12,7 +12,8 @@ import pytest
 import trio
 
 from huton.tasks import Retry, StepFailed, TaskFailed
-from huton.tasks.runtimes import complete
+from huton.tasks.replay import Replayer
+from huton.tasks.runtimes import ASYNCIO, complete
 from tests.tasks.random_workflows import concurrently, resolved
 from tests.tasks.simulated import simulated, start_worker
 
@@ -256,3 +257,22 @@ def test_a_step_that_moves_to_another_thread_finishes_after_the_deadline(tasks):
 
     start_worker(tasks)
     assert flow.enqueue().result(5) == ["charged", "mailed"]
+
+
+@simulated
+def test_a_step_that_is_added_where_a_block_has_expired_changes_nothing(tasks):
+    names = []
+
+    @tasks.workflow
+    def flow(context):
+        with suppress(TimeoutError), context.timeout("payment", 0.5):
+            for name in names:
+                context.step(name, int)
+            context.event("paid")
+        context.event("archived")
+
+    run = flow.enqueue()
+    work(tasks, "plain", 1)
+    names.append("remind")
+
+    assert Replayer(tasks, ASYNCIO, 60).check(run.id).verdict == "same"
