@@ -383,6 +383,8 @@ class Shipper:
         tail = max([*catalog.bases, *catalog.segments], default=None)
         if tail is not None:
             await self._check_history(tail)
+            if self._base is None and tail.last + 1 >= self._raft.status().first_index:
+                self._position = None  # Another member has begun the archive first, perhaps at an earlier entry.
         self._adopt(catalog)
         if self._position is None or (tail is not None and tail.last >= self._position.last):
             self._position = tail

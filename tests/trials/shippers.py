@@ -325,7 +325,7 @@ class _Member:
     revision = last_index = applied
 
     def status(self) -> object:
-        return SimpleNamespace(durable_index=self.applied - self.unsynced)
+        return SimpleNamespace(durable_index=self.applied - self.unsynced, first_index=self._trial.compacted + 1)
 
     def compaction_limit(self, entries: int, _: int) -> int:
         return self.applied - entries

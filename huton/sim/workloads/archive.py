@@ -240,6 +240,8 @@ class _Process(ShippingProcess):
             if self._is_beginning or self._has_gap or self._is_overtaken():
                 start = archived.first - 1 if archived.first else archived.last
                 self._workload.begun_at = max(self._workload.begun_at, start)
-                self._is_beginning = self._has_gap = False
+                # A base from before the gap does not show where the segments continue.
+                self._has_gap = not archived.first and (self._has_gap or self._is_overtaken())
+                self._is_beginning = False
             self._known_end = max(self._known_end, archived.last)
         await super().upload(name, size, read)
