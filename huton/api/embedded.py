@@ -25,7 +25,7 @@ from huton.config import (
 from huton.errors import ConfigError, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.thread_guard import ThreadGuard
-from huton.node.adoption import check_cluster_id, check_stored_cluster, open_storage
+from huton.node.adoption import check_cluster_id, check_stored_cluster, discard_if_unused, open_storage
 from huton.node.backups.restore import check_restore, read_origin
 from huton.node.core import NodeCore
 from huton.node.credentials_file import CredentialsFile, warn_if_clients_can_join
@@ -76,8 +76,6 @@ async def open_embedded(
             check_stored_cluster(config, storage)
             config = attrs.evolve(config, name=storage.identity.name)
         if must_fetch and restores_on_start(config):
-            from huton.node.backups.restore_source import discard_if_unused
-
             storage = await env.offload.run_sync(partial(discard_if_unused, config, env, storage))
         _check_bootstrap_config(config, storage)
         check_cluster_id(config, storage)

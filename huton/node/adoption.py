@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 
 from huton.bootstrap.force_new_cluster import has_replaced
@@ -9,12 +10,16 @@ from huton.bootstrap.protocol import decode_promise
 from huton.config import Config, DirectoryConfig
 from huton.errors import ConfigError, WrongCluster, WrongIdentity
 from huton.eventloop.env import Env
+from huton.node.recovery.rejoin import set_data_aside
+from huton.node.stopped_member import is_unused
 from huton.peers import AddressBook
 from huton.storage.interface import Storage
 from huton.system.tcp import gethostname
 from huton.wire import member_name
 
-__all__ = ["check_cluster_id", "check_stored_cluster", "open_storage"]
+__all__ = ["check_cluster_id", "check_stored_cluster", "discard_if_unused", "open_storage"]
+
+log = logging.getLogger("huton.node")
 
 
 def open_storage(config: Config, env: Env, incarnation: bytes) -> Storage:
@@ -33,6 +38,14 @@ def open_storage(config: Config, env: Env, incarnation: bytes) -> Storage:
         if not (isinstance(config, DirectoryConfig) and config.adopts_name and error.stored_name):
             raise
         return env.open_storage(config.data_dir, error.stored_name, incarnation)
+
+
+def discard_if_unused(config: Config, env: Env, storage: Storage) -> Storage:
+    """Return *storage*, or an empty one in its place if it was only ever opened to read. Blocks."""
+    if not is_unused(storage):
+        return storage
+    log.info("%s has never taken a write, so the restore replaces it", config.data_dir)
+    return set_data_aside(env, config.data_dir, storage, env.random.randbytes(16), rejoins=False)
 
 
 def check_cluster_id(config: Config, storage: Storage) -> None:

@@ -45,12 +45,10 @@ from huton.node.backups.restore import (
     restored_state,
     save_origin,
 )
-from huton.node.recovery.rejoin import set_data_aside
-from huton.node.stopped_member import is_unused
 from huton.storage.interface import Storage
 from huton.system import files
 
-__all__ = ["choose", "claim", "discard_if_unused", "fetch_backup", "fetch_restore", "open_backup_file"]
+__all__ = ["choose", "claim", "fetch_backup", "fetch_restore", "open_backup_file"]
 
 log: Final = logging.getLogger("huton.backup")
 
@@ -65,14 +63,6 @@ That lets only one of two simultaneous restores succeed, and ends the backups of
 CLAIM_PAUSE_NS_MAX: Final = 500_000_000
 
 UNWRITABLE: Final = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT)
-
-
-def discard_if_unused(config: Config, env: Env, storage: Storage) -> Storage:
-    """Return *storage*, or an empty one in its place if it was only ever opened to read. Blocks."""
-    if not is_unused(storage):
-        return storage
-    log.info("%s has never taken a write, so the restore replaces it", config.data_dir)
-    return set_data_aside(env, config.data_dir, storage, env.random.randbytes(16), rejoins=False)
 
 
 async def open_backup_file(config: Config, env: Env, storage: Storage) -> InitialState | None:
