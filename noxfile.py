@@ -367,6 +367,7 @@ def build_compiled(session: nox.Session, directory: str = "") -> None:
     """Build the compiled wheel, run its simulator, and copy it into *directory*, if any."""
     file = install_compiled(session)
     session.run("python", "-I", "-m", "huton.sim", "run", "--seed=1", "--time=2s")
+    session.run("python", "-I", "-m", "huton.sim", "demo", f"--to={session.create_tmp()}/raft-bug.html")
     if directory:
         Path(directory).mkdir(exist_ok=True)
         shutil.copy(file, directory)

@@ -15,6 +15,7 @@ from huton.sim.campaign import reduce_gc_frequency
 from huton.sim.cli.arguments import EPILOG, EXIT_MISSED, EXIT_OK, EXIT_OUTPUT_FAILED, jobs_option
 from huton.sim.cli.bench import run_benchmark
 from huton.sim.cli.campaign import campaign
+from huton.sim.cli.demo import demo
 from huton.sim.cli.diff import diff
 from huton.sim.cli.reach import reach
 from huton.sim.cli.show import show
@@ -36,13 +37,18 @@ def main() -> None:
     duplicates, delays and reorders messages. After the faults end, the cluster must serve requests, and the history
     that clients observed must be linearizable.
 
+    These commands test huton itself. To test your own programs under the same faults, use huton.testing.
+
     \b
+        python -m huton.sim demo
+        python -m huton.sim show --seed 42 --time 5s
         python -m huton.sim run --seed 42
         python -m huton.sim run --seed 42 --trace run.txt
         python -m huton.sim campaign --seeds 1000 --jobs 2
     """
 
 
+main.add_command(demo)
 main.add_command(run)
 main.add_command(replay)
 main.add_command(shrink)

@@ -13,7 +13,7 @@ from huton.sim.schedule import Schedule
 from huton.sim.shrink import ShrinkResult, shrink
 from huton.sim.viewer import page_data, render_page
 
-__all__ = ["SHRUNK_DIR", "explain_failure"]
+__all__ = ["SHRUNK_DIR", "explain_failure", "format_shrinking"]
 
 SHRUNK_DIR = "small"
 """The subdirectory for shrunk (minimized) schedules.
@@ -34,7 +34,7 @@ def explain_failure(schedule: Schedule, name: str, directory: Path, *, seconds: 
     shrunk = shrink(schedule, budget_s=seconds)
     recording, report, world = record_run(shrunk.schedule)
     explanation = explain_run(recording, report, world)
-    click.echo(f"{explanation}\n\n  {_format_summary(schedule, shrunk)}")
+    click.echo(f"{explanation}\n\n  {format_shrinking(schedule, shrunk)}")
     path, page = directory / f"{name}.jsonl", directory / f"{name}.html"
     test = directory / f"test_{re.sub(r'[^a-zA-Z0-9]+', '_', name)}.py"
     try:
@@ -48,7 +48,7 @@ def explain_failure(schedule: Schedule, name: str, directory: Path, *, seconds: 
     return shrunk
 
 
-def _format_summary(schedule: Schedule, shrunk: ShrinkResult) -> str:
+def format_shrinking(schedule: Schedule, shrunk: ShrinkResult) -> str:
     """Return one line that compares the sizes of the original and the shrunk schedule."""
     remaining = shrunk.schedule
     parts = [

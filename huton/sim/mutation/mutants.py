@@ -26,6 +26,7 @@ import tempfile
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import Final, Literal
 
@@ -216,8 +217,11 @@ def package_copy(sources: Mapping[Path, str]) -> Iterator[Path]:
     """Yield a temporary directory that contains a copy of the package, with *sources* in place of the real files."""
     with tempfile.TemporaryDirectory(prefix="huton-mutant-") as name:
         directory = Path(name)
-        # Bytecode is copied too, so only the edited files are compiled again.
-        shutil.copytree(PACKAGE_DIR, directory / "huton")
+        # Bytecode is copied too, so only the edited files are compiled again. The extension modules of a compiled
+        # wheel would hide its sources.
+        extensions = shutil.ignore_patterns(*[f"*{suffix}" for suffix in EXTENSION_SUFFIXES])
+        shutil.copytree(PACKAGE_DIR, directory / "huton", ignore=extensions)
         for file, source in sources.items():
+            (directory / file).chmod(0o644)  # The installation may be read-only.
             (directory / file).write_text(source, encoding="utf-8")
         yield directory
