@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from copy import copy
@@ -25,6 +24,7 @@ from huton.base.signatures import MIRROR_BYTES_MAX, KeyT
 from huton.errors import HutonError, InvalidRequest, WrongProcess
 from huton.eventloop.thread_guard import Closed, DirectoryGone
 from huton.kv.limits import check_revision, describe_value, to_builtin
+from huton.system.forks import real_pid
 
 __all__ = ["MIRROR_BYTES_MAX", "KeyT", "Mirror", "close_when_collected"]
 
@@ -111,7 +111,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
         self._prefix = prefix
         self._backend = backend
         self._coder: Coder[V, KeyT] = make_coder(None)
-        self._pid = os.getpid()
+        self._pid = real_pid()
         self._contents = _Contents()
         # The contents that a reset has delivered so far. They replace ``_contents`` once they are complete.
         self._incoming: _Contents | None = None
@@ -193,7 +193,7 @@ class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     def _slots(self) -> dict[bytes, _Slot | None]:
         # ``_stop`` sets the error before it drops the contents, so read them in the opposite order.
         slots = self._contents.slots
-        if self._pid != os.getpid():
+        if self._pid != real_pid():
             raise WrongProcess("this mirror was created before this process was forked: create a new one")
         if self._error is not None:
             raise copy(self._error)  # Each raise would extend the traceback of a shared exception.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections import deque
 from collections.abc import Iterator
 from functools import cached_property
@@ -19,6 +18,7 @@ from huton.base.public import public
 from huton.errors import WrongProcess
 from huton.eventloop.thread_guard import Closed
 from huton.replica.channels import Publication
+from huton.system.forks import real_pid
 
 __all__ = ["Message", "Subscription"]
 
@@ -66,7 +66,7 @@ class Subscription(Generic[V]):
         self._source = backend.new_message_source(channels, patterns)
         self._clock = backend.clock
         self._coder = coder
-        self._pid = os.getpid()
+        self._pid = real_pid()
         # The event loop adds messages, and the consumer's own thread takes them. A cancelled wait therefore loses none.
         self._ready: deque[Publication] = deque()
         self._lock = trio.Lock()
@@ -77,7 +77,7 @@ class Subscription(Generic[V]):
     @property
     def in_contact(self) -> bool:
         """Whether the member that serves this subscription is in contact with its cluster; see ``Watch.in_contact``."""
-        return self.is_open and self._pid == os.getpid() and self._source.in_contact
+        return self.is_open and self._pid == real_pid() and self._source.in_contact
 
     async def next(self) -> Message[V]:
         """Wait for the next message, and return it. If the call is cancelled, no message is lost.
@@ -94,7 +94,7 @@ class Subscription(Generic[V]):
 
     def _take(self) -> Message[V] | None:
         """Remove and return the next message that has already arrived, or return None. Any thread may call this."""
-        if self._pid != os.getpid():
+        if self._pid != real_pid():
             raise WrongProcess("this subscription belongs to the parent of this forked process: subscribe again")
         try:
             revision, _, channel, data, _ = self._ready.popleft()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from types import TracebackType
 from typing import Literal
@@ -14,6 +13,7 @@ from huton.backend.changes import Batch
 from huton.backend.interface import Cursor
 from huton.base.public import public
 from huton.eventloop.thread_guard import Closed
+from huton.system.forks import real_pid
 
 __all__ = ["ThreadConsumer", "Watch"]
 
@@ -71,7 +71,7 @@ class Watch:
 
     def __init__(self, cursor: Cursor) -> None:
         self._cursor = cursor
-        self._pid = os.getpid()
+        self._pid = real_pid()
         # Serializes calls for the next batch, including a call from another thread that is still being cancelled.
         self._lock = trio.Lock()
         self._is_opening = False
@@ -91,7 +91,7 @@ class Watch:
         The delay grows with ``election_timeout``. A follower also loses contact if it hears the leader but stays behind
         for that long without receiving a change, for example because its disk is full or it needs a snapshot.
         """
-        return self.is_open and self._pid == os.getpid() and self._cursor.in_contact
+        return self.is_open and self._pid == real_pid() and self._cursor.in_contact
 
     @property
     def cluster_id(self) -> str | None:

@@ -24,7 +24,7 @@ from typing import Any, Final, Self
 import lmdb
 
 from huton.system.files import free_disk_bytes
-from huton.system.forks import register_at_fork
+from huton.system.forks import real_pid, register_at_fork
 from huton.system.mappings import MAP_EXTENDS_FILE, can_map, free_address_space
 
 __all__ = ["GrowingMap", "ReadOnlyMap", "initial_map_bytes", "trim_file"]
@@ -81,7 +81,7 @@ class GrowingMap:
         self._reader_ids = count()
         # The transaction of each open reader, and whether it returns buffers.
         self._readers: dict[int, tuple[lmdb.Transaction[Any], bool]] = {}
-        self._pid = os.getpid()
+        self._pid = real_pid()
 
     @property
     def capacity(self) -> int:
@@ -118,7 +118,7 @@ class GrowingMap:
         return self._readers[reader][0]
 
     def end_reader(self, reader: int) -> None:
-        if self._pid == os.getpid():  # In a forked child, the lock may never be released.
+        if self._pid == real_pid():  # In a forked child, the lock may never be released.
             with self.lock:
                 if reader in self._readers:
                     self._readers.pop(reader)[0].abort()

@@ -6,12 +6,16 @@ import mmap
 import os
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
-__all__ = ["ProcessLocalInt", "process_local_int", "register_at_fork"]
+__all__ = ["ProcessLocalInt", "process_local_int", "real_pid", "register_at_fork"]
 
 MADV_WIPEONFORK: Final = 18
 """The ``madvise`` flag that zeroes a page in forked children (Linux 4.14+). Python does not define it."""
+
+real_pid: Final[Callable[[], int]] = partial(os.getpid)
+"""Returns the id of the real process. In ``huton.testing``, ``os.getpid`` differs between programs without a fork."""
 
 
 def register_at_fork(**hooks: Callable[[], object]) -> None:
@@ -50,7 +54,7 @@ class _PidCheckedInt:
         self[0] = value
 
     def __getitem__(self, index: int) -> int:
-        return self._value if os.getpid() == self._pid else 0
+        return self._value if real_pid() == self._pid else 0
 
     def __setitem__(self, index: int, value: int) -> None:
-        self._value, self._pid = value, os.getpid()
+        self._value, self._pid = value, real_pid()

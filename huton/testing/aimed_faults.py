@@ -23,6 +23,7 @@ from huton.sim.options import MS, SECOND
 from huton.sim.rng import KeyedRandom
 from huton.sim.world import World
 from huton.testing.calls import Call
+from huton.testing.clock_faults import CLOCK_SKEW, draw_step, step_clock
 from huton.testing.event_log import ProgramEventLog
 
 __all__ = [
@@ -136,6 +137,8 @@ SCENARIOS: Final = (
     # Another member misses a write, so its local reads are stale.
     Scenario("before", CUTS, (3_000, *MEDIUM_MS, *LONG_MS), needs_write=True, other=0),
     Scenario("before", CUTS, (3_000, *MEDIUM_MS, *LONG_MS), needs_write=True, other=1),
+    # The wall clock steps between two readings.
+    Scenario("before", (CLOCK_SKEW,), (0,)),
 )
 
 TCP_SCENARIOS: Final = (
@@ -151,6 +154,7 @@ TCP_SCENARIOS: Final = (
     Scenario("before", ("pause",), MEDIUM_MS + LONG_MS, needs_write=True, hits_server=True),
     # The caller sends its request after its lease has expired.
     Scenario("before", ("pause",), LONG_MS, needs_write=True),
+    Scenario("before", (CLOCK_SKEW,), (0,)),
 )
 """Replaces ``SCENARIOS`` at the sites that use TCP. A test without such sites draws none of them."""
 
@@ -263,7 +267,7 @@ def _generate_fault(rng: KeyedRandom, number: int, scenario: Scenario, kinds: Se
         node=ALL_NODES if kind == "fill_disk" else None if groups else target,
         groups=groups,
         for_ns=rng.choice(scenario.durations_ms, *key, "for") * MS,
-        amount=AMOUNTS.get(kind, 0.0),
+        amount=draw_step(rng, *key) if kind == CLOCK_SKEW else AMOUNTS.get(kind, 0.0),
         moment=scenario.moment,
         chance=rng.choice(CHANCES, *key, "chance"),
         other=scenario.other or 0,
@@ -384,6 +388,9 @@ class AimedFaults:
             self.extension_ns += extension_ns
             resolved = attrs.evolve(resolved, for_ns=fault.for_ns + extension_ns)
         self._event_log.fault_targets[fault.id] = (fault.moment, call)
+        if fault.do == CLOCK_SKEW:
+            step_clock(world, resolved)
+            return
         world.record_fault(resolved)
         inject.inject_fault(world, resolved)
         if connection is not None and is_remote and fault.drops_connection:

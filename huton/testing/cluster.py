@@ -17,6 +17,7 @@ from inspect import (
     signature,
 )
 from itertools import count
+from math import isfinite
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, TypeVar, TypeVarTuple, cast, overload
 
@@ -228,26 +229,44 @@ class BaseCluster(ABC, Generic[H]):
         Raises:
             InvalidRequest: *check* is an async function or a generator, or needs arguments.
         """
-        _check_call(check, (), "none")
         name = getattr(check, "__name__", "the invariant")
-        refusal = f"{name} must be a plain function, because an invariant cannot wait: check stored data in a program"
-        if iscoroutinefunction(check):
-            raise InvalidRequest(refusal)
+        evaluate = _without_waiting(check, name)
 
         def check_invariant() -> None:
-            token = running_invariant.set(name)
-            try:
-                result = check()
-            finally:
-                running_invariant.reset(token)
-            if iscoroutine(result):
-                result.close()  # Avoids the "never awaited" warning.
-            if isawaitable(result) or isgenerator(result) or isasyncgen(result):
-                raise InvalidRequest(refusal)
-            if result is False:
+            if evaluate() is False:
                 raise TestFailed(f"{name} is False at {self.now:.3f}s")
 
         self._simulation.checks.append(check_invariant)
+
+    def sometimes(self, name: str, condition: object) -> None:
+        """Require that *condition* holds at least once in the search, to show that the test reaches a situation.
+
+        If all runs pass, but no condition with this *name* was ever true, the test raises ``TestFailed``. huton knows
+        only the names that it was given, so call this method on a line that always runs.
+
+        A run that ``HUTON_SEED`` selects is exempt. Under Hypothesis, all examples count together, which needs pytest.
+        With ``open_cluster``, the condition must hold within the block.
+
+        Args:
+            name: describes the situation, such as "a payment is retried".
+            condition: a truth value, or a function, which is called after every step like that of ``always``.
+
+        Raises:
+            InvalidRequest: *name* is not a string, or *condition* is async or a generator, or needs arguments.
+        """
+        if not isinstance(name, str) or not name:
+            raise InvalidRequest(f"expected a name for the condition, got {name!r}")
+        evaluate = _without_waiting(condition if callable(condition) else lambda: condition, repr(name))
+        conditions = self._simulation.event_log.conditions
+        conditions.setdefault(name, False)
+
+        def observe() -> None:
+            conditions[name] = conditions[name] or bool(evaluate())
+
+        if callable(condition):
+            self._simulation.checks.append(observe)
+        else:
+            observe()
 
     # ------------------------------------------------------------------ faults
 
@@ -293,6 +312,14 @@ class BaseCluster(ABC, Generic[H]):
         """Make the members' disks full for *seconds*, or until ``heal``."""
         for member in self._members(where):
             self._simulation.fault_plan.inject_fault("fill_disk", to_seconds(seconds), node=member.name)
+
+    def step_clock(self, where: MemberSelector, seconds: Seconds) -> None:
+        """Set the members' wall clocks forward by *seconds*, or back if that is negative, until ``heal``."""
+        step = to_seconds(seconds)
+        if not isinstance(step, int | float) or not isfinite(step):
+            raise InvalidRequest(f"expected a finite number of seconds, got {seconds!r}")
+        for member in self._members(where):
+            self._simulation.fault_plan.step_clock(member.name, step)
 
     def heal(self) -> None:
         """End all active faults, cancel the random faults that are still to come, and restart members that are down."""
@@ -529,6 +556,28 @@ def _check_call(function: object, args: tuple[object, ...], description: str) ->
         raise InvalidRequest(f"{_name_of(function)} cannot take its arguments ({description}): {error}") from None
 
 
+def _without_waiting(check: Callable[[], object], name: str) -> Callable[[], object]:
+    """Return a function that calls *check*, and raises ``InvalidRequest`` if it tries to wait."""
+    _check_call(check, (), "none")
+    refusal = f"{name} must be a plain function, because an invariant cannot wait: check stored data in a program"
+    if iscoroutinefunction(check):
+        raise InvalidRequest(refusal)
+
+    def evaluate() -> object:
+        token = running_invariant.set(name)
+        try:
+            result = check()
+        finally:
+            running_invariant.reset(token)
+        if iscoroutine(result):
+            result.close()  # Avoids the "never awaited" warning.
+        if isawaitable(result) or isgenerator(result) or isasyncgen(result):
+            raise InvalidRequest(refusal)
+        return result
+
+    return evaluate
+
+
 async def _with_node(function: Callable[..., object], args: tuple[object, ...], loop_kind: LoopKind) -> object:
     """Open a node, wait until it is ready, and return the result of calling *function* with the node and *args*."""
     config = Config(name="simulated", data_dir="simulated", expect=1)
@@ -558,6 +607,8 @@ def open_cluster(*, nodes: int = 3, seed: int = 1, faults: str = "", lasting: Se
     drawn = generate_faults(seed, nodes, parse_fault_kinds(faults), lasting)
     with drive_cluster(seed, nodes=nodes, faults=drawn, fault_window_s=lasting) as cluster:
         yield cluster
+    if unmet := [repr(name) for name, held in cluster._simulation.event_log.conditions.items() if not held]:
+        raise TestFailed(f"{' and '.join(unmet)} never held: check the condition of cluster.sometimes")
 
 
 @contextmanager

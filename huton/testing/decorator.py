@@ -50,6 +50,7 @@ def simulate(
     nodes: int = 3,
     loop: Literal["trio", "asyncio"] = "trio",
     limit: Seconds = 600,
+    twice: bool = False,
 ) -> Callable[[Callable[..., Any]], Callable[..., None]]: ...
 
 
@@ -63,6 +64,7 @@ def simulate(
     nodes: int = 3,
     loop: Literal["trio", "asyncio"] = "trio",
     limit: Seconds = 600,
+    twice: bool = False,
 ) -> Callable[..., Any]:
     """Return a decorator that runs a test once per seed, on virtual time, and passes it a simulated ``cluster``.
 
@@ -102,12 +104,14 @@ def simulate(
             they depend on the example's numbers, strings and bytes, also inside built-in containers. A list or range
             gives every example the same seeds.
         faults: the kinds of fault to inject, separated by spaces or commas. See ``huton.testing.FAULTS``; "all"
-            selects every kind.
+            selects every kind except "clock_skew".
         lasting: the length of the period in which faults may begin, in virtual seconds. By default, faults are aimed
             at lines throughout the run, and those at random times begin in the first 10 seconds.
         nodes: the number of members in the cluster.
         loop: the event loop of an async test, and the default for its programs.
         limit: the time limit of each run, in virtual seconds.
+        twice: whether to run each seed twice, and fail at the first call that differs. Both runs share a process, so
+            this finds state that survives a run, but not a dependence on the hash seed.
 
     Raises:
         InvalidRequest: an argument is invalid, or the decorated object is not a test with a ``cluster`` parameter.
@@ -119,6 +123,7 @@ def simulate(
     _check("nodes", nodes, type(nodes) is int and nodes >= 1, "a positive integer")
     _check("loop", loop, loop in ("trio", "asyncio"), "'trio' or 'asyncio'")
     _check("limit", limit, _is_number(limit) and limit > 0, "a positive number of seconds")
+    _check("twice", twice, isinstance(twice, bool), "True or False")
     try:
         kinds = parse_fault_kinds(faults)
     except ValueError as error:
@@ -138,7 +143,7 @@ def simulate(
             __tracebackhide__ = True
             # Wrong arguments raise TypeError here, before any run. ``mock.patch`` supplies some arguments itself.
             bound = (visible.bind_partial if hasattr(test, "patchings") else visible.bind)(*args, **kwargs)
-            search = SeedSearch(_bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit)
+            search = SeedSearch(_bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit, twice)
             arguments = {**dict(zip(visible.parameters, bound.args, strict=False)), **bound.kwargs}
             of_example = seeds_of_example(arguments, seeds) if seeds is None or isinstance(seeds, int) else None
             failure = _find_failure(search, of_example or chosen)
@@ -227,6 +232,7 @@ def _is_misuse(error: BaseException) -> bool:
 
 def _find_failure(search: SeedSearch, seeds: Sequence[int]) -> FailedRun | None:
     """Run the test with each seed. Return the first failure, minimized and explained, or None."""
+    __tracebackhide__ = True
     setting = os.environ.get(SEED_VARIABLE, "")
     only: list[str] | None = None
     if setting:

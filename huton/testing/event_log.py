@@ -53,6 +53,7 @@ class ProgramEventLog(Trace):
     Attributes:
         entries: the events, in chronological order.
         disturbances: those of ``DISTURBANCES`` that have occurred.
+        conditions: whether each condition of ``cluster.sometimes`` has held, by its name.
         fault_targets: the moment and the call at which each aimed fault started, by the fault's id.
         fault_listeners: called with each fault that is about to start.
         outcomes: the outcome of each applied write, by session and sequence number. Filled only with a *recording*.
@@ -63,6 +64,7 @@ class ProgramEventLog(Trace):
         self.recording: Final = recording
         self.entries: Final[list[EventRecord]] = []
         self.disturbances: Final[set[str]] = set()
+        self.conditions: Final[dict[str, bool]] = {}
         self.fault_targets: Final[dict[str, tuple[str, Call]]] = {}
         self.outcomes: Final[dict[tuple[int, int], WriteOutcome]] = {}
         self.fault_listeners: Final[list[Callable[[Fault], object]]] = []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from functools import cache
+from functools import cache, partial
 from itertools import count
 from typing import Final
 
@@ -20,6 +20,7 @@ from huton.sim.rng import KeyedRandom
 from huton.sim.schedule import Schedule
 from huton.sim.world import World
 from huton.testing.aimed_faults import AimedFault, AimedFaults, CallSite, generate_aimed_faults
+from huton.testing.clock_faults import CLOCK_SKEW, generate_clock_faults, step_clock
 from huton.testing.event_log import ProgramEventLog
 
 __all__ = [
@@ -46,7 +47,10 @@ FAULT_KINDS: Final = {
     "fill_disk": "a member's disk is full",
     "sync_error": "a disk error stops a member, which restarts later",
 }
-"""The kinds of fault that a run can inject.
+"""The kinds of fault that "all" selects.
+
+One more kind must be named, as in ``faults="all clock_skew"``. It sets the members' wall clocks forward and back by
+50 ms to an hour: at the start, at calls and at random times. Monotonic clocks, and the test's clock, stay correct.
 
 No fault removes a member permanently, because the programs on that member must be able to restart.
 """
@@ -64,16 +68,17 @@ The low values give runs with few faults, which are useful because one fault can
 
 
 def parse_fault_kinds(text: str) -> tuple[str, ...]:
-    """Return the fault kinds named in *text*; "all" selects every kind.
+    """Return the fault kinds named in *text*; "all" selects those in ``FAULT_KINDS``.
 
     Raises:
         ValueError: *text* names an unknown kind.
     """
     groups = [FAULT_KINDS if word == "all" else (word.replace("-", "_"),) for word in text.replace(",", " ").split()]
     kinds = tuple(dict.fromkeys(kind for kinds in groups for kind in kinds))
-    unknown = [kind for kind in kinds if kind not in FAULT_KINDS]
+    known = (*FAULT_KINDS, CLOCK_SKEW)
+    unknown = [kind for kind in kinds if kind not in known]
     if unknown:
-        raise ValueError(f"unknown fault {unknown[0]!r}: expected all, or any of {', '.join(FAULT_KINDS)}")
+        raise ValueError(f"unknown fault {unknown[0]!r}: expected all, or any of {', '.join(known)}")
     return kinds
 
 
@@ -126,7 +131,8 @@ def generate_faults(
     keep_probability = rng.choice(KEEP_PROBABILITIES, "share")
     timed = draw_faults(rng, _profile_for(kinds), options) if keep_probability else []
     kept = [fault for fault in timed if rng.chance(keep_probability, "kept", fault.id)]
-    return number_faults(generate_aimed_faults(seed, kinds, sites, kept))
+    skews = generate_clock_faults(rng, nodes, window_ns) if CLOCK_SKEW in kinds else []
+    return number_faults([*generate_aimed_faults(seed, kinds, sites, kept), *skews])
 
 
 def number_faults(faults: Iterable[Fault]) -> tuple[Fault, ...]:
@@ -159,20 +165,31 @@ class FaultPlan:
         self._seconds = seconds
         self._scheduler: FaultScheduler | None = None
         self._fault_ids = count(1)
+        self._is_stopped = False
 
     def start(self) -> None:
         """Start injecting the faults that were generated from the seed. Do nothing if injection has already started."""
         if self._scheduler is None and self._faults:
             world = self._world
             self._scheduler = FaultScheduler(world, world.triggers)
+            timed = [fault for fault in self._faults if not isinstance(fault, AimedFault)]
             self._scheduler.schedule(
                 fault if fault.at is None else attrs.evolve(fault, at=fault.at + world.now)
-                for fault in self._faults
-                if not isinstance(fault, AimedFault)
+                for fault in timed
+                if fault.do != CLOCK_SKEW
             )
+            for fault in [fault for fault in timed if fault.do == CLOCK_SKEW]:
+                if fault.at:
+                    world.call_later(fault.at, partial(self._step_unless_stopped, fault))
+                else:  # A program would run before an event that is scheduled for now.
+                    step_clock(world, fault)
             self.aimed_faults.arm([fault for fault in self._faults if isinstance(fault, AimedFault)])
             # Faults that are still active when the injection window ends last their full duration.
             world.call_later(_window_ns(self._seconds), self._end_window if self._seconds is None else self._stop)
+
+    def _step_unless_stopped(self, fault: Fault) -> None:
+        if not self._is_stopped:
+            step_clock(self._world, fault)
 
     def _end_window(self) -> None:
         assert self._scheduler is not None
@@ -182,6 +199,7 @@ class FaultPlan:
     def _stop(self) -> None:
         if self._scheduler is not None:
             self._scheduler.stop()
+            self._is_stopped = True
         self.aimed_faults.stop()
 
     def aim(self, fault: AimedFault) -> None:
@@ -204,6 +222,12 @@ class FaultPlan:
         self._world.record_fault(fault)
         inject.inject_fault(self._world, fault)
 
+    def step_clock(self, node: str, seconds: float) -> None:
+        """Add *seconds* to the wall clock of *node* now."""
+        step_clock(
+            self._world, Fault(id=f"test {next(self._fault_ids)}", do=CLOCK_SKEW, at=0, node=node, amount=seconds)
+        )
+
     def heal(self) -> None:
         """End all active faults, cancel the remaining ones, and restart members that are down."""
         self._stop()
@@ -212,6 +236,8 @@ class FaultPlan:
         for member in world.members.values():
             member.lost_reason = ""
             member.clear_faults()
+            if member.clock.wall_offset:
+                self.step_clock(member.name, -member.clock.wall_offset / SECOND)
             world.restart(member)
         for member in world.members.values():
             if member.replica is not None:

@@ -51,7 +51,7 @@ class VirtualClock:
         return self.thread.now
 
     def utc(self) -> int:
-        return START_UNIX_TIME_S * 10**9 + self.thread.now
+        return START_UNIX_TIME_S * 10**9 + self.thread.now + self.thread.skew_ns
 
     async def sleep_until(self, deadline_ns: int) -> None:
         await trio.lowlevel.checkpoint()

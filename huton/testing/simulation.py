@@ -36,10 +36,12 @@ from huton.testing.runtime.cooperative_thread import (
     NEVER,
     CooperativeThread,
     NotSimulated,
+    ProcessIdentity,
     activity,
     current,
     unwind,
 )
+from huton.testing.runtime.identity import SIMULATED_PIDS
 from huton.testing.runtime.loops import LOOP_ADAPTERS, LoopKind, trio_scheduler_rng
 from huton.testing.runtime.network import TEST_HOST, Network
 from huton.testing.runtime.private_modules import PrivateModules
@@ -147,6 +149,7 @@ class UserProcess:
         host = program.fake_host or (TEST_HOST if program.member is None else program.member.name)
         self.sockets: Final = ProcessSockets(simulation.sockets, host, program.name)
         self.resources.callback(self.sockets.release)
+        self._identity = None if host == TEST_HOST else ProcessIdentity(host, SIMULATED_PIDS[number], self._skew_ns)
         self._data_dir: Path | None = None
         self._thread_count = 0
         self.errors: Final = ProcessErrors(
@@ -157,6 +160,9 @@ class UserProcess:
             uses_sockets=lambda: self.sockets.is_used,
         )
         self._locals: dict[object, Any] = {}
+
+    def _skew_ns(self) -> int:
+        return 0 if self.member is None else self.member.clock.wall_offset
 
     def _run(self, thread: CooperativeThread) -> None:
         simulated_process.set(self)
@@ -191,6 +197,7 @@ class UserProcess:
 
     def resume(self, thread: CooperativeThread) -> None:
         """Run *thread*, which belongs to this process, until it waits or finishes."""
+        thread.identity = self._identity
         if self._modules is not None:
             self._modules.activate()
         try:

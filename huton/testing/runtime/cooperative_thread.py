@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from types import FrameType
-from typing import Final, NoReturn, Protocol
+from typing import Final, NamedTuple, NoReturn, Protocol
 
 from huton.base.public import public
 from huton.errors import HutonError
@@ -26,6 +26,7 @@ __all__ = [
     "DriverThread",
     "Killed",
     "NotSimulated",
+    "ProcessIdentity",
     "StuckProgram",
     "activity",
     "current",
@@ -72,6 +73,14 @@ class Killed(BaseException):
 
     It derives from ``BaseException``, so ``except Exception`` does not catch it.
     """
+
+
+class ProcessIdentity(NamedTuple):
+    """A program's host name and process id, and a function that returns the error of its host's wall clock."""
+
+    host: str
+    pid: int
+    skew_ns: Callable[[], int]
 
 
 class _CurrentThread(threading.local):
@@ -128,6 +137,7 @@ class CooperativeThread:
         is_blocked: whether it is waiting for another thread, in ``block``.
         has_breakpoint: whether it has started a debugger, whose trace function other threads cannot see.
         trio_parent: the thread whose trio event loop started this thread as a worker, if any.
+        identity: that of its process, or None for the test itself.
     """
 
     def __init__(self, name: str, body: Callable[[CooperativeThread], object], now: Callable[[], int]) -> None:
@@ -141,6 +151,7 @@ class CooperativeThread:
         self.is_blocked = False
         self.has_breakpoint = False
         self.trio_parent: CooperativeThread | None = None
+        self.identity: ProcessIdentity | None = None
         self.error: BaseException | None = None
         self._body = body
         self._now = now
@@ -165,6 +176,11 @@ class CooperativeThread:
         the time that they would have taken.
         """
         return self._now() + self._skipped_ns
+
+    @property
+    def skew_ns(self) -> int:
+        """How far the wall clock of this thread's host is ahead."""
+        return 0 if self.identity is None else self.identity.skew_ns()
 
     # ------------------------------------------------------------------ called by the scheduler
 

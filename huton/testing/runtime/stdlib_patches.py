@@ -29,6 +29,7 @@ from huton.bridge.trio_thread import TrioLoop
 from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated, current, unsimulated
 from huton.testing.runtime.file_locks import FILE_LOCK_FUNCTIONS
 from huton.testing.runtime.futures import watch_submission
+from huton.testing.runtime.identity import IDENTITY_FUNCTIONS, IDENTITY_METHODS
 from huton.testing.runtime.loops import VirtualTimeLoop, run_nested_trio, trio_scheduler_rng
 from huton.testing.runtime.private_modules import PrivateLoader
 from huton.testing.runtime.socket_patches import SOCKET_FUNCTIONS, new_socket
@@ -153,6 +154,12 @@ def _use_network(real: Callable[..., Any], thread: CooperativeThread, /, *args: 
     return (real if _is_importing_shared_module() else SOCKET_FUNCTIONS[real])(*args, **kwargs)
 
 
+def _use_identity(real: Callable[..., Any], thread: CooperativeThread, /, *args: Any, **kwargs: Any) -> Any:
+    if thread.identity is None or _is_importing_shared_module():
+        return real(*args, **kwargs)
+    return IDENTITY_FUNCTIONS[real](real, thread.identity, *args, **kwargs)
+
+
 def _print_exc(real: Callable[..., None], thread: CooperativeThread, /, *args: Any, **kwargs: Any) -> None:
     """Treat a printed error like a logged one. The simulation checks each new log record for a failed assertion."""
     logging.makeLogRecord({})
@@ -192,6 +199,7 @@ _VIRTUAL_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     **THREAD_FUNCTIONS,
     **FILE_LOCK_FUNCTIONS,
     **{real: partial(_use_network, real) for real in SOCKET_FUNCTIONS},
+    **{real: partial(_use_identity, real) for real in IDENTITY_FUNCTIONS},
     trio.run: partial(run_nested_trio, trio.run),
     asyncio.new_event_loop: VirtualTimeLoop,
     asyncio.run_coroutine_threadsafe: partial(watch_submission, asyncio.run_coroutine_threadsafe),
@@ -230,6 +238,7 @@ def _refuse_real_node(real: object, *args: object) -> NoReturn:
 
 _VIRTUAL_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     **THREAD_METHODS,
+    **IDENTITY_METHODS,
     (random.Random, "seed"): _seed,
     (socket.socket, "__new__"): new_socket,
     (TrioLoop, "new_waiter"): _refuse_real_node,

@@ -27,7 +27,7 @@ START_UNIX_TIME_S: Final = 1_767_225_600
 
 def wall_ns(thread: CooperativeThread) -> int:
     """Return the virtual Unix time of *thread*, in nanoseconds."""
-    return START_UNIX_TIME_S * 10**9 + thread.read_clock()
+    return START_UNIX_TIME_S * 10**9 + thread.read_clock() + thread.skew_ns
 
 
 @contextmanager

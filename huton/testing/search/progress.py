@@ -12,8 +12,11 @@ from weakref import WeakValueDictionary
 
 from huton.base.public import public
 from huton.base.pytest_session import SUMMARY_PROPERTY, after_test, running_items
+from huton.sim.fault_kinds import Fault
 from huton.testing.calls import SourceLine
+from huton.testing.clock_faults import CLOCK_SKEW
 from huton.testing.event_log import DISTURBANCES, ProgramEventLog
+from huton.testing.simulation import TestFailed
 
 __all__ = ["IneffectiveFaultsWarning", "SearchProgress", "progress_of_examples"]
 
@@ -50,6 +53,8 @@ class SearchProgress:
         self._runs = 0
         self._disturbed_runs = 0
         self._runs_by_disturbance: Counter[str] = Counter()
+        self._runs_by_fault: Counter[str] = Counter()
+        self._runs_by_condition: Counter[str] = Counter()
         self._lines: set[SourceLine] = set()
         self._lines_with_faults: set[SourceLine] = set()
         self._started = self._shown = time.monotonic()
@@ -59,6 +64,8 @@ class SearchProgress:
         self._runs += 1
         self._disturbed_runs += bool(event_log.disturbances)
         self._runs_by_disturbance.update(event_log.disturbances)
+        self._runs_by_fault.update({fault.do for *_, fault in event_log.entries if isinstance(fault, Fault)})
+        self._runs_by_condition.update({name: int(held) for name, held in event_log.conditions.items()})
         calls = event_log.target_calls()
         hit = [call for call in calls if call.is_disturbed] + [call for _, call in event_log.fault_targets.values()]
         self._lines.update(line for call in calls for line in call.stack[-2:])
@@ -79,13 +86,28 @@ class SearchProgress:
             self.finish()
 
     def finish(self) -> None:
-        """Report the statistics after all runs have passed, and warn if the faults had no effect."""
+        """Report the statistics after all runs have passed, and warn if the faults had no effect.
+
+        Raises:
+            TestFailed: a condition of ``cluster.sometimes`` held in no run.
+        """
+        __tracebackhide__ = True
         summary = f"{self._runs} {'run' if self._runs == 1 else 'runs'} passed"
+        if unmet := [repr(name) for name, runs in self._runs_by_condition.items() if not runs]:
+            raise TestFailed(
+                f"{summary}, but {' and '.join(unmet)} never held: check the condition of cluster.sometimes, or use "
+                "more seeds or kinds of fault"
+            )
+        # A wrong clock makes no call fail.
+        expects_disturbance = self._has_faults and list(self._runs_by_fault) != [CLOCK_SKEW]
         if self._disturbed_runs:
             counts = ", ".join(f"{name} in {self._runs_by_disturbance[name]}" for name in DISTURBANCES)
             summary += f"; faults affected a call in {self._disturbed_runs} ({counts})"
-        elif self._has_faults:
+        elif expects_disturbance:
             summary += "; no fault affected a call"
+        if skewed_runs := self._runs_by_fault[CLOCK_SKEW]:
+            summary += f"; clocks differed in {skewed_runs}"
+        summary += "".join(f"; {name!r} held in {runs}" for name, runs in self._runs_by_condition.items())
         if missed := sorted(self._lines - self._lines_with_faults):
             summary += f"; no fault reached {', '.join(map(str, missed[:LINES_MAX]))}"
             summary += f" and {len(missed) - LINES_MAX} more lines" if len(missed) > LINES_MAX else ""
@@ -94,7 +116,7 @@ class SearchProgress:
         elif self._has_faults:
             _show(f"{self._name}: {summary}")
         is_significant = self._total is not None or self._runs >= EXAMPLE_RUNS_MIN
-        if self._has_faults and not self._disturbed_runs and self._warns and is_significant:
+        if expects_disturbance and not self._disturbed_runs and self._warns and is_significant:
             warnings.warn(
                 f"{self._name} passed, but in none of its {self._runs} runs did a call fail, time out, get retried or "
                 "get interrupted, so its error handling is untested. Check that the test waits for its programs, and "

@@ -20,8 +20,9 @@ from huton.testing.event_log import ProgramEventLog
 from huton.testing.faults import WINDOW_DEFAULT_S, generate_faults
 from huton.testing.runtime.loops import LoopKind
 from huton.testing.runtime.stdlib_patches import patch_stdlib
+from huton.testing.search.comparison import first_difference
 from huton.testing.search.progress import SearchProgress
-from huton.testing.simulation import Simulation, UserProcess, UserProgram
+from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram
 
 __all__ = ["FailedRun", "SeedSearch"]
 
@@ -61,6 +62,7 @@ class SeedSearch:
     nodes: int
     loop: Literal["trio", "asyncio"]
     limit: float
+    twice: bool = False
 
     def find_first_failure(
         self,
@@ -74,7 +76,11 @@ class SeedSearch:
         Args:
             only: if given, inject only the faults with these ids.
             progress: if given, counts the runs that pass.
+
+        Raises:
+            TestFailed: ``twice`` is set, and the two runs of a seed differ.
         """
+        __tracebackhide__ = True
         with patch_stdlib():
             sites = self._find_call_sites()
             for seed in seeds:
@@ -84,9 +90,24 @@ class SeedSearch:
                 failure = self.run(seed, chosen, len(faults), event_log)
                 if failure is not None:
                     return failure
+                if self.twice:
+                    self._check_second_run(seed, chosen, event_log)
                 if progress is not None:
                     progress.add_run(event_log)
         return None
+
+    def _check_second_run(self, seed: int, faults: tuple[Fault, ...], first: ProgramEventLog) -> None:
+        """Repeat the run that passed with the log *first*, and raise ``TestFailed`` if it differs."""
+        __tracebackhide__ = True
+        second = ProgramEventLog()
+        failure = self.run(seed, faults, len(faults), second)
+        difference = first_difference(first, second)
+        if difference is not None or failure is not None:
+            raise TestFailed(
+                f"two runs of seed {seed} differ, so the test depends on something that the seed does not control, "
+                "such as a global variable or a file:\n"
+                + (difference or "    both runs made the same calls, but only the second one failed")
+            ) from (None if failure is None else failure.error)
 
     def _find_call_sites(self) -> tuple[CallSite, ...]:
         """Run the test once without faults, to learn where its programs call huton. That run may fail."""

@@ -21,6 +21,7 @@ from huton.sim.fault_kinds import Fault
 from huton.sim.options import MS, SECOND
 from huton.sim.viewer.data import find_commits
 from huton.testing.calls import Call, SourceLine
+from huton.testing.clock_faults import CLOCK_SKEW, format_step
 from huton.testing.event_log import ProgramEventLog
 from huton.wire import OutcomeStatus, WriteOutcome
 
@@ -160,7 +161,7 @@ def _describe_commit(at: int, outcome: WriteOutcome | None) -> str:
 
 
 def _fault_rows(at: int, fault: Fault, log: ProgramEventLog, end_ns: int) -> Iterator[TimelineRow]:
-    row = TimelineRow(at, "fault", format_fault(fault))
+    row = TimelineRow(at, "fault", format_step(fault) if fault.do == CLOCK_SKEW else format_fault(fault))
     if fault.id in log.fault_targets:
         moment, call = log.fault_targets[fault.id]
         place = f" at {call.stack[-1]}" if call.stack else ""

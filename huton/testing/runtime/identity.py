@@ -1,0 +1,66 @@
+"""Replacements that give each simulated program its own host name and process id."""
+
+from __future__ import annotations
+
+import os
+import platform
+import socket
+import sys
+import tempfile
+from collections.abc import Callable
+from contextlib import suppress
+from importlib import import_module
+from typing import Any, Final
+
+from huton.system.forks import real_pid
+from huton.testing.runtime.cooperative_thread import ProcessIdentity, unsimulated
+
+__all__ = ["IDENTITY_FUNCTIONS", "IDENTITY_METHODS", "SIMULATED_PIDS"]
+
+SIMULATED_PIDS: Final = range(5_000_000, 6_000_000)
+"""These are above Linux's highest process id, so that none of them names another process."""
+
+
+def _to_real_pid(pid: int | None) -> int:
+    return real_pid() if pid is None or pid in SIMULATED_PIDS else pid
+
+
+def _os_uname(real: Callable[[], Any], identity: ProcessIdentity) -> Any:
+    found = real()
+    return type(found)((found.sysname, identity.host, *found[2:]))
+
+
+def _platform_uname(real: Callable[[], Any], identity: ProcessIdentity) -> Any:
+    with unsimulated():  # The module caches this result.
+        found = real()
+    return type(found)(found.system, identity.host, found.release, found.version, found.machine)
+
+
+def _call_unsimulated(real: Callable[..., Any], identity: ProcessIdentity, /, *args: Any, **kwargs: Any) -> Any:
+    with unsimulated():
+        return real(*args, **kwargs)
+
+
+IDENTITY_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
+    os.getpid: lambda real, identity: identity.pid,
+    os.kill: lambda real, identity, pid, signal: real(_to_real_pid(pid), signal),
+    socket.gethostname: lambda real, identity: identity.host,
+    platform.uname: _platform_uname,
+    # tempfile reseeds itself when the process id changes, which would consume the run's random numbers.
+    **dict.fromkeys(
+        (tempfile.mkstemp, tempfile.mkdtemp, tempfile.mktemp, tempfile.NamedTemporaryFile, tempfile.TemporaryFile),
+        _call_unsimulated,
+    ),
+}
+"""Maps each function to its replacement, whose first arguments are that function and the caller's identity."""
+
+if sys.platform != "win32":
+    IDENTITY_FUNCTIONS[os.uname] = _os_uname
+
+IDENTITY_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {}
+
+with suppress(ImportError):
+    # A program that measures itself gets the figures of the real process.
+    IDENTITY_METHODS[import_module("psutil").Process, "__init__"] = lambda real, self, pid=None: real(
+        self, _to_real_pid(pid)
+    )
