@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from huton.testing.runtime.cooperative_thread import current
 from huton.testing.runtime.futures import WatchedLoop
 from huton.testing.runtime.socket_patches import getaddrinfo
 
@@ -42,6 +43,11 @@ class NetworkLoop(WatchedLoop):
 
     def _track(self, transport: asyncio.Transport) -> None:
         self._sockets_by_transport[transport] = transport.get_extra_info("socket")
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        """Do not log the failures of a killed program's connections, which a real process would not live to see."""
+        if not ("transport" in context and current.thread is not None and current.thread.terminating):
+            super().default_exception_handler(context)
 
     def close(self) -> None:
         left_open = [each for each, sock in self._sockets_by_transport.items() if sock and sock.fileno() >= 0]
