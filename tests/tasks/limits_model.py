@@ -186,6 +186,8 @@ class Model:
             bound = "total" if code.total else "rate"
             admitted_at = max([run.due[0], *self.start_times(bound, run)])
             for each in self.peers(bound, run):
+                if each.starts and each.holds_since < self.changed_at and each.again_at > run.due[0]:
+                    continue  # A run that was under way before the limit gets its position when it is next due.
                 if each.ticket is not None and each.waits_since + MARGIN_S < admitted_at and each.outranks(run):
                     yield (
                         "retry order" if each.starts else "priority" if each.priority > run.priority else "order",
@@ -392,7 +394,7 @@ class Application:
     def _find_interrupted(self, *, uses_try=False):
         """Ask which tries have ended without an outcome, because a function cannot know that."""
         for run, info in self._unfinished().items():
-            if info.status == "running" or not uses_try:
+            if (info.status == "running") == uses_try:  # Only a crash leaves a run in this status.
                 run.is_open = not (uses_try and run.tries == 1)
                 run.is_interrupted = not uses_try
 
