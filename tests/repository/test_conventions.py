@@ -63,8 +63,8 @@ IO_MODULES: Final = (
     # These modules use ``datetime.timedelta``, which is not a clock.
     "backend/ttl.py",
     "api/arguments.py",
-    # It uses ``datetime`` only to format and parse given times.
-    "archive/catalog.py",
+    # These use ``datetime`` only to format and parse given times.
+    *("archive/catalog.py", "archive/lineage.py"),
 )
 
 SIMULATED: Final = sorted(
@@ -87,7 +87,7 @@ SIMULATED: Final = sorted(
             "backend/waiting/group_waiter.py",
             "backend/waiting/job_waiter.py",
         ),
-        *("api/queues/transaction_queue.py", "backend/subscriber_counts.py"),
+        *("api/queues/transaction_queue.py", "backend/subscriber_counts.py", "runs/announcements.py"),
         *(
             "statemachine/context.py",
             "statemachine/protocols.py",
@@ -563,11 +563,24 @@ def test_no_interpreted_class_inherits_from_a_compiled_class() -> None:
     """In the compiled wheel, creating an instance would raise TypeError. A protocol has no instances."""
     compiled = {node.name for path in COMPILED for node in parse(path).body if isinstance(node, ast.ClassDef)}
 
+    interpreted = {
+        (".".join(path.relative_to(ROOT).with_suffix("").parts), node.name)
+        for path in MODULES
+        if path not in COMPILED
+        for node in parse(path).body
+        if isinstance(node, ast.ClassDef)
+    }
+
     def subclasses(tree: ast.AST) -> Iterator[str]:
+        namesakes = set()  # An interpreted class may have the same name as a compiled one.
         for node in ast.walk(tree):
-            if isinstance(node, ast.ClassDef):
+            if isinstance(node, ast.ImportFrom):
+                namesakes |= {
+                    each.asname or each.name for each in node.names if (node.module, each.name) in interpreted
+                }
+            elif isinstance(node, ast.ClassDef):
                 bases = {ast.unparse(base).partition("[")[0].rpartition(".")[2] for base in node.bases}
-                if bases & compiled and "Protocol" not in bases:
+                if (bases - namesakes) & compiled and "Protocol" not in bases:
                     yield f"{position(node)}: {node.name}"
 
     assert list(subclasses(ast.parse("class Offline(ReplicaDriver): ...")))
