@@ -307,6 +307,8 @@ class Routes(RuleBasedStateMachine):
     @rule(call=st.sampled_from([Call("scan", (b"",)), Call("get_many", ([b"a", b"b"],))]), padding=values)
     def race(self, call: Call, padding: bytes) -> None:
         """While a thread keeps writing two keys together, reads are atomic and linearizable."""
+        if self.history:
+            self.watch()  # During a stall, the writer can push all earlier changes out of the node's history.
         bucket, stop = self.store.node.bucket("pair"), threading.Event()
         acknowledged = [bucket.set_many({"a": b"", "b": b""})]
 
@@ -326,6 +328,7 @@ class Routes(RuleBasedStateMachine):
             finally:
                 stop.set()
             writer.result()
+        self.watched_from = self.revision = acknowledged[-1]
 
     @rule(then=reads)
     def compact(self, then: Call) -> None:
