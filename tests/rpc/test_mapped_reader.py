@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random
+from zlib import crc32
 
 import pytest
 
@@ -166,6 +167,40 @@ def test_large_value_is_read_before_and_after_a_checkpoint(store: Store) -> None
     assert (store.get(b"a"), store.get(b"b")) == (large, large.upper())
 
 
+@pytest.mark.parametrize("is_published", [True, False])
+def test_reader_rejects_another_value_with_the_same_checksum(
+    store: Store, monkeypatch: pytest.MonkeyPatch, is_published: bool
+) -> None:
+    """All values of one size that end with their own CRC-32, as many frames do, have the same CRC-32."""
+    first, second = (data + crc32(data).to_bytes(4, "little") for data in (b"1" * 2000, b"2" * 2000))
+    store.write({b"a": first})
+    store.start_checkpoint()
+    store.write({b"b": second})
+    store.overlay.base_count += 1
+    store.publish()
+    assert store.get(b"a") == first
+
+    def read_after_rewrite(fd: int, size: int, offset: int) -> bytes:
+        store.overlay.drop_sealed()
+        (store.publish if is_published else store.publisher._rewrite_records)()
+        return os.pread(fd, size, offset)
+
+    monkeypatch.setattr("huton.system.files.pread", read_after_rewrite)
+
+    assert store.get(b"a") is DECLINED
+
+
+def test_published_files_shrink_with_the_state(store: Store) -> None:
+    store.write({b"%d" % number: bytes(20 * number) for number in range(100)})
+    store.checkpoint()
+    store.write({b"a": bytes(2000)})
+    store.overlay.rebase(store.new_state({}).reader)
+    store.publish()
+
+    assert store.file.stat().st_size + (store.path / layout.VALUES_FILE).stat().st_size < 8000
+    assert store.get(b"a") == bytes(2000)
+
+
 def test_overwriting_one_large_value_does_not_grow_its_file(store: Store) -> None:
     for number in range(40):
         store.write({b"a": b"%100000d" % number})
@@ -270,6 +305,17 @@ def test_file_is_accessible_to_the_users_who_may_write_to_the_directory(
     assert stat.S_IMODE(store.file.stat().st_mode) == file_mode
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_forked_child_does_not_keep_the_files(store: Store) -> None:
+    assert store.get(b"a") is None
+    store.states[0].environment.close()
+    if not (pid := os.fork()):
+        os._exit(str(store.path) in Path("/proc/self/maps").read_text())
+
+    assert os.waitpid(pid, 0)[1] == 0
+
+
 def test_closed_reader_declines(store: Store) -> None:
     assert store.get(b"a") is None
     store.reader.close()
@@ -334,6 +380,8 @@ def test_scan_does_not_return_a_deleted_key_behind_many_others(store: Store) -> 
     store.write(dict.fromkeys(keys))
 
     assert store.reader.try_query(scan(limit=1), None) is DECLINED
+    store.checkpoint()
+    assert store.reader.try_query(scan(limit=1), None) == []
 
 
 @pytest.mark.parametrize(("event", "expected"), [("write", b"old"), ("read", b"new"), ("checkpoint", None)])

@@ -6,7 +6,7 @@ import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from socket import socket  # noqa: TID251  # used only as a type
-from typing import Final
+from typing import Final, NoReturn
 
 import trio
 
@@ -40,6 +40,9 @@ LISTEN_TIMEOUT_S: Final = 60.0
 
 RELEASE_TIMEOUT_S: Final = 4.0
 """How long the last client waits for the node's process to exit. The process then finishes closing by itself."""
+
+REPLACED_FILES_POLL_S: Final = 2.0
+"""How long an idle client may keep the disk space of a file that the node has replaced."""
 
 
 @asynccontextmanager
@@ -133,6 +136,12 @@ async def open_cluster(cluster: ClientConfig) -> AsyncIterator[RpcBackend]:
         yield backend
 
 
+async def _release_replaced_files(mapped_reader: MappedReader) -> NoReturn:
+    while True:
+        await trio.sleep(REPLACED_FILES_POLL_S)
+        mapped_reader.release_replaced()
+
+
 def _warn_of_rollback() -> None:
     log.warning("%s: this client's locks and jobs are lost, and its watches start again", ROLLED_BACK_MESSAGE)
 
@@ -147,6 +156,8 @@ async def run_backend(
         async with trio.open_nursery() as nursery:
             try:
                 await nursery.start(client.run)
+                if mapped_reader is not None:
+                    nursery.start_soon(_release_replaced_files, mapped_reader)
                 thread_writer = ThreadWriter(client, blocking_client.open_link, nursery, system_clock())
                 connection = RpcConnection(client, blocking_client, nursery, mapped_reader, thread_writer)
                 client.calls.on_rollback.extend((_warn_of_rollback, connection.held_leases.revoke_all))
