@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import attrs
 import trio
 
-from huton.errors import NoLeader, NotUpgraded, OrderRefused, OutcomeUnknown, Overloaded, StorageError
+from huton.errors import NoLeader, NoRoom, NotUpgraded, OrderRefused, OutcomeUnknown, Overloaded, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.wakeup import Wakeup
 from huton.node.checkpoint_pacing import yield_gil
@@ -34,6 +34,9 @@ __all__ = ["Compactor", "compact_at_close"]
 log = logging.getLogger("huton.disk")
 
 POLL_INTERVAL_S: Final = 0.05
+
+FREE_BYTES_MIN: Final = 2 << 20
+"""A compaction does not begin with less free space, because a failed write to the log would stop the member."""
 
 GAIN_BYTES_MIN: Final = 8 << 20
 SIZE_FACTOR: Final = 4
@@ -138,6 +141,7 @@ class Compactor:
             raise StorageError("this member has no files")
         self._driver.check_open()
         before = await run_sync(storage.disk_usage)
+        await run_sync(lambda: _make_room_to_begin(storage))
         await self._save_deletions()
         raft = self._driver.replica.raft
         self._driver.post_event(Checkpointed(raft.checkpoint_index, trims_log=True))
@@ -189,6 +193,15 @@ class Compactor:
             with trio.CancelScope(shield=True):
                 await run_sync(copy.close)
         await disk.try_release_replaced()
+
+
+def _make_room_to_begin(storage: LmdbStorage) -> None:
+    """Raise ``NoRoom`` unless ``FREE_BYTES_MIN`` are free, or the log's unused pages can provide them."""
+    space = storage.free_space()
+    if space.disk < FREE_BYTES_MIN and storage.disk_usage()[0] > space.log_used + GAIN_BYTES_MIN:
+        storage.release_log_pages()
+    if (free := storage.free_space().disk) < FREE_BYTES_MIN:
+        raise NoRoom(f"not enough space to begin: {FREE_BYTES_MIN} bytes needed, {free} available")
 
 
 def compact_at_close(replica: Replica, any_storage: Storage, read_lock: AbstractContextManager[object]) -> None:

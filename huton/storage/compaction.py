@@ -26,6 +26,9 @@ STEP_RECORDS: Final = 1 << 14
 
 CHUNK_RECORDS: Final = 256
 
+SPARE_PAGES: int = 256
+"""The log keeps the space of the free pages that it will use next, so that a node can start on a full disk."""
+
 
 class StateCopy:
     """A densely packed copy of the state *source* in the new directory *path*.
@@ -117,22 +120,30 @@ def release_unused_pages(environment: LmdbEnvironment) -> None:
     """
     # The write transaction changes nothing. It keeps other threads from reusing a page meanwhile.
     with environment.write(), open_environment_tree(environment) as verifier:
-        file, used, free = verifier.file, {0, 1}, set()
+        file, used = verifier.file, {0, 1}
+        oldest_first: list[int] = []
         for tree in (file.tree, file.free_tree):
             for page in _walk_leaves(file, tree, used):
                 for offset in page.offsets:
                     used.update(page.overflow_pages(offset))
                     if tree is file.free_tree:
-                        free.update(page.listed_pages(offset))
+                        oldest_first += sorted(page.listed_pages(offset))
+        free = set(oldest_first)
         if used & free:
             raise file.error(min(used & free), "it is in use, but listed as free")
-        runs = [list(run) for is_free, run in groupby(range(file.last_page + 1), free.__contains__) if is_free]
-        size = file.page_bytes
-        punch_holes(environment.path / DATA_FILE, [(run[0] * size, (run[-1] + 1) * size) for run in runs])
+        # LMDB merges its oldest lists of free pages until a write fits, and takes the lowest pages of the result.
+        spare = {*oldest_first[:SPARE_PAGES], *sorted(free)[:SPARE_PAGES]}
+        punch_holes(environment.path / DATA_FILE, _byte_ranges(file, free - spare))
+        files.fill_holes(environment.path / DATA_FILE, _byte_ranges(file, spare))
+
+
+def _byte_ranges(file: PageFile, pages: set[int]) -> list[tuple[int, int]]:
+    runs = [list(run) for is_listed, run in groupby(range(file.last_page + 1), pages.__contains__) if is_listed]
+    return [(run[0] * file.page_bytes, (run[-1] + 1) * file.page_bytes) for run in runs]
 
 
 def _walk_leaves(file: PageFile, tree: Tree, visited: set[int]) -> Iterator[Page]:
-    """Yield the leaves of *tree*, and add the numbers of its branch and leaf pages to *visited*."""
+    """Yield the leaves of *tree* in order, and add the numbers of its branch and leaf pages to *visited*."""
     pending = [] if tree.root == NO_PAGE else [(tree.root, tree.depth)]
     while pending:
         number, height = pending.pop()
@@ -143,6 +154,6 @@ def _walk_leaves(file: PageFile, tree: Tree, visited: set[int]) -> Iterator[Page
         page.check_offsets()
         page.check_sizes()
         if height > 1:
-            pending += [(page.child(offset), height - 1) for offset in page.offsets]
+            pending += [(page.child(offset), height - 1) for offset in reversed(page.offsets)]
         else:
             yield page

@@ -27,6 +27,7 @@ __all__ = [
     "disable_readahead",
     "discard_tree",
     "drop_cached_pages",
+    "fill_holes",
     "free_disk_bytes",
     "is_same_file",
     "is_stream",
@@ -162,6 +163,14 @@ def allocated_bytes(fd: int) -> int:
     if sys.platform == "win32":
         return found.st_size
     return min(found.st_size, found.st_blocks * 512)
+
+
+def fill_holes(path: Path, ranges: list[tuple[int, int]]) -> None:
+    """Allocate disk space for the byte *ranges* (start, stop) of a file, if possible. Their contents stay the same."""
+    if sys.platform == "linux":
+        with suppress(OSError), path.open("r+b") as file:
+            for start, stop in ranges:
+                os.posix_fallocate(file.fileno(), start, stop - start)
 
 
 def pin_inode(path: str) -> int | None:

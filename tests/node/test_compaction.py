@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from pathlib import Path
 
 import attrs
@@ -148,6 +149,35 @@ async def test_a_full_disk_compacts_within_its_reserve(tmp_path, monkeypatch):
         await node._backend.core.compact_member("n1")
 
         assert state_bytes(tmp_path) < MIB
+
+
+async def test_a_disk_without_any_space_is_not_written(tmp_path, monkeypatch):
+    """A write to the log would fail, and that stops the node."""
+    async with huton.open_node(single_node_config(tmp_path)) as node:
+        await fill_and_delete(node, 1)
+        core = node._backend.core
+        base = core._storage.log_base
+        monkeypatch.setattr(files, "free_disk_bytes", lambda path: 0)
+
+        with pytest.raises(OrderRefused, match="not enough space to begin"):
+            await core.compact_member("n1")
+
+        assert core._storage.log_base == base
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+async def test_an_idle_worker_releases_the_replaced_file(tmp_path):
+    def is_mapped():
+        return f"{tmp_path}/state.0/" in Path("/proc/self/maps").read_text()
+
+    async with huton.open(tmp_path) as node:
+        await node.bucket("b").set("key", b"value")
+        await until(lambda: node.bucket("b").scan_local() and is_mapped())
+
+        assert (await run_command("compact", "--data-dir", tmp_path))[0] == 0
+
+        await until(lambda: not is_mapped())
+        assert await node.bucket("b").get("key") == b"value"
 
 
 def test_a_sole_member_keeps_a_short_log_only_by_default(tmp_path):

@@ -181,7 +181,8 @@ def test_a_damaged_record_is_not_copied(tmp_path):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs holes in files")
-def test_the_log_returns_its_free_pages_and_can_use_them_again(tmp_path):
+def test_the_log_returns_its_free_pages_and_can_use_them_again(tmp_path, monkeypatch):
+    monkeypatch.setattr("huton.storage.compaction.SPARE_PAGES", 16)
     large = [entry(1, bytes([number]) * 100_000) for number in range(1, 31)]
     with closing(LmdbDisk(tmp_path / "data")) as disk:
         storage = create(disk)
@@ -196,3 +197,22 @@ def test_the_log_returns_its_free_pages_and_can_use_them_again(tmp_path):
         for first in (32, 62):
             storage.persist([persist(*large, first=first)])
         assert list(disk.restart().read_log(30, 91, 1 << 30)) == large[-2:] + 2 * large
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs holes in files")
+def test_the_next_small_writes_to_a_log_with_holes_need_no_space(tmp_path):
+    """A node makes such writes when it starts, even on a full disk."""
+    with closing(LmdbDisk(tmp_path / "data")) as disk:
+        storage = create(disk)
+        storage.persist([persist(*[entry(1, bytes(200_000))] * 30, first=2)])
+        storage.checkpoint((), snapshot_at(31, 1))
+        storage.persist([attrs.evolve(persist(), compact_to=snapshot_at(31, 1))])
+        for _ in range(2):
+            storage.save_clock(b"")  # LMDB cannot reuse the pages that the latest commits have freed.
+        for _ in range(6):
+            storage.release_log_pages()
+            size = storage.disk_usage()[0]
+            for _ in range(10):
+                storage.save_clock(b"")
+
+            assert storage.disk_usage()[0] < min(size + 20_000, 3_000_000)
