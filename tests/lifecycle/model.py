@@ -157,7 +157,8 @@ class Deployment:
     # ------------------------------------------------------------------ promises that always hold
 
     async def check(self):
-        assert self.protected <= self.world.objects().keys(), "older releases' and replaced backups stay"
+        deleted = self.protected - self.world.objects().keys()
+        assert not deleted, f"older releases' and replaced backups stay: {sorted(deleted)}"
         if node := self.machine.node:
             await self.expect(self.machine, self.states[-1:], "a start continues the last one")
             await self.check_deadlines(node)
@@ -202,9 +203,12 @@ class Deployment:
         del self.states[:-1]
 
     def exempt_objects(self):
-        names = {name for name in self.world.objects() if name.endswith(DATA_SUFFIXES)}
+        """Exempt the stored data from retention. Return its names, except for backups that only copy a restore."""
+        stored = self.world.objects()
+        names = {name for name in stored if name.endswith(DATA_SUFFIXES)}
         self.exempt |= names
-        return names
+        floors = [int(Path(name).name.partition("-")[0]) for name in stored if name.endswith(".history")]
+        return {name for name in names if not name.endswith(tuple(f"-{floor}.backup" for floor in floors))}
 
     # ------------------------------------------------------------------ the application
 
