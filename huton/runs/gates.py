@@ -2,6 +2,7 @@
 
     key                     value
     declared/TASK           the ``Declaration`` that governs the task's runs. Until it exists, workers use the old line
+    old-rate/TASK           empty; it expires when the starts of the old line no longer count towards the task's rate
     stray/ID                a queue, whose holder ID/stray keeps the slots for a function that has outlived its run
 
 ``huton.tasks.refiling`` maintains the declarations, and ``huton.runs.limits`` has the old line.
@@ -16,6 +17,7 @@ import msgspec
 
 from huton.kv.queues.limit_changes import (
     NOT_ADMITTED,
+    Cool,
     Declare,
     Hold,
     JobSettings,
@@ -31,6 +33,7 @@ from huton.runs.records import State, derive_id, evolve
 __all__ = [
     "NOT_ADMITTED",
     "STRAY_SUFFIX",
+    "Cool",
     "Declaration",
     "Declare",
     "Gate",
@@ -43,6 +46,7 @@ __all__ = [
     "as_waiting",
     "declaration_key",
     "encode_key",
+    "old_rate_key",
     "stray_key",
     "to_ns",
 ]
@@ -108,13 +112,11 @@ class Refiling(msgspec.Struct):
         clock_offset: cluster time minus POSIX time, in nanoseconds.
         line_start: the position of the old line's ticket 0.
         closed: the queue and the name of each limit that is closed meanwhile.
-        pause: for how many seconds they then stay closed, because they do not know the starts of the old line.
     """
 
     clock_offset: int
     line_start: int
     closed: list[tuple[str, str]] = []
-    pause: float = 0
 
 
 class Declaration(msgspec.Struct):
@@ -145,6 +147,10 @@ def declaration_key(task: str) -> str:
     return f"declared/{task}"
 
 
+def old_rate_key(task: str) -> str:
+    return f"old-rate/{task}"
+
+
 def stray_key(run_id: str) -> str:
     return f"stray/{run_id}"
 
@@ -161,7 +167,7 @@ def encode_key(key: object) -> str:
 
 def as_waiting(state: State, holder: HolderInfo | None) -> State:
     """Return the state that readers show. A run whose job is blocked is stored as ready."""
-    if holder is None or not holder.waits_for or state.status != "READY":
+    if holder is None or not holder.is_in_line or state.status != "READY":
         return state
     label = f"{'the rate' if holder.waits_for == 'rate' else 'a slot'} of {holder.limit}"
     if holder.key:

@@ -1,4 +1,4 @@
-"""``RateCheck``: the request that a try needs for its ``rate`` while the old line is in use."""
+"""``RateCheck``: the request that a try needs for its ``rate`` while the old line is in use, and soon after."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import time
 from functools import partial
 from typing import Final
 
+import huton
 from huton.runs.limits import Limit
 from huton.runs.records import Call, derive_id
 from huton.tasks.application import growing_delay
@@ -27,21 +28,35 @@ RECHECK_MIN_S: Final = 10.0
 
 
 class RateCheck(Exception):
-    """Leaves the transaction that would start *call*, because a transaction cannot count a hit against a *rate*."""
+    """Leaves the transaction that would start *call*, because a transaction cannot count a hit against a *rate*.
 
-    def __init__(self, call: Call, rate: tuple[int, float], has_started: bool) -> None:
+    Args:
+        has_gate: whether the queue counts the starts now, so that only those of the old line matter.
+    """
+
+    def __init__(self, call: Call, rate: tuple[int, float], has_started: bool, *, has_gate: bool) -> None:
         self._call: Final = call
         self._rate: Final = rate
         self._has_started: Final = has_started
+        self._has_gate: Final = has_gate
 
     async def delay(self, runtime: Runtime, attempt: Attempt) -> float:
-        """Count a start and return 0, or else return when to ask again."""
+        """Return 0 if the run may start, or else when to ask again. Without a gate, count the start."""
         call, (starts, seconds) = self._call, self._rate
         limit = None if call.limit is None else Limit(*call.limit)
         name = f"{attempt.connection.bucket}/{derive_id(call.name, None) if limit is None else limit.id}"
         burst, node = max(1, starts // BURST_SHARE), await attempt.connection.node_for(runtime)
         # A full bucket and its refill together must not exceed the rate.
         request = partial(runtime.call, node.rate_limit, name, starts - burst + 1, per=seconds, burst=burst)
+
+        async def time_to_refill() -> float:
+            try:
+                return float((await request(cost=0)).reset_after)
+            except huton.StorageFull:  # Workers must be able to drain a full store.
+                return 0
+
+        if self._has_gate:
+            return await attempt.persist(runtime, time_to_refill)
         if (result := await attempt.persist(runtime, request)).allowed:
             return 0
         spread = growing_delay(time.time() - call.enqueued_at)

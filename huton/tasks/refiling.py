@@ -22,7 +22,7 @@ import msgspec
 import huton
 from huton.bridge.gates import list_holders, list_limits
 from huton.runs import trees
-from huton.runs.gates import Declaration, Declare, Gate, Refiling, declaration_key, stray_key, to_ns
+from huton.runs.gates import Declaration, Declare, Gate, Refiling, declaration_key, old_rate_key, stray_key, to_ns
 from huton.runs.limits import slot_key, ticket_key
 from huton.runs.records import Call, State, busy_key, index_prefix, keys_of
 from huton.runs.store import RunStore
@@ -42,7 +42,7 @@ CHALLENGE_ROUNDS: Final = 3
 STALLED_ROUNDS: Final = 2
 """A worker replaces a challenged declaration, or resumes a refiling, once this many rounds have seen it unchanged."""
 
-Verdict = Literal["start", "old line", "new job", "postpone"]
+Verdict = Literal["start", "old line", "old rate", "new job", "postpone"]
 
 
 def check_filing(
@@ -61,9 +61,11 @@ def check_filing(
         if application.needs_gate(call) or (stored and call.limit is None):
             return state, "postpone"
         return store.refile(run_id, state, None) if stored else state, "old line"
-    application.declared.add(call.path)
+    if not (has_old_rate := store.get(old_rate_key(call.path)) != [None]):
+        application.declared.add(call.path)
     if stored and (is_in_place or not declaration.files_like(wanted)):
-        return state, "start"
+        agrees = wanted is not None and declaration.gate == wanted._replace(key="")
+        return state, "old rate" if has_old_rate and agrees else "start"
     wanted = declaration.gate and wanted
     if declaration.refiling is not None:
         store.positions[run_id] = _position(store, declaration.refiling, run_id, call)
@@ -185,8 +187,8 @@ class Declarations:
                 # The runs of a new task are probably in place, so its limit stays open until one is not.
                 if before is not None or has_old_line:
                     _close(refiling, gate, before.gate if before else None)
-                if before is None and has_old_line and gate and gate.rules.starts:
-                    refiling.pause = min(gate.rules.cool_down / 1e9, CLOSED_S)
+                if before is None and gate and gate.rules.is_rate_per_key:  # The old line has no named limits.
+                    store.bucket.set(old_rate_key(name), b"", ttl=2 * gate.rules.cool_down / 1e9 + 1)
             declarations[name] = Declaration(gate, refiling)
         _save(store, declarations)
         return [name for name, each in declarations.items() if each.refiling]
@@ -209,7 +211,7 @@ class Declarations:
         for name, refiling in self._read_unfinished(names, store).items():
             store.bucket.set(declaration_key(name), msgspec.json.encode(Declaration(self._gates[name])))
             for queue, limit in refiling.closed:
-                store.change_limit(queue, Declare(limit, None, to_ns(refiling.pause)))
+                store.change_limit(queue, Declare(limit, None))
 
     # ------------------------------------------------------------------ runs
 

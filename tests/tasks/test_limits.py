@@ -81,7 +81,7 @@ def test_a_changed_rate_reaches_the_backlog(tasks, new_rate):
 
     runs = [send.enqueue() for _ in range(3)]
     tasks.work(burst=True)
-    assert [run.info().status for run in runs] == ["successful", "waiting", "waiting"]
+    assert [run.info().status for run in runs] == ["successful", "ready", "waiting"]
     deployed = Tasks(tasks.node)
     deployed.task(rate=new_rate)(send.function)
 
@@ -158,13 +158,43 @@ def test_workers_free_the_slots_and_places_that_an_older_version_has_left(tasks)
 
 
 @simulated
-def test_a_purge_also_fails_the_runs_that_wait_for_a_slot(tasks):
+def test_a_purge_fails_only_the_run_that_has_a_job(tasks):
     work = tasks.task(lambda: None, limit=1)
     runs = [work.enqueue() for _ in range(2)]
 
     tasks.node.queue("tasks/default").purge()
 
-    assert [run.info().status for run in runs] == ["failed", "failed"]
+    assert [run.info().status for run in runs] == ["failed", "ready"]
+
+
+@simulated
+def test_a_purge_keeps_cool_downs_and_the_slots_of_waiting_workflows(tasks):
+    flow = tasks.workflow(lambda context: context.event("go"), name="flow", limit=1)
+    call, other = tasks.task(lambda: None, name="call", rate=(1, 60)), tasks.task(lambda: None, name="other")
+    flow.enqueue(), call.enqueue()
+    tasks.work(burst=True)
+    purged = other.enqueue_many([()] * 5)
+
+    with mock.patch("huton.kv.queues.state.PURGE_JOBS_MAX", 2, create=True):
+        assert tasks.node.queue("tasks/default").purge() == 5
+
+    runs = [flow.enqueue(), call.enqueue()]
+    tasks.work(burst=True)
+    assert [run.info().started_at for run in runs] == [None, None]
+    assert {run.info().status for run in purged} == {"failed"}
+
+
+@simulated
+def test_a_workflow_whose_timer_was_deleted_frees_its_slot(tasks):
+    flow = tasks.workflow(lambda context, seconds: context.sleep("nap", seconds), limit=1)
+    first, second = flow.enqueue(1_000), flow.enqueue(0)
+    tasks.work(burst=True)
+
+    assert tasks.node.queue("tasks/default").delete(3)
+
+    start_worker(tasks)
+    second.result(timeout=30)
+    assert first.info().status == "failed"
 
 
 @simulated
@@ -229,7 +259,7 @@ def test_a_rate_spaces_the_tries_of_all_workers(tasks, worker, limit):
         time.sleep(0 if limit else 2)
 
     runs = [call.enqueue(number) for number in range(7)]
-    assert tasks.node.queue("tasks/default").counts().ready == (limit or 1)
+    assert len(tasks.runs("ready")) == (limit or 1)
     start_worker(tasks, concurrency=3)
     start_worker_on(tasks, worker, concurrency=3)
     for run in runs:
@@ -246,7 +276,7 @@ def test_each_key_has_its_own_rate(tasks):
 
     tasks.work(burst=True)
 
-    assert [run.info().status for run in runs] == ["successful", "waiting", "waiting", "successful"]
+    assert [run.info().status for run in runs] == ["successful", "ready", "waiting", "successful"]
     assert runs[2].info().waiting_for == "the rate of <lambda> for 'a'"
 
 

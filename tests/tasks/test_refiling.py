@@ -161,6 +161,26 @@ def test_the_old_line_serves_until_the_last_old_worker_has_gone(tasks, is_interr
     assert (probe.most["a"], probe.order, leftovers(tasks), failures) == (1, list(range(8)), [], [])
 
 
+@pytest.mark.parametrize("backlog", [0, 2])
+@simulated
+def test_a_slow_rate_keeps_its_spacing_through_the_upgrade(tasks, backlog):
+    probe = Probe()
+    version, work = probe.deploy(tasks, rate=(1, 200), limit_by="tenant")
+    with old_worker(tasks):
+        for number in range(1 + backlog):
+            work.enqueue("a", number)
+        version.work(burst=True)
+    time.sleep(30)
+    version.work(burst=True)
+    work.enqueue("a", 1 + backlog)
+    work.enqueue("b", 9)
+
+    for seconds, order in [(0, [0, 9]), (160, [0, 9]), (12, [0, 9, 1])]:
+        time.sleep(seconds)
+        version.work(burst=True)
+        assert probe.order == order
+
+
 @simulated
 def test_a_key_that_varies_does_not_keep_a_run_from_starting(tasks):
     run = tasks.task(lambda: 1, limit=1, limit_by=lambda: time.time_ns()).enqueue()  # a signature

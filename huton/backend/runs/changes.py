@@ -20,9 +20,11 @@ from huton.errors import Conflict, HutonError, InvalidRequest, PermissionDenied,
 from huton.eventloop.slices import TaskRunner
 from huton.kv.commands import COMMAND_DECODER, check_bucket_name, check_key, encode_command
 from huton.kv.machine import KeyValue
-from huton.kv.queries import Query, ReadContext
+from huton.kv.queries import HoldersQuery, LimitsQuery, Query, ReadContext
+from huton.kv.queues import state as queue_state
 from huton.kv.queues.commands import ChangeLimits, DeleteJobs, JobSettings, PurgeQueue, PutJobs
-from huton.kv.queues.limit_changes import LimitChange
+from huton.kv.queues.fields import BATCH_JOBS_MAX
+from huton.kv.queues.limit_changes import LIMITS_SINCE, LimitChange
 from huton.kv.results import DeleteResult, JobsResult
 from huton.runs import trees
 from huton.runs.store import RunStore
@@ -49,16 +51,34 @@ TRIES: Final = 20
 
 
 async def purge_queue(backend: TransactionBackend, name: bytes, now: float) -> int:
-    """Delete all jobs of the queue *name*, and return their number. If they belong to runs, fail those."""
+    """Delete the unblocked jobs of the queue *name*, and return their number. If they belong to runs, fail those."""
     queue, found = name.decode(errors="replace"), []
     for runs in [_Runs(backend, queue[:end], now) for end, character in enumerate(queue) if character == "/"]:
         with suppress(InvalidRequest, PermissionDenied):  # Workers find such runs too, once the queue is empty.
             found.append((runs, await trees.runs_with_jobs(runs, queue)))
-    count = (await submit(backend, PurgeQueue(name), DeleteResult)).count
+    counts: list[int] = []
+    while not counts or (counts[-1] == queue_state.PURGE_JOBS_MAX and await _has_limits(backend, name)):
+        counts.append((await submit(backend, PurgeQueue(name), DeleteResult)).count)
     for runs, ids in found:
         with suppress(RequestError):
-            await trees.fail_purged(runs, ids)
-    return count
+            await trees.fail_purged(runs, await _without_job(backend, name, ids))
+    return sum(counts)
+
+
+async def _has_limits(backend: TransactionBackend, name: bytes) -> bool:
+    return backend.data_version >= LIMITS_SINCE and bool((await backend.query(LimitsQuery(name)))[0])
+
+
+async def _without_job(backend: TransactionBackend, name: bytes, runs: list[tuple[str, int]]) -> list[tuple[str, int]]:
+    """Return *runs* without those whose job has survived the purge of the queue *name*, because it was blocked."""
+    if not runs or not await _has_limits(backend, name):
+        return runs
+    found = []
+    for start in range(0, len(runs), BATCH_JOBS_MAX):
+        page = runs[start : start + BATCH_JOBS_MAX]
+        holders = await backend.query(HoldersQuery(name, tuple([id for id, _ in page])))
+        found += [run for run, holder in zip(page, holders, strict=True) if holder is None or not holder.job]
+    return found
 
 
 class _Runs:

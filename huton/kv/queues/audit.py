@@ -113,6 +113,7 @@ class _Audit:
                 self.problems.append(f"the limit {limit.name!r} has no timer for the time at which it is due")
             for started_at, pool in gate.cooling(id):
                 self._claim(gate.start_key(id, started_at))
+                pools[pool].cooling += 1
                 pools[pool].used += 1
         self.problems += [f"the timer of the limit {id.hex()} is leaked" for id in due]
         self._check_holders(queue, pools)

@@ -29,7 +29,17 @@ from huton.kv.queues.fields import (
     Reason,
     ScheduleName,
 )
-from huton.kv.queues.limit_changes import LIMITS_SINCE, NOT_ADMITTED, Declare, Hold, LimitChange, Put, Release, Start
+from huton.kv.queues.limit_changes import (
+    LIMITS_SINCE,
+    NOT_ADMITTED,
+    Cool,
+    Declare,
+    Hold,
+    LimitChange,
+    Put,
+    Release,
+    Start,
+)
 from huton.kv.queues.state import (
     DEAD,
     DELAYED,
@@ -200,7 +210,7 @@ class ChangeLimits(QueueOperation, frozen=True, tag=70):
 
     @property
     def frees_space(self) -> bool:  # type: ignore[override]  # a constant in the other commands
-        return all(isinstance(change, Start | Release) for change in self.changes)
+        return all(isinstance(change, Start | Release | Cool) for change in self.changes)
 
     @property
     def key_count(self) -> int:
@@ -257,6 +267,8 @@ def _change_limit(queue: QueueState, change: LimitChange, job_id: int, now: int)
         gate.release(holder)
     elif holder is not None and isinstance(change, Start) and holder.job == change.job and not holder.line:
         gate.start(holder, now)
+    elif holder is not None and isinstance(change, Cool):
+        gate.spend_rate(holder, now - max(0, gate.limit(holder.limit).rules.cool_down - change.duration))
 
 
 class SettleJobs(QueueOperation, frozen=True, tag=55):
@@ -525,11 +537,14 @@ def _delete(context: ApplyContext, queue: QueueState, ids: tuple[int, ...]) -> i
 
 
 class PurgeQueue(QueueCommand, frozen=True, tag=61):
-    """Delete a queue with all its jobs, including leased and dead ones, in constant time. Its marks remain."""
+    """Delete a queue with all its jobs, including leased and dead ones, in constant time. Its marks remain.
+
+    A queue whose limits are in use keeps them, with the blocked jobs, and loses up to ``PURGE_JOBS_MAX`` other jobs.
+    """
 
     def execute(self, context: ApplyContext, state: StateWriter) -> DeleteResult:
         queue = get_queue(state, self.name)
-        return DeleteResult(0 if queue is None else queue.purge())
+        return DeleteResult(0 if queue is None else queue.purge(context))
 
 
 class CreateMark(QueueCommand, frozen=True, tag=64):

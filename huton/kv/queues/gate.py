@@ -136,10 +136,11 @@ class Holder(msgspec.Struct, array_like=True):
 
 
 class Pool(msgspec.Struct, array_like=True):
-    """The number of a pool's slots that are in use, and of the jobs in its line."""
+    """The number of a pool's slots that are in use, of the jobs in its line, and of the used slots that cool down."""
 
     used: int = 0
     waiting: int = 0
+    cooling: int = 0
 
 
 @lru_cache(256)
@@ -216,6 +217,11 @@ class Gate:
         assert limit is not None, "the record of a limit is missing"
         return limit
 
+    def is_in_use(self) -> bool:
+        """Return whether a job is blocked, a timer is set, or a holder has started."""
+        started = self._state.scan(self._prefix + b"a\0", self._prefix + b"a\1")
+        return bool(len(self._index(BLOCKED)) or len(self._index(TIMERS)) or any(started))
+
     def declare(self, name: str, rules: Rules | None, closed_until: int) -> None:
         """Apply a ``Declare``."""
         if rules is not None:
@@ -287,9 +293,13 @@ class Gate:
     def start(self, holder: Holder, now: int) -> None:
         """Apply a ``Start``."""
         self.hold(holder)
+        self.spend_rate(holder, now)
+
+    def spend_rate(self, holder: Holder, started_at: int) -> None:
+        """If *holder* has a slot of the rate, let that cool down."""
         if pool := holder.slots[RATE]:
             self.free(holder, RATE)
-            self.cool(pool, now)
+            self.cool(pool, started_at)
 
     def free(self, holder: Holder, *stages: int) -> None:
         """Free the slots that *holder* has of *stages*."""
@@ -323,6 +333,14 @@ class Gate:
         if holder.position is None:
             holder.position = limit.last_position = max(due, limit.last_position + 1)
         return self._admit(holder, limit, b"")
+
+    def is_in_line(self, holder: Holder) -> bool:
+        """Return whether *holder* is blocked, unless it lacks only the rate and either has a slot or starts next."""
+        if not (line := holder.line) or line[ID_BYTES] != RATE:
+            return bool(line)
+        counts = self._pool(line)
+        is_next = counts.used == counts.cooling and self._first_from(BLOCKED, line)[0] == holder.line_key()
+        return not (is_next or any(holder.slots))
 
     def leave_line(self, holder: Holder) -> None:
         self._index_to_change(BLOCKED).remove(holder.line_key())
@@ -410,12 +428,13 @@ class Gate:
     def cool(self, pool: bytes, started_at: int) -> None:
         """Occupy a slot of *pool* until a cool-down after *started_at*, by the rules that apply then."""
         timers, id = self._index_to_change(TIMERS), pool[:ID_BYTES]
-        for last, _ in self.cooling(id, reverse=True):
-            started_at = max(started_at, last + 1)  # The time is the key.
-            break
+        key = _COOLING + id + _pack_time(started_at)
+        if self._first_from(TIMERS, key)[0] == key:  # Each start needs a time of its own.
+            started_at = next(self.cooling(id, reverse=True))[0] + 1
         timers.put(_COOLING + id + _pack_time(started_at), pool)
         self._state.put(self.start_key(id, started_at), pool)
         self._pool(pool).used += 1
+        self._pool(pool).cooling += 1
         self._changed_timers[id] = None
 
     def start_key(self, id: bytes, started_at: int) -> bytes:
@@ -438,6 +457,7 @@ class Gate:
             while count and (first := next(self.cooling(id), None)) and first[0] + limit.rules.cool_down <= now:
                 timers.remove(_COOLING + id + _pack_time(first[0]))
                 self._state.delete(self.start_key(id, first[0]))
+                self._pool(first[1]).cooling -= 1
                 self._free_slot(first[1])
                 count -= 1
 

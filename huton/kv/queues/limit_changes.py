@@ -12,6 +12,7 @@ from huton.kv.queues.fields import Duration, JobSettings, Priority
 __all__ = [
     "LIMITS_SINCE",
     "NOT_ADMITTED",
+    "Cool",
     "Declare",
     "Hold",
     "HolderName",
@@ -119,4 +120,11 @@ class Release(_Fields, frozen=True, tag=5):
     keeps_job: bool = False
 
 
-LimitChange = Declare | Put | Hold | Start | Release
+class Cool(_Fields, frozen=True, tag=6):
+    """Take the rate's slot from *holder*, and occupy it for *duration*, but no longer than for a cool-down."""
+
+    holder: HolderName
+    duration: Duration
+
+
+LimitChange = Declare | Put | Hold | Start | Release | Cool

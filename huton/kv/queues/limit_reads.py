@@ -30,7 +30,7 @@ class LimitInfo(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HolderInfo(msgspec.Struct, frozen=True, array_like=True):
-    """A holder. *waits_for* is "slot" or "rate" if its job is blocked, and otherwise "". See ``Holder``."""
+    """A holder. *waits_for* is "slot" or "rate" if its job is blocked, or else "". See ``Holder`` and ``Gate``."""
 
     name: str
     limit: str
@@ -38,6 +38,8 @@ class HolderInfo(msgspec.Struct, frozen=True, array_like=True):
     position: int | None
     has_started: bool
     waits_for: str
+    is_in_line: bool
+    job: int
 
 
 HoldersPage = tuple[list[HolderInfo], bytes]
@@ -83,4 +85,13 @@ def list_holders(
 def _describe(gate: Gate, holder: Holder) -> HolderInfo:
     waits_for = "" if not holder.line else "rate" if holder.line[ID_BYTES] == RATE else "slot"
     limit = gate.limit(holder.limit).name
-    return HolderInfo(holder.name, limit, holder.key, holder.position, holder.has_started, waits_for)
+    return HolderInfo(
+        holder.name,
+        limit,
+        holder.key,
+        holder.position,
+        holder.has_started,
+        waits_for,
+        gate.is_in_line(holder),
+        holder.job,
+    )

@@ -33,7 +33,7 @@ The cluster cannot tell a dead worker from one that an outage has cut off, so an
 version 10, the job remembers its last expiries, and a worker's late settlement undoes its own.
 
 Queues belong to no bucket, so clearing buckets and eviction never delete a job. A queue's number is the id of its first
-job. A purge discards all records with that number, and the next put starts a new queue.
+job. A purge discards all records with that number, and the next put starts a new queue, unless limits are in use.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ from typing import Final
 
 import msgspec
 
+from huton.base.pacing import paced
 from huton.kv.keyspace import discard_prefix
 from huton.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX
 from huton.kv.queues.due_index import reschedule
@@ -135,6 +136,9 @@ _LIMITED_BAND: Final = 0xFFFF
 
 PUT_DUE_JOBS_MAX: int = 16
 """A put for a holder first ends this many such delays. If more are due, its job waits behind them."""
+
+PURGE_JOBS_MAX: int = 10_000
+"""While a queue's limits are in use, a purge deletes its jobs one by one, and this many at most."""
 
 _READY_KEY: Final = Struct(">HQQ")
 _TIMED_KEY: Final = Struct(">QQ")
@@ -545,9 +549,16 @@ class QueueState:
         if context is not None and self._has_new_ready and record.roots[READY]:
             context.changes.record(context.revision, JOBS_READY, QUEUE_NAMESPACE, self.name, new=None, old=None)
 
-    def purge(self) -> int:
-        """Delete the queue with all its jobs, and return their number. ``Sweep`` commands reclaim the space."""
-        count = self.count(READY, DELAYED, LEASED, DEAD, BLOCKED)
+    def purge(self, context: ApplyContext) -> int:
+        """Apply a ``PurgeQueue``, and return the number of deleted jobs. ``Sweep`` commands reclaim the space."""
+        if self.has_limits and self.gate.is_in_use():
+            keys = chain.from_iterable(self.index(each).keys() for each in (DEAD, DELAYED, LEASED, READY))
+            batch = list(islice(keys, PURGE_JOBS_MAX))
+            for key in paced(batch):
+                self.delete(self.detach(self.get_indexed(key)))
+            self.save(context)
+            return len(batch)
+        count = self.count(READY, DELAYED, LEASED, DEAD)
         self._state.delete(QUEUE_PREFIX + self.name)
         reschedule(self._state, self.name, self._scheduled_at, 0)
         discard_prefix(self._state, self.prefix)

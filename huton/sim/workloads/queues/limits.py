@@ -17,7 +17,7 @@ from huton.kv.queues.commands import (
     TakeJobs,
 )
 from huton.kv.queues.gate import ID_BYTES, KEY, Holder
-from huton.kv.queues.limit_changes import Declare, Hold, JobSettings, LimitChange, Put, Release, Rules, Start
+from huton.kv.queues.limit_changes import Cool, Declare, Hold, JobSettings, LimitChange, Put, Release, Rules, Start
 from huton.kv.queues.state import DELAYED, LEASED, JobRecord, read_queue
 from huton.sim.options import MS
 from huton.statemachine import StateReader
@@ -41,6 +41,8 @@ def random_limit_command(state: StateReader, draw: Callable[[int], int]) -> Queu
         rules, kind = Rules(pick(0, 1, 2), pick(0, 1, 3), pick(0, 0, 1, 2, 20), 600 * MS, not draw(2)), draw(24)
         if kind < 2:
             return Declare(limit, pick(rules, rules, None), pick(0, 0, 0, 200 * MS))
+        if kind == 23:
+            return Cool(holder, pick(0, 50 * MS, 900 * MS))
         if kind < 10:
             return Hold(holder, limit, key, rules) if kind == 2 else Release(pick(holder, *started), not draw(5))
         settings = JobSettings(400 * MS, pick(1, 3), 0, 50 * MS)
@@ -80,8 +82,8 @@ class LimitPromises:
 
     def follow(self, command: object, state: StateReader, now: int) -> list[str]:
         """Return the promises that *command* has broken. It has succeeded at the time *now*, and has left *state*."""
-        if isinstance(command, PurgeQueue):
-            self._rules, self._started, self._closed_until, self._starts = {}, {}, {}, {}
+        if isinstance(command, PurgeQueue) and read_queue(state, LIMITED_QUEUE) is None:
+            self._rules, self._closed_until, self._starts = {}, {}, {}
         changes = command.changes if isinstance(command, ChangeLimits) else ()
         problems = [*audit_queues(state), *[problem for change in changes for problem in self._apply(change, now)]]
         before, self._holders = self._holders, _holders(state)
@@ -99,7 +101,7 @@ class LimitPromises:
             self._started.pop(change.holder, None)
         elif isinstance(change, Start):
             yield from self._check_start(change.holder, now)
-        else:
+        elif not isinstance(change, Cool):
             self._rules.setdefault(change.limit, change.rules)
             self._places[change.holder] = change.limit, change.key
         if isinstance(change, Start | Hold):
