@@ -8,10 +8,11 @@ from contextlib import closing, suppress
 from contextvars import ContextVar
 from functools import partial
 from math import inf
-from typing import Any, Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 import attrs
 
+import huton
 from huton.backend.simulation_hook import report_failure_read
 from huton.runs import trees
 from huton.runs.records import RUN_ID, Exact, RunInfo, State, Step, debounce_key, describe_error, keys_of, run_info
@@ -240,7 +241,7 @@ class Run(Generic[R_co]):
             check_at = time.monotonic() + dead_check_interval.get()
             while not state.is_finished and (now := time.monotonic()) < deadline:
                 if now >= check_at:
-                    reason = await why_lost(runtime, node, state, {})
+                    reason = await why_lost(runtime, self._connection, self.id, state, {})
                     if reason and suspected == state:
                         job, error = (self.id, state.turn, state.job), describe_error(WorkerLost(reason))
                         await self._connection.transact(runtime, partial(_lose, *job, error))
@@ -260,21 +261,24 @@ class Run(Generic[R_co]):
         return State.decode(data)
 
 
-async def why_lost(runtime: Runtime, node: Any, state: State, empty: dict[str, bool]) -> str | None:
+async def why_lost(
+    runtime: Runtime, connection: Connection, run_id: str, state: State, cache: dict[str, huton.QueueCounts]
+) -> str | None:
     """Return why no worker will get the run's current job, if that is certain.
 
     Args:
-        node: see ``Runtime.adapt``.
-        empty: caches which queues have no job. Its entries must be newer than *state*.
+        cache: the counts of queues. They must be newer than *state*.
     """
     if not state.queue or (state.status == "WAITING" and state.wakes_at is None):
         return None
-    queue = node.queue(state.queue)
+    queue = (await connection.node_for(runtime)).queue(state.queue)
     if not state.job:
-        if state.queue not in empty:
-            counts = await runtime.call(queue.counts)
-            empty[state.queue] = not counts.ready + counts.delayed + counts.leased
-        return "the run's job is dead or was deleted" if empty[state.queue] else None
+        if (counts := cache.get(state.queue)) is None:
+            counts = cache[state.queue] = await runtime.call(queue.counts)
+        may_have_job = counts.ready + counts.delayed + counts.leased > counts.blocked
+        if counts.blocked and not may_have_job:  # The blocked jobs may wait for this run, so they never drain.
+            may_have_job = await runtime.offload(partial(connection.has_limited_job, state.queue, run_id))
+        return None if may_have_job else "the run's job is dead or was deleted"
     if (job := await runtime.call(queue.get, state.job)) is None:
         return "the run's job was deleted"
     return f"the run's job is dead: {job.reason}" if job.state == "dead" else None

@@ -173,16 +173,18 @@ class _Keeper:
         """Find the runs whose job was deleted, and those that a client of version 0.4 has failed to wake."""
         ids, self._suspects = self._suspects, []
         for status in UNFINISHED:
-            ids += self._next_page(status, index_prefix(status), PAGE_RUNS)
+            page = self._next_page(status, index_prefix(status), PAGE_RUNS)
+            holders = self._connection.holders(self._connection.states(page)) if page and status == "ready" else {}
+            ids += [each for each in page if each not in holders or not holders[each].waits_for]
         ids = list(dict.fromkeys(ids))
-        empty: dict[str, bool] = {}
+        counts: dict[str, huton.QueueCounts] = {}
         for run_id, entry in zip(ids, self._bucket.get_many([keys_of(each)[1] for each in ids]), strict=True):
             with suppress(ValueError, TypeError, huton.InvalidRequest):
                 if entry is None or (state := State.decode(entry.value)).is_finished or state.queue not in self._queues:
                     continue
                 if state.deliveries is not None:
                     complete(self._connection.wake_if_missed(BLOCKING, run_id))
-                if (reason := complete(why_lost(BLOCKING, self._node, state, empty))) is not None:
+                if (reason := complete(why_lost(BLOCKING, self._connection, run_id, state, counts))) is not None:
                     self._suspects.append(run_id)
                     if self._is_confirmed(run_id, entry.mod_revision):
                         self._lose(run_id, state.turn, state.job, reason)
