@@ -32,6 +32,7 @@ __all__ = [
     "head",
     "history_of_cluster",
     "history_of_start",
+    "is_forgotten",
     "needed_history",
     "prune_plan",
     "restorable_archives",
@@ -40,7 +41,7 @@ __all__ = [
 ]
 
 TIMELINES_REMEMBERED: int = 100
-"""A history also has this many timelines without objects. Their directories can be reopened without a conflict."""
+"""A history also has this many timelines without objects. For earlier ones, see ``is_forgotten``."""
 
 HISTORIES_KEPT: int = 8
 """The most recent histories are never deleted, because their timelines may be uploading their first objects."""
@@ -101,7 +102,8 @@ def describe_conflict(survey: Survey, cluster_id: str) -> str | None:
         other = next(each.cluster for each in found if each.cluster != cluster_id[:8])
         return (
             f"cluster {other} has backups here that this cluster does not continue, so a restore cannot choose. "
-            "Restore its last backup by name, or stop it and move its backups and its archive away"
+            "Restore its last backup by name, or stop it and move its backups and its archive away. "
+            "This cluster may depend on them, so keep them until 'huton backup --verify' passes"
         )
     own = [name for name, each in survey.timelines.items() if each.cluster_id == cluster_id]
     if own and timeline is not None and timeline.cluster == cluster_id[:8] and timeline.name > own[-1]:
@@ -153,6 +155,14 @@ def history_of_cluster(
             lost.timeline.name if lost.timeline.name in survey.ends else lost.timeline.parent,
         )
     return _history(survey, replace(timeline, line=line, parent=parent), rivals)
+
+
+def is_forgotten(survey: Survey, timeline: Timeline) -> bool:
+    """Return whether *timeline* precedes all that the histories of its line still know."""
+    owner = head(survey)
+    if owner is None or owner.line != timeline.line or timeline.cluster in _known_writes(survey):
+        return False
+    return _may_be_forgotten(survey, timeline.floor)
 
 
 def _may_be_forgotten(survey: Survey, revision: int) -> bool:

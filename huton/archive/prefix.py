@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final, Protocol
 
-from huton.archive.catalog import BASE, BASES, SEGMENTS, Archived, Catalog, correct_times, parse_archived
+from huton.archive.catalog import BASE, BASES, FORK, SEGMENTS, Archived, Catalog, correct_times, parse_archived
 from huton.archive.history import TIMELINES, History, claim_path, decode_history, history_path
 from huton.archive.lineage import Lineage
-from huton.archive.plan import Retention, describe_conflict, expired_objects, needed_history, prune_plan
+from huton.archive.plan import Retention, describe_conflict, expired_objects, is_forgotten, needed_history, prune_plan
 from huton.archive.survey import Survey
 from huton.base.object_url import archive_name
 from huton.errors import CorruptRecord
@@ -139,13 +139,19 @@ class ClusterArchive:
     Args:
         get_history: returns the cluster's history, and begins its timeline if necessary. It returns None before data
             version 11, while the archive stays where huton 0.5 expects it.
+        has_only_old_writes: returns whether the cluster has writes, but none since its directory was reopened.
 
     Attributes:
         is_in_old_folder: whether the archive is in that place. The shipper resets this once it is ready to move.
     """
 
     def __init__(
-        self, store: Store, cluster_id: str, retention: Retention, get_history: Callable[[], Awaitable[History | None]]
+        self,
+        store: Store,
+        cluster_id: str,
+        retention: Retention,
+        get_history: Callable[[], Awaitable[History | None]],
+        has_only_old_writes: Callable[[], bool] = lambda: False,
     ) -> None:
         self.retention: Final = retention
         self.is_in_old_folder = False
@@ -158,6 +164,8 @@ class ClusterArchive:
         # Another cluster may delete the history of an idle timeline.
         self._has_stored_write = False
         self._has_stored_history = False
+        self._has_only_old_writes = has_only_old_writes
+        self._is_forgotten: bool | None = None
 
     async def list_tail(self) -> list[Archived]:
         """Return the last base and the objects that follow it, including those of the ancestors."""
@@ -169,9 +177,27 @@ class ClusterArchive:
         own = await _list_archive(self._store, self._folder)
         if history.timeline.fork is None or any(each.kind == BASE for each in own):
             return own
-        if self._inherited is None or not own:
+        if self._inherited is None or not own or not await self._has_all(self._inherited):
             await self.survey()
         return [*(self._inherited or []), *own]
+
+    async def _has_all(self, inherited: list[Archived]) -> bool:
+        """Return whether a base and its segments still exist. An operator may remove them to resolve a conflict."""
+        for objects in (inherited[:1], inherited[1:]):
+            paths = {each.path.removeprefix(TIMELINES) for each in objects if each.kind != FORK}
+            if paths and not paths.issubset(await self._store.sizes(TIMELINES, min(paths)[:-1], f"{max(paths)}~")):
+                return False
+        return True
+
+    async def list_later(self, survey: Survey | None = None) -> list[str]:
+        """Return names that change whenever a later timeline stores a write, from *survey* or a short listing."""
+        history = None if self.is_in_old_folder else await self.get_history()
+        if history is None:
+            return []
+        start = f"{history.timeline.name}~"
+        paths = survey.paths if survey else [TIMELINES + path for path in await self._store.sizes(TIMELINES, start)]
+        later = [path for path in paths if path > TIMELINES + start and not path.endswith(".claim")]
+        return sorted(later + (survey.names if survey else await self._store.names())) if later else []
 
     async def upload(self, archived: Archived, read: Callable[[int, int], bytes]) -> None:
         history = None
@@ -184,10 +210,23 @@ class ClusterArchive:
         """Call this before the cluster stores a backup."""
         history = await self.get_history()
         if history is not None:
+            if self._has_only_old_writes():
+                await self._check_is_remembered(history)
             content, path = history.encode(), history_path(history.timeline.name)
             await self._store.upload(path, len(content), lambda count, offset: content[offset : offset + count])
             self._has_stored_history = True
         return history
+
+    async def _check_is_remembered(self, history: History) -> None:
+        """Raise ``OSError`` if the head could not tell this cluster's old writes from a conflict."""
+        if self._is_forgotten is None:
+            self._is_forgotten = is_forgotten(await survey_prefix(self._store), history.timeline)
+        if self._is_forgotten:
+            raise OSError(
+                errno.EEXIST,
+                "this data directory is outdated, because many later starts have continued its backups. "
+                "Start with an empty directory, or open this one without backup settings",
+            )
 
     async def ensure_history(self) -> None:
         if not self._has_stored_history:
@@ -204,8 +243,11 @@ class ClusterArchive:
                 await self.store_history()
         return survey
 
+    def describe_conflict(self, survey: Survey) -> str | None:
+        return describe_conflict(survey, self._cluster_id)
+
     async def find_conflict(self) -> str | None:
-        return describe_conflict(await self.survey(), self._cluster_id)
+        return self.describe_conflict(await self.survey())
 
     async def prune(self, survey: Survey | None = None) -> None:
         paths = []

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 
 import attrs
 
+from huton.archive.audit import Audit
 from huton.archive.catalog import (
     BASE,
     PENDING,
@@ -144,6 +145,7 @@ class Shipper:
 
     Args:
         saved: the cluster's first revision, if the storage already has its data at that revision.
+        audit: checks for the writes of other clusters, if there can be any.
     """
 
     def __init__(
@@ -156,6 +158,7 @@ class Shipper:
         *,
         log: logging.Logger,
         saved: int | None = None,
+        audit: Audit | None = None,
     ) -> None:
         assert storage.cluster_info is not None, "a replica belongs to a cluster"
         self._cluster_id = storage.cluster_info.cluster_id
@@ -186,8 +189,8 @@ class Shipper:
         self._errors: dict[str, Exception] = {}
         # An object whose entries this cluster never committed.
         self._foreign: Archived | None = None
-        self._conflict: Exception | None = None
-        self._started_at = self._conflict_since = host.now()
+        self._audit, self._is_auditing = audit, False
+        self._started_at = host.now()
         # How many more announcements of each member count without a listing.
         self._trusted: dict[NodeId, int] = {}
         # The last entry that this process has tried to store in a segment.
@@ -196,8 +199,8 @@ class Shipper:
 
     def lag_ns(self) -> int:
         """Return the age of the oldest write that this member does not know to be restorable, or 0."""
-        if self._conflict is not None:
-            return max(1, self._host.now() - self._conflict_since)
+        if self._audit is not None and (since := self._audit.unconfirmed_since) is not None:
+            return max(1, self._host.now() - since)
         if self._marks:
             return max(1, self._host.now() - self._marks[0].since)
         is_current = self._replica.revisions.last_write == self._writes or self._last_applied() <= self._restorable
@@ -206,7 +209,7 @@ class Shipper:
     @property
     def error(self) -> Exception | None:
         """Why the last attempt at a segment or a base failed, or why a restore could not choose this archive."""
-        return next(iter(self._errors.values()), self._conflict)
+        return next(iter(self._errors.values()), self._audit.error if self._audit else None)
 
     @property
     def has_base(self) -> bool:
@@ -216,13 +219,6 @@ class Shipper:
     def has_uploaded(self) -> bool:
         return bool(self._uploaded)
 
-    def report_conflict(self, reason: str | None) -> None:
-        """Record whether another cluster's backups compete with this archive."""
-        if reason is not None and self._conflict is None:
-            self._log.error("%s", reason)
-            self._conflict_since = self._marks[0].since if self._marks else self._host.now()
-        self._conflict = None if reason is None else OSError(errno.EEXIST, reason)
-
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
@@ -230,11 +226,29 @@ class Shipper:
             self._note_announcement()
             if self._store.is_in_old_folder and self._replica.revisions.version >= TIMELINES_SINCE:
                 await self._leave_old_folder()
-            is_due = self._host.now() >= self._retry_at and (self._is_due() or self._must_look_for_base())
+            lacks_objects = self._audit is not None and self._audit.lacks_objects
+            if lacks_objects:
+                self._listing_due_at = self._host.now()
+            is_due = self._host.now() >= self._retry_at and (
+                lacks_objects or self._is_due() or self._must_look_for_base()
+            )
             if is_due and not await self._try(SEGMENT, self._ship):
                 self._listing_due_at = self._host.now()
                 self._retry_at = self._host.now() + self._rules.interval_ns
+            self._start_audit()
             await self._host.sleep(self._poll_ns // 10 if self._is_flushing else self._poll_ns)
+
+    def _start_audit(self) -> None:
+        """Start a check if one is due. A survey can take long, so no segment waits for it."""
+
+        async def check(audit: Audit) -> None:
+            await audit.check(self._restorable)
+            self._is_auditing = False
+
+        audit, is_shipping = self._audit, self.has_base and (self._raft.role is LEADER or self.has_uploaded)
+        if audit is not None and not self._is_auditing and audit.is_due(is_shipping=is_shipping):
+            self._is_auditing = True
+            self._host.start_soon(partial(check, audit))
 
     async def flush(self) -> bool:
         """Make ``run`` ship at once until ``end_flush``. Return whether the writes so far became restorable."""
@@ -252,13 +266,18 @@ class Shipper:
         self._is_flushing = False
 
     async def maintain(self) -> None:
-        """After the last flush, store an overdue base and prune. A short-lived node has no other time for that."""
+        """After the last flush, store an overdue base, prune and audit. A short-lived node has no other time."""
         was_writing = self._is_writing_base
         await self._wait_for_base()
         self.end_flush()
         if self.has_base and not self._errors and (was_writing or self._is_base_due()):
             self._is_writing_base = True
             await self._renew_base()
+        # A running check may have begun before the last segment.
+        for _ in range(2):
+            self._start_audit()
+            while self._is_auditing:
+                await self._host.sleep(self._poll_ns // 10)
 
     async def shorten_replay(self) -> None:
         """Store an overdue base now. A node that keeps crashing has no later time for that."""
@@ -386,6 +405,8 @@ class Shipper:
             if self._base is None and tail.last + 1 >= self._raft.status().first_index:
                 self._position = None  # Another member has begun the archive first, perhaps at an earlier entry.
         self._adopt(catalog)
+        if self._audit is not None:
+            self._audit.lacks_objects = False
         if self._position is None or (tail is not None and tail.last >= self._position.last):
             self._position = tail
 
@@ -398,6 +419,10 @@ class Shipper:
         if restorable < self._restorable:
             self._log.warning("continuous backup has lost objects, and needs a new base")
             self._marks.insert(0, _Mark(self._restorable, 0, self._host.now()))
+        # The member that has shipped a write audits it.
+        own = restorable if self._raft.role is LEADER else min(restorable, self._uploaded)
+        if self._audit and self._marks and self._marks[0].last <= own:
+            self._audit.note_shipped(self._marks[0].since, is_alone=not self._raft.other_voters)
         self._restorable = restorable
         self._marks = [mark for mark in self._marks if mark.last > restorable]
 

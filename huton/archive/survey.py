@@ -53,6 +53,7 @@ class Survey:
             stall a running node. Such a survey cannot restore earlier moments.
 
     Attributes:
+        paths: the keys of *sizes*, in order.
         claims: the floor of each claim, by path.
         history_sizes: the listed histories, by the name of their timeline.
         histories: those that were read. A damaged one is None.
@@ -75,7 +76,7 @@ class Survey:
         self.objects: Final[dict[str, list[Archived]]] = {}
         self.old_archives: Final[dict[str, Catalog]] = {}
         self.unparsed: Final[dict[str, list[str]]] = {}
-        paths = sorted(sizes)
+        self.paths = paths = sorted(sizes)
         bases = [path for path in paths if path.endswith(BASE)]
         recent = bases[-BASES_PARSED].replace(BASES, SEGMENTS) if is_brief and len(bases) >= BASES_PARSED else ""
         for path, following in pairwise([*paths, ""]):

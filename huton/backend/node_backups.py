@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from huton.archive.audit import Audit
 from huton.archive.prefix import ClusterArchive
 from huton.archive.shipper import Shipper, ShippingRules
 from huton.backend.backup_scheduler import BackupScheduler
@@ -23,7 +24,6 @@ from huton.node.backups.archive_host import NodeShipperHost
 from huton.node.backups.restore import Origin
 from huton.node.backups.target import StoredBackups
 from huton.node.driver import ReplicaDriver
-from huton.raft.types import LEADER
 from huton.storage.interface import Storage
 
 __all__ = ["NodeBackups"]
@@ -32,9 +32,6 @@ log: Final = logging.getLogger("huton.backup")
 
 STOPPING_S_MAX: Final = 600.0
 """A program that still runs this long after SIGTERM is not stopping, and its node returns to normal."""
-
-CONFLICT_POLL_NS: Final = 60_000_000_000
-"""How soon a node notices that the operator has resolved a conflict."""
 
 CLAIM_WAIT_S: Final = 3.0
 """How long the first start after an explicit restore or a recovery waits for the storage before it serves."""
@@ -180,15 +177,7 @@ class NodeBackups:
         rules = ShippingRules(interval_ns=round((config.backup_log_interval or 0) * 1e9))
         async with trio.open_nursery() as nursery:
             host = NodeShipperHost(config, core.env, driver, nursery)
-            shipper = Shipper(host, driver.replica, storage, archive, rules, log=log, saved=self._restored)
+            audit = Audit(archive, rules.interval_ns, host.now, log)
+            shipper = Shipper(host, driver.replica, storage, archive, rules, log=log, saved=self._restored, audit=audit)
             core.shipper = shipper
-            nursery.start_soon(shipper.run)
-            # Two clusters usually diverge because one has just started, so the checks become rarer.
-            pause_ns = 2 * rules.interval_ns
-            while True:
-                await host.sleep(min(pause_ns, CONFLICT_POLL_NS) if shipper.error else pause_ns)
-                if shipper.has_base:
-                    pause_ns = min(2 * pause_ns, archive.retention.interval_ns)
-                    if driver.replica.raft.role is LEADER or shipper.has_uploaded or shipper.error:
-                        with suppress(OSError, HutonError):  # The shipper reports a failing storage.
-                            shipper.report_conflict(await archive.find_conflict())
+            await shipper.run()

@@ -42,6 +42,8 @@ class OwnTimeline:
         self._is_latest = is_latest
         self._restores_on_start = restores_on_start(config)
         self._is_new = False
+        # The timeline's last write from before the directory was reopened.
+        self._old_write: int | None = None
         self._store = open_target(config)
         self._retention = Retention(round(config.backup_interval * 1e9), config.backup_keep)
         self._history: History | None = None
@@ -49,8 +51,13 @@ class OwnTimeline:
         self._beginning = trio.Lock()
 
     def archive(self, cluster_id: str) -> ClusterArchive:
-        self._archive = self._archive or ClusterArchive(self._store, cluster_id, self._retention, self.get_history)
+        self._archive = self._archive or ClusterArchive(
+            self._store, cluster_id, self._retention, self.get_history, self._has_only_old_writes
+        )
         return self._archive
+
+    def _has_only_old_writes(self) -> bool:
+        return self._backend.last_write == self._old_write
 
     async def reserve_numbers(self) -> None:
         """Begin the timeline of a restored, recovered or upgraded sole member, which later starts then exceed."""
@@ -83,6 +90,9 @@ class OwnTimeline:
                 if (command := self._own_command(driver)) is None:
                     raise OSError(errno.EAGAIN, "the cluster has not begun its timeline yet")
                 self._history = decode_history(command.history)
+                timeline, last_write = self._history.timeline, self._backend.last_write
+                if not self._is_new and (timeline.counts_as_write or last_write > timeline.floor):
+                    self._old_write = last_write
             return self._history
 
     def _own_command(self, driver: ReplicaDriver) -> BeginTimeline | None:

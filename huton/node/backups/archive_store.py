@@ -46,7 +46,9 @@ class DirectoryStore:
             with suppress(FileNotFoundError), os.scandir(self.url / folder / inside) as entries:
                 for entry in entries:
                     if entry.is_dir():
-                        yield from scan(f"{inside}{entry.name}/")
+                        below = f"{inside}{entry.name}/"
+                        if start < f"{below}~" and below < stop:
+                            yield from scan(below)
                     elif start < inside + entry.name < stop:
                         with suppress(FileNotFoundError):
                             yield inside + entry.name, entry.stat().st_size

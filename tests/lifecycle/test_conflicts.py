@@ -1,0 +1,102 @@
+"""What a node reports and stores when its prefix has another cluster's writes."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+import trio
+
+import huton
+from huton.archive import plan
+from tests.lifecycle.model import Setup
+
+pytestmark = pytest.mark.slow
+
+
+async def loses_lag(machine, seconds=3):
+    with trio.move_on_after(seconds):
+        while (await machine.backup_status()).log_lag:
+            await trio.sleep(seconds / 300)
+        return True
+    return False
+
+
+async def write(machine):
+    """Return whether the lag becomes zero."""
+    await machine.node.bucket("b").increment("count")
+    return await loses_lag(machine)
+
+
+async def start_pair(deployment):
+    old = await deployment.start_another()
+    assert await write(old)
+    new = await deployment.start_another()
+    await trio.sleep(8)  # The periodic checks become rare.
+    return old, new
+
+
+@pytest.mark.parametrize(("storage", "order"), [("s3", 1), ("s3", -1), ("directory", -1)])
+def test_the_write_that_causes_a_conflict_keeps_its_lag(storage, order):
+    @Setup(storage=storage).run
+    async def _(deployment):
+        first, second = (await start_pair(deployment))[::order]
+        assert await write(first)
+        assert not await write(second)
+        assert "a restore cannot choose" in (await second.backup_status()).log_error
+
+
+def test_a_node_logs_the_conflict_that_its_last_write_causes(caplog):
+    @Setup().run
+    async def _(deployment):
+        old, new = await start_pair(deployment)
+        assert await write(new)
+        await old.node.bucket("b").increment("count")
+        await old.stop()
+        assert "a restore cannot choose" in caplog.text
+
+
+@pytest.mark.parametrize("crashes", [True, False])
+def test_a_node_replaces_the_base_that_was_deleted_with_its_rival(crashes):
+    @Setup().run
+    async def _(deployment):
+        old, new = await start_pair(deployment)
+        rival, backups = old.node.status().cluster_id, deployment.world.backups
+        for machine in (new, new, old):
+            await write(machine)
+        await old.stop()
+        while crashes and not (await new.backup_status()).log_lag:
+            await trio.sleep(1)
+        shutil.rmtree(next(backups.glob(f"*/*-{rival}.archive")))
+        for path in backups.glob(f"huton-{rival[:8]}-*"):
+            path.unlink()
+
+        if crashes:
+            assert await loses_lag(new, 70)
+        await (new.kill() if crashes else new.stop())
+        assert await (await deployment.start_another()).node.bucket("b").get("count") == b"3"
+
+
+def test_a_forgotten_directory_is_no_conflict_until_it_takes_a_write(monkeypatch):
+    monkeypatch.setattr(plan, "HISTORIES_KEPT", 1)
+    monkeypatch.setattr(plan, "TIMELINES_REMEMBERED", 1)
+
+    @Setup(interval=100).run
+    async def _(deployment):
+        machines = []
+        for _ in range(12):
+            machines.append(await deployment.start_another())
+            assert await write(machines[-1])
+            await machines[-1].stop()
+            await trio.sleep(100)
+        old = machines[1]
+        await old.start(**deployment.settings)
+        await trio.sleep(5)
+
+        new = await deployment.start_another()
+        assert await new.node.bucket("b").get("count") == b"12"
+        assert "outdated" in (await old.backup_status()).log_error
+        assert not await write(old)
+        await old.stop()
+        with pytest.raises(huton.ConfigError, match="2 clusters"):
+            await deployment.start_another()
