@@ -18,7 +18,7 @@ from huton.cli.commands.worker import find_tasks
 from huton.cli.options import EXIT_FAILED, EXIT_UNAVAILABLE, EXIT_USAGE, parse_duration
 from huton.cli.output import json_option, print_json, print_warning
 from huton.cli.progress import Progress
-from huton.errors import HutonError, InvalidRequest, RequestError
+from huton.errors import ConfigError, HutonError, InvalidRequest, PermissionDenied, RequestError
 from huton.runs.records import RUN_ID
 
 if TYPE_CHECKING:
@@ -119,7 +119,7 @@ def replay(
                 key = finding.verdict, finding.task, passes, VARYING.sub("", detail)
                 key = key if key in groups or len(groups) < GROUPS_MAX else (*key[:3], "")
                 groups.setdefault(key, _Group(run_id, detail)).runs += 1
-    except InvalidRequest as error:
+    except (ConfigError, InvalidRequest, PermissionDenied) as error:
         exit_with_error(EXIT_USAGE, str(error))
     except HutonError as error:
         exit_with_error(EXIT_UNAVAILABLE if isinstance(error, RequestError) else EXIT_FAILED, str(error))

@@ -99,3 +99,12 @@ def test_a_workflow_that_hangs_is_reported(check):
     released.set()
 
     assert (code, output.partition(",")[0]) == (1, "unchecked: 3 runs of order")
+
+
+def test_a_denied_credential_has_the_same_exit_code_as_in_other_commands(check, monkeypatch):
+    def deny(_replayer):
+        raise huton.PermissionDenied("a read needs the role read")
+
+    monkeypatch.setattr(dry_runs.Replayer, "unfinished", deny)
+
+    assert check(original)[0] == 2
