@@ -139,6 +139,19 @@ class Blocks:
     def next_to_cancel(self) -> Block | None:
         return first_due(each for each in self._fired if each.scope and not each.steps) if self._fired else None
 
+    def check_wait(self, order: Order | None, blocks: Iterable[Block] | None = None) -> bool:
+        """Return whether the waits in *blocks*, by default in all, may last until *order*. Otherwise stop the run.
+
+        A block that has yet to reach its landmarks cannot expire, so a new wait in it would have no limit.
+        """
+        for block in self._fired if blocks is None else blocks:
+            is_overdue = block.expiry is not None and block.expiry[0] < (order or LAST)
+            if is_overdue and block.is_active and block.landmarks and block.calls:
+                difference = f"the timeout {block.name!r} has expired, but its block would now wait elsewhere"
+                self._attempt.refuse(mismatch(difference))
+                return False
+        return True
+
     def update(self) -> None:
         """Look for expiries, because the history has changed."""
         for block in list(self._open):

@@ -359,7 +359,7 @@ class Branches:
                 await self._runtime.wait(self._changed, BUSY_POLL_S)
                 return False
             self._attempt.refuse(ending.mismatch())
-        elif waits and not has_work:  # A busy branch has timers of its own.
+        elif self._blocks.check_wait(None) and waits and not has_work:  # A busy branch has timers of its own.
             self._followed = {*followed, self._outer_deadline, inf, -inf}
             await self._check_timers(waits[-1].name, self._followed)
         return True

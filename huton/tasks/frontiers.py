@@ -6,6 +6,8 @@ the block expired there, the workflow would forget their outcomes, so such a ste
 
 from __future__ import annotations
 
+from collections import deque
+from itertools import chain, islice
 from typing import Final
 
 from huton.tasks.history import History
@@ -25,7 +27,9 @@ class Frontier:
     def __init__(self, block: str, history: History, journal: Journal) -> None:
         self._key: Final = f"frontier/{block}"
         self._journal: Final = journal
-        self._unfinished: Final[dict[str, None]] = {}
+        self._steps: Final[dict[str, None]] = {}  # The unfinished ones, like the waits.
+        self._waits: Final[dict[str, None]] = {}
+        self._failed: Final[deque[str]] = deque()  # Those of the steps that have raised an error.
         self._last: str | None = None
         unfinished, last = journal.get(self._key) or ([], None)
         saved = {call for call in unfinished if call.partition("/")[::2] in history.records}
@@ -37,7 +41,9 @@ class Frontier:
         return bool(self._ahead) and step not in self._pending
 
     def begin(self, call: str) -> None:
-        self._unfinished[call] = None
+        (self._waits if call.startswith("wait/") else self._steps)[call] = None
+        while self._failed and len(self._steps) > CALLS_MAX:  # The workflow has continued after those.
+            self._steps.pop(self._failed.popleft(), None)
         self._record()
 
     def end(self, call: str, error: BaseException | None) -> None:
@@ -45,11 +51,14 @@ class Frontier:
         self._ahead.discard(call)
         if call in self._pending or is_suspended or (error and (retry := requested_retry(error)) and not retry.use_try):
             self._ahead.clear()  # A deployment must have removed them.
-        if error is None or (call.startswith("wait/") and not is_suspended):
-            self._unfinished.pop(call, None)
+        if error is None or (call in self._waits and not is_suspended):
+            self._steps.pop(call, None)
+            self._waits.pop(call, None)
             self._last = call
+        elif not is_suspended:
+            self._failed.append(call)
         self._record()
 
     def _record(self) -> None:
-        if not self._ahead and len(self._unfinished) <= CALLS_MAX:
-            self._journal.put(self._key, [list(self._unfinished), self._last])
+        if not self._ahead and len(self._steps) <= CALLS_MAX:  # An unlisted step would count as an added one.
+            self._journal.put(self._key, [list(islice(chain(self._steps, self._waits), CALLS_MAX)), self._last])

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from itertools import starmap
 from typing import Final
 
 import attrs
@@ -11,6 +12,9 @@ import attrs
 __all__ = ["WAITS_MAX", "Point", "places_in_branches"]
 
 WAITS_MAX: Final = 10
+
+TOLERANCE_S: Final = 1.0
+"""Two replays can find the same timeout with durations that differ by this much."""
 
 
 @attrs.frozen
@@ -24,6 +28,7 @@ class Point:
         waits: the keys of the last ``WAITS_MAX`` waits that were in progress.
         later_wait: the latest wait during which all these timeouts were still running.
         branches: by the name of each new timeout in a subtask, its place; see ``places_in_branches``.
+        durations: by the name of each other new timeout, the seconds that it had left.
     """
 
     counts: dict[str, int]
@@ -31,6 +36,7 @@ class Point:
     waits: list[str]
     later_wait: str | None = None
     branches: dict[str, Sequence[str | int]] = attrs.Factory(dict)
+    durations: dict[str, float] = attrs.Factory(dict)
 
     @property
     def landmarks(self) -> list[str]:
@@ -52,6 +58,24 @@ class Point:
         found = {names[tuple(place)]: position for position, place in places if tuple(place) in names}
         others = {position: name for position, name in self._match_functions(functions).items() if name not in found}
         return others | {position: name for name, position in found.items()}
+
+    def reorder(self, matches: dict[int, str], waits: Sequence[str], durations: Mapping[int, float]) -> dict[int, str]:
+        """Correct *matches* if the *waits* have changed places, and so have the *durations* at these positions.
+
+        An application's own asyncio loop does not tell which task has started another, so the timeout of
+        ``asyncio.wait`` has no branch there.
+        """
+        if waits[-WAITS_MAX:] == self.waits:
+            return matches
+
+        def fits(position: int, name: str) -> bool:
+            return abs(durations[position] - self.durations[name]) <= TOLERANCE_S
+
+        known = {position: name for position, name in matches.items() if position in durations}
+        misfits = {at: name for at, name in known.items() if name in self.durations and not fits(at, name)}
+        positions = sorted(misfits, key=durations.__getitem__)
+        moved = dict(zip(positions, sorted(misfits.values(), key=self.durations.__getitem__), strict=True))
+        return matches | moved if all(starmap(fits, moved.items())) else matches
 
     def _match_functions(self, functions: Sequence[str]) -> dict[int, str]:
         """Like ``match``, without regard to branches.

@@ -469,7 +469,7 @@ class BaseContext:
                 finally:
                     ending.interrupted()
             ending.expect(step)
-            if step is None:
+            if (blocks and not self._blocks.check_wait(order, blocks)) or step is None:
                 self._suspend({**waits, **self._blocks.timers()})
         self._enqueues.pass_wait(step)
         ending.returned(step, has_rivals=method == "first" or self._history.expiries > 0)

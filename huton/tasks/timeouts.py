@@ -193,14 +193,14 @@ class Timeouts:
             point = self._name(running, order)[1]
             if len(stored) == len(running) == len(point.timeouts) == 1 and min(stored).startswith("<timeout 1 "):
                 timeouts = dict(zip(stored, point.timeouts.values(), strict=True))
-                point = attrs.evolve(point, timeouts=timeouts, branches={})
+                point = attrs.evolve(point, timeouts=timeouts, branches={}, durations={})
             if stored.keys() <= point.timeouts.keys():
                 self._write_point(order, point)
         elif not point.is_reached(self.open_waits):
             self._missed[order] = point.landmarks
             return
         matches = point.match([function for function, _ in running], [each.branch for _, each in running])
-        for position, name in matches.items():
+        for position, name in point.reorder(matches, list(self.open_waits), _durations(running)).items():
             if name in stored and self._name_of(timeout := running[position][1]) is None:
                 found = self._history.find("event", name)
                 at = self._latest[name] if found is None else found[1].at
@@ -338,7 +338,15 @@ class Timeouts:
             named[name] = timeout
         places = places_in_branches([timeout.branch for _, timeout in running])
         branches = {name: places[position] for name, (position, _, _) in new.items() if position in places}
-        return named, Point(dict(counts), new, list(self.open_waits)[-WAITS_MAX:], branches=branches)
+        left, waits = _durations(running), list(self.open_waits)[-WAITS_MAX:]
+        durations = {name: left[position] for name, (position, _, _) in new.items() if position in left}
+        return named, Point(dict(counts), new, waits, branches=branches, durations=durations)
+
+
+def _durations(running: list[tuple[str, _Timeout]]) -> dict[int, float]:
+    """Return, by position, the seconds that are left of each timeout without a branch."""
+    now = loop_time()
+    return {at: round(each.deadline() - now, 1) for at, (_, each) in enumerate(running) if each.branch is None}
 
 
 def _place(point: Order) -> str:

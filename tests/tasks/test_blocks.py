@@ -276,3 +276,86 @@ def test_a_step_that_is_added_where_a_block_has_expired_changes_nothing(tasks):
     names.append("remind")
 
     assert Replayer(tasks, ASYNCIO, 60).check(run.id).verdict == "same"
+
+
+@every_style
+@pytest.mark.parametrize("is_paid", [False, True])
+@simulated
+def test_a_run_stops_at_a_new_wait_in_a_block_that_has_expired_elsewhere(tasks, style, is_paid):
+    effects, names = [], ["confirmed", "paid"]
+
+    async def flow(context):
+        try:
+            with context.timeout("order", 0.5):
+                for name in names:
+                    await resolved(context.event(name))
+                await resolved(context.step("ship", effects.append, "ship"))
+        except TimeoutError:
+            await resolved(context.step("release", effects.append, "release"))
+        await resolved(context.event("archived"))
+
+    (run := declare(tasks, style, flow).enqueue()).send("confirmed")
+    work(tasks, style, 1)
+    names = ["settled"]
+    if is_paid:
+        run.send("settled")
+    run.send("archived")
+    work(tasks, style)
+
+    assert (effects, run.info().status) == (["release"], "ready")
+    assert "ReplayMismatch: the timeout 'order' has expired" in run.info().errors[-1]
+    names = ["confirmed", "paid"]
+    work(tasks, style, 2)
+    assert (run.result(0), effects) == (None, ["release"])
+
+
+@simulated
+def test_a_block_knows_how_far_it_has_come_after_many_failed_steps(tasks):
+    names = []
+
+    @tasks.workflow
+    def flow(context):
+        is_paid = False
+        with suppress(TimeoutError), context.timeout("order", 2):
+            context.sleep("begin", 0)
+            for number in range(12):
+                with suppress(StepFailed):
+                    context.step(f"charge {number}", int, "declined")
+            for name in names:
+                context.step(name, int)
+            is_paid = context.event("paid")
+            context.event("packed")
+        return "refund" if is_paid else "release"
+
+    (run := flow.enqueue()).send("paid", True)
+    work(tasks, "plain")
+    names.append("audit")
+    time.sleep(2.5)
+    work(tasks, "plain")
+
+    assert run.result(0) == "refund"
+
+
+@simulated
+def test_a_block_knows_how_far_it_has_come_among_many_waits(tasks):
+    names = []
+
+    @tasks.workflow
+    async def flow(context):
+        async def vote(number):
+            for name in names:
+                await context.step(f"{name} {number}", int)
+            votes.append(await context.event(f"vote {number}"))
+
+        votes = []
+        with suppress(TimeoutError), context.timeout("poll", 2):
+            await asyncio.gather(*map(vote, range(12)))
+        return votes
+
+    (run := flow.enqueue()).send("vote 3", "yes")
+    work(tasks, "asyncio")
+    names.append("invite")
+    time.sleep(2.5)
+    work(tasks, "asyncio")
+
+    assert run.result(0) == ["yes"]

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import field, make_dataclass
 from functools import partial
-from itertools import count
+from itertools import count, product
 
 import pytest
 import trio
@@ -252,7 +252,7 @@ def test_a_removed_enqueue_does_not_fail_the_next_one(tasks, limit):
 @slow
 @pytest.mark.parametrize(
     ("style", "limit"),
-    [("asyncio", with_wait_for), ("asyncio", with_wait), ("awork", with_timeout), ("trio", with_fail_after)],
+    [*product(["asyncio", "awork"], [with_wait_for, with_wait]), ("awork", with_timeout), ("trio", with_fail_after)],
 )
 @simulated
 def test_reordered_branches_keep_their_deadlines(tasks, style, limit):
