@@ -266,13 +266,16 @@ class Shipper:
         self._is_flushing = False
 
     async def maintain(self) -> None:
-        """After the last flush, store an overdue base, prune and audit. A short-lived node has no other time."""
+        """After the last flush, store an overdue base and prune. A short-lived node has no other time for that."""
         was_writing = self._is_writing_base
         await self._wait_for_base()
         self.end_flush()
         if self.has_base and not self._errors and (was_writing or self._is_base_due()):
             self._is_writing_base = True
             await self._renew_base()
+
+    async def wait_for_audit(self) -> None:
+        """Check the shipped writes, so that a node that is stopping logs their conflict."""
         # A running check may have begun before the last segment.
         for _ in range(2):
             self._start_audit()

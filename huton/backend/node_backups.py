@@ -36,6 +36,9 @@ STOPPING_S_MAX: Final = 600.0
 CLAIM_WAIT_S: Final = 3.0
 """How long the first start after an explicit restore or a recovery waits for the storage before it serves."""
 
+AUDIT_WAIT_S: float = 3.0
+"""How long after SIGTERM the search for a conflict may delay the program's own handler."""
+
 STOPPING_POLL_S: Final = 0.01
 
 
@@ -99,6 +102,7 @@ class NodeBackups:
                 await scheduler.prune_overdue()
                 if core.shipper is not None:
                     await core.shipper.maintain()
+                    await core.shipper.wait_for_audit()
                     if self._restores_on_start and core.shipper.has_uploaded:
                         await self._use_archive(ClusterArchive.prune)
 
@@ -135,7 +139,12 @@ class NodeBackups:
             def end_hold() -> None:
                 driver.holds -= 1
 
-            outcome.send_nowait(await scheduler.flush(ship_log, hold_results))
+            deadline = trio.current_time() + AUDIT_WAIT_S
+            reason = await scheduler.flush(ship_log, hold_results)
+            if shipper is not None:
+                with trio.move_on_at(deadline):
+                    await shipper.wait_for_audit()
+            outcome.send_nowait(reason)
             with trio.move_on_after(STOPPING_S_MAX):
                 while survived is None or not survived.is_set() or not driver.is_open:
                     await trio.sleep(STOPPING_POLL_S)

@@ -82,7 +82,9 @@ def test_busy_trio_program_loses_no_acknowledged_write(tmp_path, mode):
     assert result.returncode == code
 
 
-def test_receiver_of_a_trio_program_gets_the_signal_after_the_backup(tmp_path):
+def test_receiver_of_a_trio_program_gets_the_signal_after_the_backup(tmp_path, monkeypatch):
+    monkeypatch.setattr("huton.backend.node_backups.AUDIT_WAIT_S", DEADLINE_S)
+
     async def main():
         settings = {"restore": backups, "backup_dir": backups, "backup_log_interval": 3600}
         with trio.open_signal_receiver(signal.SIGTERM) as signals:

@@ -46,13 +46,14 @@ def test_the_write_that_causes_a_conflict_keeps_its_lag(storage, order):
         assert "a restore cannot choose" in (await second.backup_status()).log_error
 
 
-def test_a_node_logs_the_conflict_that_its_last_write_causes(caplog):
+@pytest.mark.parametrize("closes", [True, False])
+def test_a_node_logs_the_conflict_that_its_last_write_causes(closes, caplog):
     @Setup().run
     async def _(deployment):
         old, new = await start_pair(deployment)
         assert await write(new)
         await old.node.bucket("b").increment("count")
-        await old.stop()
+        await (old.stop() if closes else old.receive_sigterm(None))
         assert "a restore cannot choose" in caplog.text
 
 
