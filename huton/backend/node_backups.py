@@ -37,7 +37,7 @@ CLAIM_WAIT_S: Final = 3.0
 """How long the first start after an explicit restore or a recovery waits for the storage before it serves."""
 
 AUDIT_WAIT_S: float = 3.0
-"""How long after SIGTERM the search for a conflict may delay the program's own handler."""
+"""How long the search for a conflict may delay the program's own handler of SIGTERM."""
 
 STOPPING_POLL_S: Final = 0.01
 
@@ -139,10 +139,9 @@ class NodeBackups:
             def end_hold() -> None:
                 driver.holds -= 1
 
-            deadline = trio.current_time() + AUDIT_WAIT_S
             reason = await scheduler.flush(ship_log, hold_results)
-            if shipper is not None:
-                with trio.move_on_at(deadline):
+            if shipper is not None and reason is None:
+                with trio.move_on_after(AUDIT_WAIT_S):
                     await shipper.wait_for_audit()
             outcome.send_nowait(reason)
             with trio.move_on_after(STOPPING_S_MAX):
