@@ -149,7 +149,9 @@ class UserProcess:
         host = program.fake_host or (TEST_HOST if program.member is None else program.member.name)
         self.sockets: Final = ProcessSockets(simulation.sockets, host, program.name)
         self.resources.callback(self.sockets.release)
-        self._identity = None if host == TEST_HOST else ProcessIdentity(host, SIMULATED_PIDS[number], self._skew_ns)
+        self.pid: Final = SIMULATED_PIDS[number]
+        identity = ProcessIdentity(host, self.pid, self._skew_ns, simulation.has_process)
+        self._identity = None if host == TEST_HOST else identity
         self._data_dir: Path | None = None
         self._thread_count = 0
         self.errors: Final = ProcessErrors(
@@ -348,6 +350,9 @@ class Simulation:
         after_test.append(self.hidden_errors.conclude)
         self.cleanup.callback(after_test.remove, self.hidden_errors.conclude)
         return self._spawn(UserProgram(driver.name, member, "plain", _noop), driver)
+
+    def has_process(self, pid: int) -> bool:
+        return any(process.pid == pid for process in self._processes)
 
     def _spawn(self, program: UserProgram, main: CooperativeThread | None = None) -> UserProcess:
         self._process_count += 1

@@ -81,6 +81,8 @@ class ProcessIdentity(NamedTuple):
     host: str
     pid: int
     skew_ns: Callable[[], int]
+    is_alive: Callable[[int], bool]
+    """Returns whether the run has a process with the given id."""
 
 
 class _CurrentThread(threading.local):

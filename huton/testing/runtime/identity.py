@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import platform
 import socket
@@ -9,7 +10,9 @@ import sys
 import tempfile
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from importlib import import_module
+from multiprocessing.process import BaseProcess
 from typing import Any, Final
 
 from huton.system.forks import real_pid
@@ -20,9 +23,32 @@ __all__ = ["IDENTITY_FUNCTIONS", "IDENTITY_METHODS", "SIMULATED_PIDS"]
 SIMULATED_PIDS: Final = range(5_000_000, 6_000_000)
 """These are above Linux's highest process id, so that none of them names another process."""
 
+PID_POSITIONS: Final = {
+    **dict.fromkeys(("getpgid", "getsid", "sched_getaffinity", "sched_setaffinity", "sched_getscheduler"), 0),
+    **dict.fromkeys(("getpriority", "setpriority"), 1),
+}
+"""The position of the process id among the arguments of these functions of ``os``."""
+
 
 def _to_real_pid(pid: int | None) -> int:
     return real_pid() if pid is None or pid in SIMULATED_PIDS else pid
+
+
+def _kill(real: Callable[[int, int], None], identity: ProcessIdentity, pid: int, signal: int) -> None:
+    if pid in SIMULATED_PIDS and not identity.is_alive(pid):
+        raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
+    if signal or pid not in SIMULATED_PIDS:
+        real(_to_real_pid(pid), signal)
+
+
+def _pid_exists(real: Callable[[int], bool], identity: ProcessIdentity, pid: int) -> bool:
+    return identity.is_alive(pid) if pid in SIMULATED_PIDS else real(pid)
+
+
+def _call_with_real_pid(
+    position: int, real: Callable[..., Any], identity: ProcessIdentity, /, *args: Any, **kwargs: Any
+) -> Any:
+    return real(*[_to_real_pid(arg) if index == position else arg for index, arg in enumerate(args)], **kwargs)
 
 
 def _os_uname(real: Callable[[], Any], identity: ProcessIdentity) -> Any:
@@ -36,20 +62,21 @@ def _platform_uname(real: Callable[[], Any], identity: ProcessIdentity) -> Any:
     return type(found)(found.system, identity.host, found.release, found.version, found.machine)
 
 
-def _call_unsimulated(real: Callable[..., Any], identity: ProcessIdentity, /, *args: Any, **kwargs: Any) -> Any:
+def _call_unsimulated(real: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     with unsimulated():
         return real(*args, **kwargs)
 
 
 IDENTITY_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     os.getpid: lambda real, identity: identity.pid,
-    os.kill: lambda real, identity, pid, signal: real(_to_real_pid(pid), signal),
+    os.kill: _kill,
+    **{getattr(os, name): partial(_call_with_real_pid, at) for name, at in PID_POSITIONS.items() if hasattr(os, name)},
     socket.gethostname: lambda real, identity: identity.host,
     platform.uname: _platform_uname,
     # tempfile reseeds itself when the process id changes, which would consume the run's random numbers.
     **dict.fromkeys(
         (tempfile.mkstemp, tempfile.mkdtemp, tempfile.mktemp, tempfile.NamedTemporaryFile, tempfile.TemporaryFile),
-        _call_unsimulated,
+        lambda real, identity, *args, **kwargs: _call_unsimulated(real, *args, **kwargs),
     ),
 }
 """Maps each function to its replacement, whose first arguments are that function and the caller's identity."""
@@ -57,9 +84,14 @@ IDENTITY_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
 if sys.platform != "win32":
     IDENTITY_FUNCTIONS[os.uname] = _os_uname
 
-IDENTITY_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {}
+IDENTITY_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
+    # These methods assert that their caller is the parent process.
+    (BaseProcess, "is_alive"): _call_unsimulated,
+    (BaseProcess, "join"): _call_unsimulated,
+}
 
 with suppress(ImportError):
+    IDENTITY_FUNCTIONS[import_module("psutil").pid_exists] = _pid_exists
     # A program that measures itself gets the figures of the real process.
     IDENTITY_METHODS[import_module("psutil").Process, "__init__"] = lambda real, self, pid=None: real(
         self, _to_real_pid(pid)
