@@ -149,7 +149,11 @@ class BaseCluster(ABC, Generic[H]):
         Programs, fakes and the test, whose host is ``test``, can use TCP over IPv4 on trio and asyncio. If a member's
         server listens on 127.0.0.1, only that member and the test reach it. ``kill`` closes a member's connections, but
         half of the random crashes leave its peers waiting. Keepalive options have no effect. TLS works, but the seed
-        does not determine its bytes. Code that runs directly in an ``open_cluster`` block has real sockets.
+        does not determine its bytes. On trio, anyio's ``extra()`` fails, because it needs a real socket. An unretrieved
+        error from a broken connection does not fail the test.
+
+        A socket is real if it is created outside the simulation: in a fixture, during the import of a shared module, or
+        directly in an ``open_cluster`` block.
 
         Raises:
             InvalidRequest: *host* is not a host name or is that of a member, or *main* cannot be called with *args*.
@@ -254,7 +258,7 @@ class BaseCluster(ABC, Generic[H]):
         Raises:
             InvalidRequest: *name* is not a string, or *condition* is async or a generator, or needs arguments.
         """
-        if not isinstance(name, str) or not name:
+        if not isinstance(cast("object", name), str) or not name:
             raise InvalidRequest(f"expected a name for the condition, got {name!r}")
         evaluate = _without_waiting(condition if callable(condition) else lambda: condition, repr(name))
         conditions = self._simulation.event_log.conditions
@@ -316,7 +320,7 @@ class BaseCluster(ABC, Generic[H]):
     def step_clock(self, where: MemberSelector, seconds: Seconds) -> None:
         """Set the members' wall clocks forward by *seconds*, or back if that is negative, until ``heal``."""
         step = to_seconds(seconds)
-        if not isinstance(step, int | float) or not isfinite(step):
+        if not isinstance(cast("object", step), int | float) or not isfinite(step):
             raise InvalidRequest(f"expected a finite number of seconds, got {seconds!r}")
         for member in self._members(where):
             self._simulation.fault_plan.step_clock(member.name, step)

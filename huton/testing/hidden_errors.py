@@ -7,6 +7,7 @@ reader may still come, so they are judged when the run ends.
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import sys
 import warnings
@@ -30,7 +31,7 @@ __all__ = ["FailedAssertionWarning", "HiddenErrors", "ProcessErrors", "watch_log
 EXPECTED_ERRORS: Final = (*FAULT_ERRORS, LockLost, LeaseLost, Closed, TimeoutError)
 """One fault raises these in several concurrent calls, of which a correct program may receive only the first."""
 
-CONNECTION_ERRORS: Final = (ConnectionError, TimeoutError, asyncio.IncompleteReadError)
+CONNECTION_ERRORS: Final = (ConnectionResetError, BrokenPipeError, asyncio.IncompleteReadError)
 """A broken connection leaves these in asyncio's own futures, and ends the task that serves it."""
 
 
@@ -122,8 +123,7 @@ class ProcessErrors:
     def _add(self, error: BaseException, place: str, **details: Any) -> None:
         if _is_terminating():
             return
-        is_disconnect = any(isinstance(each, CONNECTION_ERRORS) for each in _with_causes(error))
-        if is_disconnect and self._uses_sockets() and not _is_assertion(error):
+        if self._uses_sockets() and any(map(_is_disconnect, _with_causes(error))) and not _is_assertion(error):
             return
         if (known := self._errors.find(error)) is not None:
             if known.work is not None or not (known.is_stored or "work" in details):
@@ -243,6 +243,10 @@ def watch_logs() -> Iterator[None]:
 def _is_terminating() -> bool:
     """Return whether the calling thread is unwinding, after a crash or after the end of the run."""
     return current.thread is not None and current.thread.terminating
+
+
+def _is_disconnect(error: BaseException) -> bool:
+    return isinstance(error, CONNECTION_ERRORS) or (isinstance(error, OSError) and error.errno == errno.ETIMEDOUT)
 
 
 def _is_assertion(error: BaseException) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import os
 import platform
 import socket
@@ -176,3 +177,49 @@ def test_program_can_measure_its_process() -> None:
         cluster.finished()
 
     assert pids == [os.getpid()] * 2
+
+
+@pytest.mark.parametrize("name", ["getpgid", "getsid", "sched_getaffinity", "getpriority"])
+def test_system_calls_accept_a_simulated_process_id(name: str) -> None:
+    if not hasattr(os, name):
+        pytest.skip(f"this system has no {name}")
+
+    def call() -> object:
+        return getattr(os, name)(*([os.PRIO_PROCESS] if name == "getpriority" else []), os.getpid())
+
+    with open_cluster(nodes=1) as cluster:
+        assert cluster.start_main(call).wait() == {"n1": call()}
+
+
+def test_a_restarted_program_sees_that_its_old_process_id_is_stale() -> None:
+    psutil, pids = pytest.importorskip("psutil"), []
+
+    def main() -> None:
+        pids.append(os.getpid())
+        time.sleep(1)
+        assert list(map(psutil.pid_exists, pids)) == [False, True]
+        os.kill(pids[1], 0)
+        with pytest.raises(ProcessLookupError):
+            os.kill(pids[0], 0)
+
+    with open_cluster(nodes=1) as cluster:
+        cluster.start_main(main)
+        cluster.sleep(0.1)
+        cluster.kill("n1", back_after=0.1)
+        cluster.finished()
+
+
+def test_a_program_can_check_a_child_process_of_the_test() -> None:
+    child = multiprocessing.Process()
+    with open_cluster(nodes=1) as cluster:
+        assert cluster.start_main(child.is_alive).wait() == {"n1": False}
+
+
+def test_a_program_can_look_up_its_host_name() -> None:
+    def look_up() -> None:
+        name = socket.gethostname()
+        assert socket.getfqdn() == name
+        assert socket.gethostbyname_ex(name) == socket.gethostbyaddr(name) == (name, [], [socket.gethostbyname(name)])
+
+    with open_cluster(nodes=1) as cluster:
+        cluster.start_main(look_up).wait()

@@ -133,7 +133,7 @@ def test_time_is_virtual_and_randomness_is_seeded() -> None:
 
 
 UNSIMULATED_CALLS = {
-    "a socket": socket.socket,
+    "a socket": lambda: socket.create_connection(("n1", 80)),
     "a subprocess": lambda: subprocess.run(["true"]),
 }
 

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextvars import Context
-from functools import cache
+from functools import cache, partial
 from importlib.metadata import entry_points
 from math import ceil, inf
 from random import Random
@@ -162,6 +162,17 @@ class _Selector(selectors.SelectSelector):
         self._thread = thread
         self.busy_iterations = 0
         self.task: asyncio.Task[None] | None = None
+        # The descriptors that may be ready. Polling all of them would take quadratic time in a busy server.
+        self._candidates: dict[int, None] = {}
+
+    def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
+        key = super().register(fileobj, events, data)
+        self._candidates[key.fd] = None
+        return key
+
+    def _on_change(self, fd: int) -> None:
+        self._candidates[fd] = None
+        self._thread.send()
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         thread = self._thread
@@ -188,15 +199,16 @@ class _Selector(selectors.SelectSelector):
 
     def _poll(self, *, is_ending: bool = False) -> list[tuple[selectors.SelectorKey, int]]:
         """Return the sockets that are ready, or all connections if *is_ending*. Any change wakes this thread."""
-        ready = []
-        for key in self.get_map().values() if is_ending or not self._thread.terminating else ():
-            if (sock := find_socket(key.fd)) is not None:
-                sock.on_change = self._thread.send
+        ready, keys = [], self.get_map()
+        for fd in keys if is_ending else () if self._thread.terminating else self._candidates:
+            if (key := keys.get(fd)) is not None and (sock := find_socket(fd)) is not None:
+                sock.on_change = partial(self._on_change, key.fd)
                 events = selectors.EVENT_READ * sock.is_readable() | selectors.EVENT_WRITE * sock.is_writable()
                 if is_ending:
                     events = key.events if sock.peer_host else 0
                 if events & key.events:
                     ready.append((key, events & key.events))
+        self._candidates = {key.fd: None for key, _ in ready}
         return ready
 
 

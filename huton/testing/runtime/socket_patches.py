@@ -1,7 +1,7 @@
 """Replacements that lead the standard library's name lookups, socket constructor and polling to simulated sockets.
 
-asyncio has no socket factory, and libraries such as aiohttp create the sockets that they pass to the loop. The
-constructor therefore returns a simulated socket in a running loop, and asyncio's own transports work unchanged.
+asyncio has no socket factory, and libraries such as aiohttp and hypercorn create the sockets that they pass to a loop.
+The constructor therefore returns a simulated socket in a running loop, and asyncio's own transports work unchanged.
 """
 
 from __future__ import annotations
@@ -11,8 +11,11 @@ import os
 import select
 import socket
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
+
+import trio
 
 from huton.backend.simulation_hook import simulated_process
 from huton.testing.runtime.cooperative_thread import NotSimulated
@@ -36,14 +39,18 @@ def find_socket(file: Any) -> SimulatedSocket | None:
     return own_sockets().open.get(fileno) if fileno >= FIRST_FILENO else None
 
 
+def _is_in_event_loop() -> bool:
+    for find in (asyncio.get_running_loop, trio.lowlevel.current_task):
+        with suppress(RuntimeError):
+            find()
+            return True
+    return False
+
+
 def new_socket(real: Callable[..., object], cls: type, /, *args: Any, **kwargs: Any) -> object:
     """Replace ``socket.socket.__new__``. The audit hook refuses to initialize a real socket for user code."""
     given = dict(zip(("family", "type", "proto", "fileno"), args, strict=False), **kwargs)
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return real(cls)
-    if cls is not socket.socket or given.get("fileno") is not None:
+    if cls is not socket.socket or given.get("fileno") is not None or not _is_in_event_loop():
         return real(cls)
     return own_sockets().create(given.get("family", -1), given.get("type", -1), given.get("proto", -1))
 
@@ -77,7 +84,11 @@ def _gethostbyname(name: str) -> str:
     return own_sockets().table.network.resolve(name)
 
 
-def _gethostbyaddr(address: str) -> tuple[str, list[str], list[str]]:
+def _host_entry(host: str) -> tuple[str, list[str], list[str]]:
+    try:
+        address = _gethostbyname(host)
+    except NotSimulated as error:  # ``getfqdn`` accepts any name, and catches only OSError.
+        raise socket.gaierror(socket.EAI_NONAME, str(error)) from None
     return _name_of(address) or address, [], [address]
 
 
@@ -138,7 +149,9 @@ SOCKET_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     socket.getaddrinfo: getaddrinfo,
     socket.getnameinfo: getnameinfo,
     socket.gethostbyname: _gethostbyname,
-    socket.gethostbyaddr: _gethostbyaddr,
+    socket.gethostbyname_ex: _host_entry,
+    socket.gethostbyaddr: _host_entry,
+    socket.has_dualstack_ipv6: lambda: False,
     select.select: partial(_select, select.select),
     **({select.poll: partial(_Poll, select.poll)} if hasattr(select, "poll") else {}),
 }

@@ -28,7 +28,7 @@ __all__ = ["FIRST_FILENO", "Address", "ConnectionObserver", "ProcessSockets", "S
 Address = tuple[str, int]
 
 WINDOW_BYTES: Final = 256 << 10
-"""A sender waits once its peer has this many bytes left to read."""
+"""A sender waits once its peer has about this many bytes left to read."""
 
 SEGMENT_BYTES_MAX: Final = 64 << 10
 
@@ -133,6 +133,7 @@ class SimulatedSocket:
         self._peer = self
         self._received = bytearray()
         self._window = WINDOW_BYTES
+        self._freed_bytes = 0
         self._error = 0
         self._is_connecting = self._is_at_eof = self._is_broken = self._is_released = False
         owner.open[self._fileno] = self
@@ -251,6 +252,13 @@ class SimulatedSocket:
             self._network.after_latency(partial(self._handshake, CONNECT_ATTEMPTS))
         raise BlockingIOError(errno.EINPROGRESS, "Operation now in progress")
 
+    def connect_ex(self, address: Address) -> int | None:
+        try:
+            self.connect(address)
+        except OSError as error:
+            return error.errno
+        return 0
+
     def _handshake(self, attempts: int) -> None:
         if self._is_released:
             return
@@ -326,11 +334,16 @@ class SimulatedSocket:
         data = bytes(self._received[:size])
         if not flags & socket.MSG_PEEK:
             del self._received[:size]
-            if not self._peer._window:
-                self._peer.on_change()
-            self._peer._window += len(data)
+            self._open_window(len(data))
             self._observer.on_receive(self, data)
         return data
+
+    def _open_window(self, size: int) -> None:
+        """Give read bytes back to the sender in whole segments, which avoids TCP's silly window syndrome."""
+        segments, self._freed_bytes = divmod(self._freed_bytes + size, SEGMENT_BYTES_MAX)
+        if segments and not self._peer._window:
+            self._peer.on_change()
+        self._peer._window += segments * SEGMENT_BYTES_MAX
 
     def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
         view = memoryview(buffer).cast("B")

@@ -35,6 +35,7 @@ from huton.testing.runtime.private_modules import PrivateLoader
 from huton.testing.runtime.socket_patches import SOCKET_FUNCTIONS, new_socket
 from huton.testing.runtime.stored_functions import StoredFunctions
 from huton.testing.runtime.threads import THREAD_FUNCTIONS, THREAD_METHODS, SimulatedLock, patch_simple_queue
+from huton.testing.runtime.trio_sockets import from_stdlib_socket
 from huton.testing.runtime.wall_clock import START_UNIX_TIME_S, patch_datetime, wall_ns
 
 __all__ = ["START_UNIX_TIME_S", "patch_stdlib", "rng"]
@@ -67,7 +68,9 @@ def _is_importing_shared_module() -> bool:
     """
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
-        if frame.f_code.co_name == "<module>" and (spec := frame.f_globals.get("__spec__")) is not None:
+        # The code of ``eval`` and ``exec`` has this name too.
+        is_module = frame.f_code.co_name == "<module>" and frame.f_code.co_filename != "<string>"
+        if is_module and (spec := frame.f_globals.get("__spec__")) is not None:
             # Under ``python -m``, the main module has a spec too.
             return frame.f_globals.get("__name__") != "__main__" and not isinstance(spec.loader, PrivateLoader)
         frame = frame.f_back
@@ -201,6 +204,7 @@ _VIRTUAL_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     **{real: partial(_use_network, real) for real in SOCKET_FUNCTIONS},
     **{real: partial(_use_identity, real) for real in IDENTITY_FUNCTIONS},
     trio.run: partial(run_nested_trio, trio.run),
+    trio.socket.from_stdlib_socket: partial(from_stdlib_socket, trio.socket.from_stdlib_socket),
     asyncio.new_event_loop: VirtualTimeLoop,
     asyncio.run_coroutine_threadsafe: partial(watch_submission, asyncio.run_coroutine_threadsafe),
     traceback.print_exc: partial(_print_exc, traceback.print_exc),
@@ -253,7 +257,7 @@ with suppress(ImportError):
 
 @contextmanager
 def _patch_method(cls: type, name: str, virtual: Callable[..., Any]) -> Iterator[None]:
-    real = getattr(cls, name)
+    real, is_inherited = getattr(cls, name), name not in vars(cls)
 
     @wraps(real)
     def method(*args: Any, **kwargs: Any) -> Any:
@@ -266,7 +270,10 @@ def _patch_method(cls: type, name: str, virtual: Callable[..., Any]) -> Iterator
     try:
         yield
     finally:
-        setattr(cls, name, real)
+        if is_inherited:
+            delattr(cls, name)
+        else:
+            setattr(cls, name, real)
 
 
 # ------------------------------------------------------------------ applying the patches

@@ -16,7 +16,7 @@ from huton.testing.runtime.cooperative_thread import CooperativeThread
 from huton.testing.runtime.socket_patches import getaddrinfo, getnameinfo, own_sockets
 from huton.testing.runtime.sockets import Address, SimulatedSocket
 
-__all__ = ["use_simulated_network"]
+__all__ = ["from_stdlib_socket", "use_simulated_network"]
 
 T = TypeVar("T")
 
@@ -26,6 +26,11 @@ def use_simulated_network(thread: CooperativeThread) -> None:
     hooks = _Hooks(thread)
     trio.socket.set_custom_socket_factory(hooks)
     trio.socket.set_custom_hostname_resolver(hooks)
+
+
+def from_stdlib_socket(real: Callable[[Any], object], thread: CooperativeThread, sock: object) -> object:
+    """Replace trio's function of this name, which does not use the socket factory."""
+    return _TrioSocket(sock, thread) if isinstance(sock, SimulatedSocket) else real(sock)
 
 
 class _Hooks(trio.abc.SocketFactory, trio.abc.HostnameResolver):

@@ -9,12 +9,14 @@ import socket
 import threading
 from contextlib import suppress
 
+import anyio
 import httpx
 import pytest
 import trio
 
 from huton import InvalidRequest
 from huton.testing import Cluster, NotSimulated, open_cluster, simulate
+from huton.testing.runtime.sockets import SimulatedSocket
 
 
 async def echo(host=None):
@@ -119,7 +121,7 @@ async def serve_client_ports():
 @pytest.mark.parametrize("has_poll", [True, False])
 def test_a_pool_reuses_a_connection_until_its_server_dies(loop, has_poll, monkeypatch) -> None:
     if not has_poll:
-        monkeypatch.delattr(select, "poll")
+        monkeypatch.delattr(select, "poll", raising=False)
 
     @simulate(seeds=1, loop=loop)
     async def run(cluster: Cluster) -> None:
@@ -159,7 +161,9 @@ REFUSED = [
     ("trio", lambda: trio.socket.socket(type=socket.SOCK_DGRAM), "UDP"),
     ("asyncio", lambda: socket.socket(type=socket.SOCK_DGRAM), "UDP"),
     ("asyncio", lambda: socket.socket(socket.AF_INET6), "IPv6"),
-    ("trio", lambda: socket.create_connection(("n1", 80)), "a socket that blocks"),
+    ("trio", lambda: socket.create_connection(("n1", 80)), "blocking mode"),
+    ("asyncio", lambda: socket.socket().connect_ex(("n1", 80)), "blocking mode"),
+    ("trio", lambda: eval("socket.socket(type=socket.SOCK_DGRAM).close()"), "UDP"),
     ("asyncio", lambda: socket.create_connection(("n1", 80)), "blocking mode"),
     ("asyncio", lambda: asyncio.to_thread(socket.socket), "a socket that blocks"),
 ]
@@ -180,3 +184,76 @@ def test_an_unsupported_use_names_its_cause(loop, call, message) -> None:
 def test_a_fake_needs_a_host_name_of_its_own(host) -> None:
     with open_cluster(nodes=1) as cluster, pytest.raises(InvalidRequest, match="host name"):
         cluster.start_fake(host, echo)
+
+
+@pytest.mark.parametrize("loop", ["trio", "asyncio"])
+@simulate(seeds=1, nodes=1)
+async def test_a_server_can_create_its_own_listening_socket(cluster: Cluster, loop) -> None:
+    """anyio does so, like hypercorn, after it has asked whether the host has IPv6."""
+
+    async def handle(stream):
+        async with stream:
+            await stream.send(await stream.receive())
+
+    async def serve():
+        await (await anyio.create_tcp_listener(local_port=7)).serve(handle)
+
+    cluster.start_main(serve, loop=loop)
+    assert await ping("n1") == b"x"
+
+
+def test_a_simulation_leaves_real_sockets_unchanged() -> None:
+    with open_cluster(nodes=1):
+        pass
+    assert "__new__" not in vars(socket.socket)
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
+        assert client.getpeername() == server.getsockname()
+
+
+async def connect_to_a_closed_port():
+    await asyncio.open_connection("n1", 7)
+
+
+async def fail_after_a_timeout():
+    socket.socket().close()
+    raise LookupError from TimeoutError()
+
+
+@pytest.mark.parametrize("work", [connect_to_a_closed_port, fail_after_a_timeout])
+def test_an_unretrieved_error_fails_a_program_with_sockets(work) -> None:
+    async def main():
+        await asyncio.wait([asyncio.create_task(work())])
+
+    with pytest.raises((ConnectionRefusedError, LookupError)), open_cluster(nodes=1) as cluster:
+        cluster.start_main(main, loop="asyncio").wait()
+
+
+def test_the_loop_does_not_poll_idle_connections(monkeypatch) -> None:
+    polled, is_readable = [], SimulatedSocket.is_readable
+    monkeypatch.setattr(SimulatedSocket, "is_readable", lambda sock: polled.append(sock) or is_readable(sock))
+
+    @simulate(seeds=1, nodes=1, loop="asyncio")
+    async def run(cluster: Cluster) -> None:
+        cluster.start_main(echo, loop="trio")
+        _, writer = await asyncio.open_connection("n1", 7)
+        await asyncio.sleep(1)
+        polled.clear()
+        await asyncio.sleep(1)
+        assert not polled
+        writer.close()
+
+    run()
+
+
+@simulate(seeds=1, nodes=1)
+async def test_the_segments_of_a_long_transfer_stay_large(cluster: Cluster) -> None:
+    """If each read opened the window, the sender would repeat every split, until it sent single bytes."""
+    cluster.start_main(echo)
+    stream, left = await trio.open_tcp_stream("n1", 7), 4 << 20
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stream.send_all, bytes(left))
+        reads = 0
+        while left:
+            left -= len(await stream.receive_some())
+            reads += 1
+    assert reads < 300
