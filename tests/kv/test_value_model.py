@@ -22,10 +22,12 @@ from tests.kv.call_harness import CallHarness
 DEEP_TREES = LimitOptions(tree_page_entries=3, tree_removed_at_once=2, sweep_keys=3, scan_whole_elements=1)
 
 
-def run_random_commands(seed: int, actions: int, elements: int, *, long_keys: bool = False) -> None:
+def run_random_commands(
+    seed: int, actions: int, elements: int, *, long_keys: bool = False, groups: tuple[str, ...] = GROUPS
+) -> None:
     """Check that many random *actions*, and then that no record outlives the buckets."""
     random, harness, observer = Random(seed), CallHarness(), ModelObserver()
-    generator = CommandGenerator(random.randrange, GROUPS, elements)
+    generator = CommandGenerator(random.randrange, groups, elements)
     generator.long_keys = long_keys
     actor = Actor(generator)
 
@@ -70,6 +72,12 @@ def test_long_keys_and_elements_give_the_replies_of_the_model() -> None:
 def test_production_pages_give_the_replies_of_the_model() -> None:
     """Collections of a few hundred elements exceed one page of the production size."""
     run_random_commands(3, 150, elements=300)
+
+
+@pytest.mark.slow
+def test_bit_commands_give_the_replies_of_the_model(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("huton.kv.values.bits.CHUNK_BYTES", 3)
+    run_random_commands(5, 400, elements=10, groups=(*["bitmap"] * 6, "string", "key"))
 
 
 def test_every_command_in_the_table_is_drawn_and_modelled() -> None:

@@ -5,6 +5,7 @@ file imports the module.
 """
 
 from huton.kv.values import (
+    bits,
     expiry,
     hashes,
     key_commands,
@@ -23,6 +24,7 @@ from huton.kv.values import (
 )
 
 __all__ = [
+    "bits",
     "expiry",
     "hashes",
     "key_commands",

@@ -26,7 +26,7 @@ from huton.server.http.messages import HttpProblem, Request, Response
 
 __all__ = ["put_commands"]
 
-GROUPS: Final = ("generic", "string", "hash", "list", "set", "sorted-set", "stream")
+GROUPS: Final = ("generic", "string", "bitmap", "hash", "list", "set", "sorted-set", "stream")
 """The groups of the commands that this route accepts."""
 
 _COMMANDS_DECODER: Final = msgspec.msgpack.Decoder(Annotated[list[msgspec.Raw], msgspec.Meta(max_length=KEYS_MAX)])

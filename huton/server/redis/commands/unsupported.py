@@ -19,8 +19,8 @@ UNSUPPORTED_COMMANDS: Final[Mapping[str, str]] = {
     ),
     "huton has no shards: use PUBLISH and SUBSCRIBE": "SPUBLISH SSUBSCRIBE SUNSUBSCRIBE",
     "huton has no functions: use EVAL and EVALSHA": "FCALL FCALL_RO FUNCTION",
-    "huton has no bitmaps, HyperLogLog or LCS: compute the result in the client": (
-        "BITCOUNT BITFIELD BITFIELD_RO BITOP BITPOS GETBIT LCS PFADD PFCOUNT PFDEBUG PFMERGE PFSELFTEST SETBIT"
+    "huton has no HyperLogLog or LCS: compute the result in the client": (
+        "LCS PFADD PFCOUNT PFDEBUG PFMERGE PFSELFTEST"
     ),
     "huton has no dump format for single keys: use GET and SET, or huton export and huton import": (
         "DUMP MIGRATE RESTORE RESTORE-ASKING"

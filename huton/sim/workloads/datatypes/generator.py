@@ -168,6 +168,15 @@ SYNTAX: Final[Mapping[str, Mapping[str, str]]] = {
         "FLUSHDB": "[ASYNC | SYNC]",
         "DBSIZE TIME": "",
     },
+    "bitmap": {
+        "GETBIT": "key bit_offset",
+        "SETBIT": "key bit_offset (0 | 1)",
+        "BITCOUNT": "key [index index [BYTE | BIT]]",
+        "BITPOS": "key (0 | 1) [index | index index [BYTE | BIT]]",
+        "BITOP": "(NOT key key | AND key more_keys | OR key more_keys | XOR key more_keys)",
+        "BITFIELD": "key {GET encoding field | [OVERFLOW (WRAP | SAT | FAIL)] (SET | INCRBY) encoding field operand}",
+        "BITFIELD_RO": "key {GET encoding field}",
+    },
 }
 """The arguments of each command, by group. Commands with the same arguments share an entry.
 
@@ -183,6 +192,7 @@ _FREQUENT: Final[Mapping[str, tuple[str, ...]]] = {
     "stream": ("XADD", "XADD", "XADD", "XTRIM"),
     "consumer": ("XREADGROUP", "XREADGROUP", "XGROUP", "XGROUP", "XPENDING", "XADD", "XDEL"),
     "string": ("SET",),
+    "bitmap": ("BITFIELD", "BITOP"),
     "key": ("PEXPIRE", "PEXPIRE", "RENAME", "COPY"),
 }
 """The commands that make up 40 % of their group, so that collections grow deep."""
@@ -238,7 +248,7 @@ class CommandGenerator:
             positions = [position for position, (kind, _) in enumerate(drawn) if kind not in _ANY_TEXT]
             if positions and self.below(3):
                 words[self.choice(positions)] = JUNK
-            elif not _ARGUMENTS_OF[name].endswith(("{element}", "more_keys", "[consumer]]")):
+            elif not _ARGUMENTS_OF[name].endswith(("{element}", "more_keys", "more_keys)", "[consumer]]")):
                 words.append(JUNK)
         return (name if self.below(8) else name.lower()).encode(), *words
 
@@ -284,7 +294,7 @@ class CommandGenerator:
 
     def key(self) -> bytes:
         """Return a key, which usually has the type that the last command needs."""
-        type = "stream" if self.group == "consumer" else self.group
+        type = {"consumer": "stream", "bitmap": "string"}.get(self.group, self.group)
         is_typed = type in KEYS and self.below(2 if type == "string" else 8)
         return self.key_of(KEYS[type] if is_typed else _ANY_KEYS)
 
@@ -333,6 +343,10 @@ ARGUMENTS: Final[Mapping[str, Callable[[CommandGenerator], bytes]]] = {
     "decimal": lambda draw: draw.choice((b"0.5", b"-1.25", b"3", b"2e2", *[b"%d" % (2**54 + 1)] * 3, b"inf")),
     "count": lambda draw: draw.number(1, 5, 0, -1, -3, draw.elements // 2, 5 * draw.elements),
     "offset": lambda draw: draw.number(0, 4, -1, 100),
+    "bit_offset": lambda draw: draw.number(0, 40, -1, 300),
+    "encoding": lambda draw: draw.choice((b"i1", b"u1", b"i5", b"u3", b"i8", b"u16", b"u63", b"i64")),
+    "field": lambda draw: draw.choice((b"#" + draw.number(0, 3), draw.number(0, 40))),
+    "operand": lambda draw: draw.number(-20, 20, 255, _INTEGER_MAX, -(1 << 62)),
     "position": lambda draw: draw.number(0, 4),
     "index": lambda draw: draw.number(-draw.elements // 2, draw.elements // 2, 0, 1, -1, -1, -1000, _INTEGER_MAX),
     "bound": lambda draw: draw.choice((b"", b"", b"(")) + draw.score(),

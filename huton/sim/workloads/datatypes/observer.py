@@ -28,7 +28,7 @@ from huton.kv.values.scores import split_entry
 from huton.kv.values.streams import decode_fields
 from huton.kv.work import WorkMeter
 from huton.raft.types import DATA_VERSION
-from huton.sim.workloads.datatypes import containers, sorted_sets, stream_groups, strings  # noqa: F401  # they fill ``MODELS``
+from huton.sim.workloads.datatypes import bits, containers, sorted_sets, stream_groups, strings  # noqa: F401  # they fill ``MODELS``
 from huton.sim.workloads.datatypes.generator import BUCKETS, JUNK
 from huton.sim.workloads.datatypes.invalid import INVALID_COMMANDS, REFUSED_COMMANDS
 from huton.sim.workloads.datatypes.store import (
@@ -48,7 +48,7 @@ from huton.statemachine import ApplyContext, ChangeRecord, StateReader
 
 __all__ = ["ModelObserver", "check_command", "check_reply", "read_value"]
 
-_PARSED_LATE: Final = ("LINDEX", "HSCAN", "SSCAN", "ZSCAN", "XDEL", "XACK")
+_PARSED_LATE: Final = ("LINDEX", "HSCAN", "SSCAN", "ZSCAN", "XDEL", "XACK", "BITCOUNT", "BITPOS")
 """The commands that, as in Redis, do not parse all their arguments if their key or group is absent."""
 
 
@@ -238,6 +238,8 @@ def check_reply(
 def _skips_parsing(call: ModelCall, words: Sequence[bytes]) -> bool:
     if call.name not in _PARSED_LATE:
         return False
+    if call.name == "BITCOUNT" and len(words) == 5 and JUNK not in words[2:4] and int(words[3]) < int(words[2]) < 0:
+        return True  # The range is empty in any unit.
     value = call.find(words[1])
     return value is None or (
         call.name == "XACK" and value.type == "stream" and words[2] not in value.data[STATE].groups
