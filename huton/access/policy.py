@@ -45,7 +45,7 @@ from huton.kv.redis.calls import Call
 from huton.kv.redis.patterns import compile_pattern
 from huton.kv.scripts.operation import ScriptCall
 from huton.kv.timeline import BeginTimeline
-from huton.kv.values.messages import PUBLISH
+from huton.kv.values.messages import PUBLISH, PUBLISH_COMMANDS
 
 __all__ = [
     "DATA_ACCESS",
@@ -143,8 +143,9 @@ REDIS_RULES: Final[Mapping[bytes, Rule]] = {
     **dict.fromkeys(b"ROLE SENTINEL".split(), MONITOR),
     **dict.fromkeys(b"DISCARD EXEC MULTI SCRIPT UNWATCH WAIT".split(), READ),
     **dict.fromkeys(b"PSUBSCRIBE PUNSUBSCRIBE SUBSCRIBE UNSUBSCRIBE".split(), READ),  # See ``check_subscription``.
+    **dict.fromkeys(b"SSUBSCRIBE SUNSUBSCRIBE".split(), READ),
     b"PUBSUB": READ,  # The reply is filtered.
-    PUBLISH: WRITE_NAME,
+    **dict.fromkeys(PUBLISH_COMMANDS, WRITE_NAME),
     b"FLUSHALL": WRITE_ALL,
     b"SELECT": Rule(Role.MONITOR, Scope.BUCKET),
     b"WATCH": READ_BUCKET,
@@ -344,7 +345,7 @@ class Permissions:
         if isinstance(request, ScriptCall):
             if not request.scope:
                 self.check(WRITE_ALL, "a script without a list of buckets")
-        elif isinstance(request, Call) and request.words[0].upper() == PUBLISH:
+        elif isinstance(request, Call) and request.words[0].upper() in PUBLISH_COMMANDS:
             self.check(REDIS_RULES[PUBLISH], "PUBLISH", b"".join(request.words[1:2]))
             return
         if isinstance(request, Operation):

@@ -97,7 +97,7 @@ class Subscription(Generic[V]):
         if self._pid != real_pid():
             raise WrongProcess("this subscription belongs to the parent of this forked process: subscribe again")
         try:
-            revision, _, channel, data, _ = self._ready.popleft()
+            revision, _, channel, data, _, _ = self._ready.popleft()
         except IndexError:
             return None
         return Message(channel.decode(errors="surrogateescape"), data, revision, self._coder)

@@ -8,10 +8,10 @@ from contextlib import suppress
 from huton.backend.submit import WatchBackend, linearizable_state, require_version
 from huton.errors import NoLeader, RequestError
 from huton.kv.values.messages import CHANNEL_BYTES_MAX
-from huton.replica.census import QUERY_NAMES_MAX, Count
+from huton.replica.census import QUERY_NAMES_MAX, Count, required_version
 from huton.runs.announcements import CHANNELS_PATTERN, Announcement
 from huton.wire import member_name
-from huton.wire.census import CENSUS_SINCE, CensusKind
+from huton.wire.census import CensusKind
 
 __all__ = ["ReceiverEstimate", "count_subscribers", "has_old_workers"]
 
@@ -33,7 +33,7 @@ async def count_subscribers(backend: WatchBackend, kind: CensusKind, names: Sequ
             await backend.confirm_read()  # The replica sends the queries along with this request.
             await _wait(backend, count)
         if count.missing:
-            await require_version(backend, CENSUS_SINCE)
+            await require_version(backend, required_version(kind))
             silent = ", ".join(map(member_name, count.missing))
             raise RequestError(f"cannot count the cluster's subscribers: no reply from {silent}; try again later")
         totals |= count.totals
@@ -56,12 +56,12 @@ class ReceiverEstimate:
     find a subscriber that leaves as soon as it has the message.
     """
 
-    def __init__(self, backend: WatchBackend, channel: bytes) -> None:
+    def __init__(self, backend: WatchBackend, channel: bytes, *, is_sharded: bool = False) -> None:
         self._backend = backend
         self._channel = channel[:CHANNEL_BYTES_MAX]  # The write refuses a longer channel.
         self._count: Count | None
         try:
-            self._count = backend.watchers.census.start_estimate(self._channel)
+            self._count = backend.watchers.census.start_estimate(self._channel, is_sharded=is_sharded)
         except NoLeader:
             self._count = None  # The node is not in a cluster yet.
 

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from huton.kv.redis.patterns import compile_pattern
+from huton.kv.values.messages import SHARD_CHANNELS_SINCE
 from huton.raft import Raft
 from huton.raft.types import LEADER, NodeId
 from huton.replica.channels import ChannelIndex
@@ -22,7 +23,7 @@ from huton.replica.contact import ContactTracker
 from huton.replica.driver_interface import Effect, Send
 from huton.wire.census import CENSUS_SINCE, CensusKind, CensusQuery, CensusReply
 
-__all__ = ["QUERY_NAMES_MAX", "Census", "Count"]
+__all__ = ["QUERY_NAMES_MAX", "Census", "Count", "required_version"]
 
 QUERY_NAMES_MAX: Final = 1_000
 """The maximum number of channels in one query. More channels need several counts."""
@@ -40,6 +41,13 @@ ESTIMATE_TIMEOUT_NS: Final = 250_000_000
 LATE_NS: Final = 5_000_000_000
 """After a member has let an estimate time out, estimates skip it for this long, or until it replies."""
 
+_SHARD_KINDS: Final = (CensusKind.SHARD_SUBSCRIBERS, CensusKind.SHARD_CHANNELS)
+
+
+def required_version(kind: CensusKind) -> int:
+    """Return the first data version at which all members accept a query of this *kind*."""
+    return SHARD_CHANNELS_SINCE if kind in _SHARD_KINDS else CENSUS_SINCE
+
 
 class Count:
     """One count, finished or in progress.
@@ -51,7 +59,8 @@ class Count:
         on_finished: the functions to call then. They must only schedule work for later.
     """
 
-    def __init__(self, kind: CensusKind, members: list[NodeId]) -> None:
+    def __init__(self, kind: CensusKind, members: list[NodeId], *, is_estimate: bool = False) -> None:
+        self.is_estimate: Final = is_estimate
         self.kind: Final = kind
         self.names: Final[dict[bytes, None]] = {}
         self.totals: Final[dict[bytes, int]] = {}
@@ -99,31 +108,33 @@ class Census:
     # ------------------------------------------------------------------ callers
 
     def start(self, kind: CensusKind, names: Iterable[bytes]) -> Count:
-        """Start a count. The replica's next step sends its queries, if the cluster has reached ``CENSUS_SINCE``."""
+        """Start a count. The replica's next step sends its queries, if the cluster supports that *kind*."""
         count = Count(kind, self._other_members())
         count.names.update(dict.fromkeys(names))
         count.totals.update(self._count_locally(kind, count.names))
         count.expires_at = self._advanced_at + self._timeout_ns
-        if not self._is_upgraded:
+        if not self._supports(kind):
             count.is_finished = True
         elif count.missing:
             self._waiting.append(count)
             self.due_at = 0
         return count
 
-    def start_estimate(self, channel: bytes) -> Count:
+    def start_estimate(self, channel: bytes, *, is_sharded: bool = False) -> Count:
         """Start to count the receivers of *channel*. The estimates between two steps share their queries."""
-        if self._new_estimates and len(self._new_estimates[-1].names) < QUERY_NAMES_MAX:
-            count = self._new_estimates[-1]
+        kind = CensusKind.SHARD_SUBSCRIBERS if is_sharded else CensusKind.RECEIVERS
+        shared = [each for each in self._new_estimates if each.kind is kind and len(each.names) < QUERY_NAMES_MAX]
+        if shared:
+            count = shared[0]
         else:
-            members = self._other_members() if self._is_upgraded else []
+            members = self._other_members() if self._supports(kind) else []
             responsive = [peer for peer in members if peer in self._reachable and peer not in self._late_until]
-            count = Count(CensusKind.RECEIVERS, responsive)
+            count = Count(kind, responsive, is_estimate=True)
             if responsive:
                 self._new_estimates.append(count)
                 self.due_at = 0
         count.names[channel] = None
-        count.totals[channel] = self._index.count(channel)
+        count.totals[channel] = self._count_locally(kind, [channel]).get(channel, 0)
         return count
 
     def abandon_counts(self) -> None:
@@ -136,9 +147,8 @@ class Census:
         """Count the subscribers in *index* from now on."""
         self._index = index
 
-    @property
-    def _is_upgraded(self) -> bool:
-        return self._raft.log.configurations.newest.version >= CENSUS_SINCE
+    def _supports(self, kind: CensusKind) -> bool:
+        return self._raft.log.configurations.newest.version >= required_version(kind)
 
     def _other_members(self) -> list[NodeId]:
         return [
@@ -180,7 +190,7 @@ class Census:
         for count in admitted:
             count.expires_at = now + ESTIMATE_TIMEOUT_NS
         if self._waiting:
-            running = [count for count in self._running.values() if count.kind is not CensusKind.RECEIVERS]
+            running = [count for count in self._running.values() if not count.is_estimate]
             while self._waiting and self._waiting[0].expires_at <= now:
                 _finish(self._waiting.popleft())
             for _ in range(min(len(self._waiting), RUNNING_COUNTS_MAX - len(running))):
@@ -200,7 +210,7 @@ class Census:
         leader = self._raft.leader
         if leader is None or leader == self._raft.config.id or leader in count.missing:
             return
-        if count.kind is not CensusKind.RECEIVERS:
+        if not count.is_estimate:
             out.append(Send(leader, CensusQuery(epoch=self._epoch, id=id, kind=CensusKind.SUBSCRIBERS)))
 
     def on_reply(self, now: int, sender: NodeId, reply: CensusReply, out: list[Effect]) -> None:
@@ -252,12 +262,13 @@ class Census:
         index = self._index
         if kind is CensusKind.RECEIVERS:
             return {name: index.count(name) for name in names}
-        if kind is CensusKind.SUBSCRIBERS:
-            return {name: len(index.by_channel[name]) for name in names if name in index.by_channel}
+        channels = index.by_shard_channel if kind in _SHARD_KINDS else index.by_channel
+        if kind in (CensusKind.SUBSCRIBERS, CensusKind.SHARD_SUBSCRIBERS):
+            return {name: len(channels[name]) for name in names if name in channels}
         if kind is CensusKind.PATTERNS:
             return {name: len(subscribers) for name, subscribers in index.by_pattern.items()}
         glob = compile_pattern(next(iter(names), b"*"))
-        return {name: len(subscribers) for name, subscribers in index.by_channel.items() if glob.matches(name)}
+        return {name: len(subscribers) for name, subscribers in channels.items() if glob.matches(name)}
 
     # ------------------------------------------------------------------ absent members
 

@@ -18,6 +18,7 @@ class Publication(NamedTuple):
         revision: the revision of the command that published the message.
         ordinal: the number of messages that the same command published earlier.
         pattern: the pattern that matched the channel; None if the subscriber named the channel itself.
+        is_sharded: whether the channel is a shard channel. Nobody resumes those, so the ordinal is always 0.
     """
 
     revision: int
@@ -25,6 +26,7 @@ class Publication(NamedTuple):
     channel: bytes
     data: bytes
     pattern: bytes | None
+    is_sharded: bool = False
 
 
 class Receiver(Protocol):
@@ -43,31 +45,35 @@ class ChannelIndex:
     """The subscribers of one node.
 
     Attributes:
-        by_channel, by_pattern: the subscribers of each channel and of each pattern that has any.
+        by_channel, by_pattern, by_shard_channel: the subscribers of each name that has any.
     """
 
     def __init__(self) -> None:
         self.by_channel: Final[dict[bytes, dict[Receiver, None]]] = {}
         self.by_pattern: Final[dict[bytes, dict[Receiver, None]]] = {}
+        self.by_shard_channel: Final[dict[bytes, dict[Receiver, None]]] = {}
         self._globs: dict[bytes, GlobPattern] = {}
         # The position of the last message.
         self._revision = 0
         self._ordinal = 0
 
-    def add(self, subscriber: Receiver, name: bytes, *, is_pattern: bool) -> None:
+    def add(self, subscriber: Receiver, name: bytes, *, is_pattern: bool, is_sharded: bool = False) -> None:
         """Register *subscriber* for the channel or pattern *name*."""
-        (self.by_pattern if is_pattern else self.by_channel).setdefault(name, {})[subscriber] = None
+        self._table(is_pattern, is_sharded).setdefault(name, {})[subscriber] = None
         if is_pattern and name not in self._globs:
             self._globs[name] = compile_pattern(name)
 
-    def remove(self, subscriber: Receiver, name: bytes, *, is_pattern: bool) -> None:
+    def remove(self, subscriber: Receiver, name: bytes, *, is_pattern: bool, is_sharded: bool = False) -> None:
         """Undo ``add``."""
-        table = self.by_pattern if is_pattern else self.by_channel
+        table = self._table(is_pattern, is_sharded)
         del table[name][subscriber]
         if not table[name]:
             del table[name]
             if is_pattern:
                 del self._globs[name]
+
+    def _table(self, is_pattern: bool, is_sharded: bool) -> dict[bytes, dict[Receiver, None]]:
+        return self.by_shard_channel if is_sharded else self.by_pattern if is_pattern else self.by_channel
 
     def count(self, channel: bytes) -> int:
         """Return the number of subscriptions that match *channel*."""
@@ -75,7 +81,7 @@ class ChannelIndex:
 
     def wake_all(self) -> None:
         """Wake the consumers of all subscribers."""
-        for subscribers in [*self.by_channel.values(), *self.by_pattern.values()]:
+        for subscribers in [*self.by_channel.values(), *self.by_pattern.values(), *self.by_shard_channel.values()]:
             for subscriber in subscribers:
                 subscriber.wake()
 
@@ -87,6 +93,12 @@ class ChannelIndex:
             message = Publication(change.revision, self._ordinal, change.key, change.new or b"", pattern)
             for subscriber in subscribers:
                 subscriber.receive(message, change.new == OMITTED)
+
+    def deliver_sharded(self, change: ChangeRecord) -> None:
+        """Pass the message in *change* to the subscribers of its shard channel."""
+        message = Publication(change.revision, 0, change.key, change.new or b"", None, True)
+        for subscriber in self.by_shard_channel.get(change.key, {}):
+            subscriber.receive(message, change.new == OMITTED)
 
     def _matches(self, channel: bytes) -> Iterator[tuple[bytes | None, dict[Receiver, None]]]:
         """Yield None with the subscribers of *channel* itself, then each matching pattern with its subscribers."""

@@ -35,7 +35,7 @@ class Subscriber:
 
     Attributes:
         watcher: woken when a message is queued, when messages are lost, and when the member loses contact.
-        channels, patterns: the subscriptions, oldest first.
+        channels, patterns, shard_channels: the subscriptions, oldest first. Shard channels need *per_match*.
         queue: the unread messages. Remove them only with ``pop``.
     """
 
@@ -43,6 +43,7 @@ class Subscriber:
         self.watcher: Final = watchers.add(MESSAGES_NAMESPACE, b"")
         self.channels: Final[dict[bytes, None]] = {}
         self.patterns: Final[dict[bytes, None]] = {}
+        self.shard_channels: Final[dict[bytes, None]] = {}
         self.queue: Final[deque[Publication]] = deque()
         self._watchers = watchers
         self._per_match = per_match
@@ -54,18 +55,22 @@ class Subscriber:
         """Whether the queue is empty and a message may be missing. The subscriber then gets no more messages."""
         return self.watcher.compacted and not self.queue
 
-    def subscribe(self, name: bytes, *, is_pattern: bool) -> None:
+    def names(self, *, is_pattern: bool, is_sharded: bool) -> dict[bytes, None]:
+        """Return the subscriptions of one kind."""
+        return self.shard_channels if is_sharded else self.patterns if is_pattern else self.channels
+
+    def subscribe(self, name: bytes, *, is_pattern: bool, is_sharded: bool = False) -> None:
         """Receive the messages that this node applies from now on for the channel or pattern *name*. Idempotent."""
         self._watchers.catch_up()
-        (self.patterns if is_pattern else self.channels)[name] = None
-        self._watchers.channels.add(self, name, is_pattern=is_pattern)
+        self.names(is_pattern=is_pattern, is_sharded=is_sharded)[name] = None
+        self._watchers.channels.add(self, name, is_pattern=is_pattern, is_sharded=is_sharded)
 
-    def unsubscribe(self, name: bytes, *, is_pattern: bool) -> None:
+    def unsubscribe(self, name: bytes, *, is_pattern: bool, is_sharded: bool = False) -> None:
         """End the subscription to the channel or pattern *name*, if there is one. Queued messages stay."""
-        names = self.patterns if is_pattern else self.channels
+        names = self.names(is_pattern=is_pattern, is_sharded=is_sharded)
         if name in names:
             del names[name]
-            self._watchers.channels.remove(self, name, is_pattern=is_pattern)
+            self._watchers.channels.remove(self, name, is_pattern=is_pattern, is_sharded=is_sharded)
 
     def replay(self, history: ChangeHistory, revision: int) -> None:
         """Queue the messages from *revision* on that this node has already applied. Call this right after subscribing.
@@ -116,6 +121,8 @@ class Subscriber:
             self.unsubscribe(channel, is_pattern=False)
         for pattern in list(self.patterns):
             self.unsubscribe(pattern, is_pattern=True)
+        for channel in list(self.shard_channels):
+            self.unsubscribe(channel, is_pattern=False, is_sharded=True)
         self.queue.clear()
         self._watchers.remove(self.watcher)
         self.watcher.wake()

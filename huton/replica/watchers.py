@@ -29,7 +29,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from huton.kv.values.messages import MESSAGES_NAMESPACE
+from huton.kv.values.messages import MESSAGES_NAMESPACE, SHARD_MESSAGES_NAMESPACE
 from huton.replica.change_history import ChangeBatch, ChangeHistory
 from huton.replica.channels import ChannelIndex
 
@@ -434,6 +434,8 @@ class Watchers:
                     self.channels.deliver(history.get(number))
                 elif lengths is not None:
                     _enqueue_matching(first, end, key, lengths)
+                elif namespace == SHARD_MESSAGES_NAMESPACE:
+                    self.channels.deliver_sharded(history.get(number))
         self._next, self._restore_count = end, history.restore_count
         self.revision = self._get_revision()
 

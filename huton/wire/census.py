@@ -23,12 +23,15 @@ class CensusKind(enum.IntEnum):
         SUBSCRIBERS: the subscribers of each named channel.
         CHANNELS: the subscribers of each channel that matches the named pattern.
         PATTERNS: the subscribers of each pattern.
+        SHARD_SUBSCRIBERS, SHARD_CHANNELS: like SUBSCRIBERS and CHANNELS, for shard channels. From data version 11.
     """
 
     RECEIVERS = 0
     SUBSCRIBERS = 1
     CHANNELS = 2
     PATTERNS = 3
+    SHARD_SUBSCRIBERS = 4
+    SHARD_CHANNELS = 5
 
 
 @attrs.frozen(kw_only=True)

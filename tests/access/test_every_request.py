@@ -138,10 +138,11 @@ REDIS = {
     **dict.fromkeys(["AUTH", "CLIENT", "COMMAND", "CONFIG", "ECHO", "HELLO", "HOST:", "INFO", "PING"], "monitor"),
     **dict.fromkeys(["POST", "QUIT", "RESET", "ROLE", "SENTINEL", "TIME"], "monitor"),
     **dict.fromkeys(["DISCARD", "EXEC", "MULTI", "SCRIPT", "UNWATCH", "WAIT"], "read"),
-    **dict.fromkeys(["PUBSUB", "PUNSUBSCRIBE", "UNSUBSCRIBE"], "read"),
+    **dict.fromkeys(["PUBSUB", "PUNSUBSCRIBE", "SUNSUBSCRIBE", "UNSUBSCRIBE"], "read"),
     # A channel without a bucket's name and a slash belongs to no bucket.
-    **dict.fromkeys(["PSUBSCRIBE", "SUBSCRIBE"], "read all"),
+    **dict.fromkeys(["PSUBSCRIBE", "SSUBSCRIBE", "SUBSCRIBE"], "read all"),
     "PUBLISH": "write all",
+    "SPUBLISH": "write all",
     "FLUSHALL": "write all",
     "SELECT": "monitor bucket",
     "WATCH": "read bucket",

@@ -48,7 +48,7 @@ class MessagePoll(msgspec.Struct, frozen=True, array_like=True):
     wait_ns: Annotated[int, msgspec.Meta(ge=0, le=WAIT_NS_MAX)]
 
 
-# The fields of a ``Publication``. msgspec cannot read the annotations of that class when it is compiled.
+# The fields of a ``Publication`` that are sent. Only Redis clients have shard channels.
 _Fields = tuple[int, int, bytes, bytes, bytes | None]
 
 _reply_decoder: Final = msgspec.msgpack.Decoder(tuple[list[_Fields], MessagePosition, str | None])
@@ -103,7 +103,7 @@ class ServedSubscription:
                     await cursor.wait()
         if not messages and poll.position is not None and not scope.cancel_called:
             messages, position = cursor.read(poll.position)  # Report the newest position.
-        return msgspec.msgpack.encode((messages, position, cluster_id))
+        return msgspec.msgpack.encode(([message[:5] for message in messages], position, cluster_id))
 
     def close(self) -> None:
         """End the subscription, and any poll that is waiting."""

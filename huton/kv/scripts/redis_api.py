@@ -19,7 +19,7 @@ from huton.kv.scripts.conversions import error_table, failure, to_lua, to_reply
 from huton.kv.scripts.cursors import NUMERIC_CURSORS_SINCE, LocalCursors, ScriptCursors
 from huton.kv.scripts.missing import MISSING_COMMANDS, MISSING_NAMES
 from huton.kv.scripts.store import digest
-from huton.kv.values.messages import PUBLISH
+from huton.kv.values.messages import PUBLISH_COMMANDS
 from huton.kv.work import TOO_MUCH_WORK
 from huton.lua import Chunk, LimitExceeded, LuaError, Runtime, Table, Value, standard_globals
 from huton.lua.library.base import display, protected_call
@@ -229,7 +229,7 @@ class ScriptRun:
         return "OK"
 
     def _check_scope(self, name: bytes, words: tuple[bytes, ...]) -> None:
-        if name == PUBLISH and not any(words[1].startswith(bucket + b"/") for bucket in self._scope):
+        if name in PUBLISH_COMMANDS and not any(words[1].startswith(bucket + b"/") for bucket in self._scope):
             raise _InvalidCall(f"NOPERM the script's credential may not use the channel '{show(words[1])}'")
         for bucket in Call(self._bucket, words).buckets:
             self._check_bucket(bucket)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from huton.access.policy import redis_rule
+from huton.kv.values.messages import PUBLISH_COMMANDS
 from huton.server.redis.command_spec import COMMANDS
 from huton.server.redis.resp import Command
 from huton.server.redis.session import RedisSession
@@ -21,7 +22,8 @@ def authorize_command(session: RedisSession, command: Command) -> None:
     if spec is None or (name == b"SELECT" and len(command) != 2):
         return
     # Inside MULTI, a command will run in the bucket of the last queued SELECT. PUBLISH has a channel instead.
-    bucket = command[1] if name in (b"SELECT", b"PUBLISH") else session.queued_bucket or session.bucket
+    names_target = name == b"SELECT" or name in PUBLISH_COMMANDS
+    bucket = b"".join(command[1:2]) if names_target else session.queued_bucket or session.bucket
     session.permissions.check(redis_rule(name, spec.flags), name.decode(), bucket)
     if name == b"SELECT" and session.queue is not None:
         session.queued_bucket = bucket

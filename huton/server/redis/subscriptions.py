@@ -52,10 +52,10 @@ class Subscriptions:
         self.subscriber: Final = Subscriber(self._watchers, per_match=True)
         call_when_done(self._backend.wait_for_wakeup(self.subscriber.watcher), self._on_wakeup)
 
-    @property
-    def count(self) -> int:
-        """The number of channels and patterns."""
-        return len(self.subscriber.channels) + len(self.subscriber.patterns)
+    def count(self, *, is_sharded: bool) -> int:
+        """Return the number of shard channels, or else of channels and patterns. Redis counts them separately."""
+        subscriber = self.subscriber
+        return len(subscriber.shard_channels) if is_sharded else len(subscriber.channels) + len(subscriber.patterns)
 
     def forward(self) -> None:
         """Queue a push message on the session for each message that the node has applied so far."""
@@ -66,7 +66,8 @@ class Subscriptions:
         self._watchers.catch_up()
         while subscriber.queue:
             message = subscriber.pop()
-            head = (b"message",) if message.pattern is None else (b"pmessage", message.pattern)
+            kind = b"smessage" if message.is_sharded else b"message"
+            head = (kind,) if message.pattern is None else (b"pmessage", message.pattern)
             session.push_encoded(push_frame((*head, message.channel, message.data), session.protocol))
         if subscriber.is_lost:
             self._disconnect("it would have missed messages")

@@ -19,7 +19,7 @@ from huton.kv.keyspace import TYPE_NAMES, record_expiry, record_kind, record_len
 from huton.kv.queues.commands import PutJobs, SettleJobs, TakeJobs, TakeJobsApart
 from huton.kv.queues.state import QUEUE_NAMESPACE
 from huton.kv.ttl import unpack_time
-from huton.kv.values.messages import MESSAGES_NAMESPACE
+from huton.kv.values.messages import MESSAGES_NAMESPACE, SHARD_MESSAGES_NAMESPACE
 from huton.raft.effects import ChangeFinished
 from huton.raft.events import ChangeMembers, TransferLeadership
 from huton.raft.types import MemberRole, NodeId
@@ -114,7 +114,7 @@ def format_change(change: ChangeRecord) -> str:
         return f"lock {format_value(key)} is free"
     if namespace == QUEUE_NAMESPACE:
         return f"queue {format_value(key)} has ready jobs"
-    if namespace == MESSAGES_NAMESPACE:
+    if namespace in (MESSAGES_NAMESPACE, SHARD_MESSAGES_NAMESPACE):
         return f"{format_value(new or b'')} is published on {format_value(key)}"
     if not new:
         return f"{format_value(namespace)}/{format_value(key) if key else '*'} is {kind}"

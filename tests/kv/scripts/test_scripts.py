@@ -201,6 +201,8 @@ def test_script_for_a_full_disk_may_read_and_delete_but_not_write() -> None:
         (b"'COPY', 'k', 'c', 'db', 'theirs'", False),
         (b"'PUBLISH', 'mine/news', 1", True),
         (b"'PUBLISH', 'mineral', 1", False),
+        (b"'SPUBLISH', 'mine/news', 1", True),
+        (b"'SPUBLISH', 'mineral', 1", False),
     ],
 )
 def test_script_stays_in_its_scope(words: bytes, is_allowed: bool) -> None:

@@ -14,7 +14,7 @@ from tests.server.harness import open_servers, read_until
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 OTHERS = (COMMANDS.keys() - listed_commands()) | {b"QUIT", b"MULTI", b"EXEC", b"HELLO", b"SELECT"}
-OTHERS |= {b"SUBSCRIBE", b"PSUBSCRIBE", *BLOCKING_POPS}
+OTHERS |= {b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE", *BLOCKING_POPS}
 """Commands to skip, because they close the connection, affect later commands, or wait forever."""
 
 NUMBERS = (b"0", b"-1", b"1", b"%d" % (2**63 - 1), b"%d" % -(2**63), b"", b"x")

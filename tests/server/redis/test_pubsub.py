@@ -138,3 +138,31 @@ async def test_limited_credential_uses_only_the_channels_of_its_buckets(tmp_path
         assert (await resp(servers, "read-own", "PUBLISH own/a 1"))[0].startswith(b"-NOPERM")
         allowed = await resp(servers, "write-own", "PUBLISH own/a 1", "PUBSUB CHANNELS", "PSUBSCRIBE own/*")
         assert allowed == (b":1\r\n" + frame("own/a") + frame("psubscribe", "own/*", 1)).splitlines()
+
+
+async def test_shard_channels_are_separate_and_cover_the_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(census, "ESTIMATE_TIMEOUT_NS", 10**10)
+    async with (
+        open_servers(tmp_path, 3) as servers,
+        await servers.connect_resp("n1") as a,
+        await servers.connect_resp("n2") as b,
+    ):
+        await expect(a, "PSUBSCRIBE *;SSUBSCRIBE x", frame("psubscribe", "*", 1), frame("ssubscribe", "x", 1))
+        await expect(b, "PUBSUB SHARDNUMSUB x y;PUBSUB NUMSUB x", frame("x", 1, "y", 0), frame("x", 0))
+        await expect(b, "PUBSUB SHARDCHANNELS;PUBSUB CHANNELS", frame("x"), frame())
+        await expect(b, "SPUBLISH x 1;PUBLISH x 2;SPUBLISH y 0;SPUBLISH x 3", b":1\r\n:1\r\n:0\r\n:1\r\n")
+        await expect(a, "", frame("smessage", "x", "1"), frame("pmessage", "*", "x", "2"), frame("smessage", "x", "3"))
+        await expect(a, "PUNSUBSCRIBE;PING", frame("punsubscribe", "*", 0), frame("pong", ""))
+        await expect(a, "RESET;PUBSUB SHARDCHANNELS", b"+RESET\r\n", frame())
+
+
+async def test_shard_channels_need_the_same_roles(tmp_path: Path) -> None:
+    async with open_secured(tmp_path) as servers, await log_in(servers, "read") as other:
+        await expect(other, "SSUBSCRIBE own/a x", frame("ssubscribe", "own/a", 1), frame("ssubscribe", "x", 2))
+        denied = ["SPUBLISH x 1", "SPUBLISH", "PUBLISH", "SSUBSCRIBE own/a x", "SSUBSCRIBE +sentinel"]
+        assert [line[:7] for line in await resp(servers, "write-own", *denied)] == [b"-NOPERM"] * len(denied)
+        assert (await resp(servers, "read-own", "SPUBLISH own/a 1"))[0].startswith(b"-NOPERM")
+        allowed = await resp(servers, "write-own", "SPUBLISH own/a 1", "PUBSUB SHARDCHANNELS", "PUBSUB SHARDNUMSUB x")
+        assert allowed == (b":1\r\n" + frame("own/a") + frame("x", 0)).splitlines()

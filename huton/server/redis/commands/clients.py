@@ -123,6 +123,7 @@ def _describe(session: RedisSession) -> bytes:
         "bucket": quote_from_bytes(session.bucket, safe=""),
         "sub": 0 if subscriber is None else len(subscriber.channels),
         "psub": 0 if subscriber is None else len(subscriber.patterns),
+        "ssub": 0 if subscriber is None else len(subscriber.shard_channels),
         "multi": -1 if queue is None else len(queue),
         "cmd": session.last_command.lower().decode() if session.last_command.upper() in COMMANDS else "NULL",
         "user": quote_from_bytes(session.permissions.name.encode() or DEFAULT_USER),

@@ -17,7 +17,6 @@ UNSUPPORTED_COMMANDS: Final[Mapping[str, str]] = {
         "GEOADD GEODIST GEOHASH GEOPOS GEORADIUS GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO GEORADIUS_RO GEOSEARCH "
         "GEOSEARCHSTORE"
     ),
-    "huton has no shards: use PUBLISH and SUBSCRIBE": "SPUBLISH SSUBSCRIBE SUNSUBSCRIBE",
     "huton has no functions: use EVAL and EVALSHA": "FCALL FCALL_RO FUNCTION",
     "huton has no HyperLogLog or LCS: compute the result in the client": (
         "LCS PFADD PFCOUNT PFDEBUG PFMERGE PFSELFTEST"
