@@ -148,6 +148,7 @@ REDIS_RULES: Final[Mapping[bytes, Rule]] = {
     **dict.fromkeys(PUBLISH_COMMANDS, WRITE_NAME),
     b"FLUSHALL": WRITE_ALL,
     b"SELECT": Rule(Role.MONITOR, Scope.BUCKET),
+    b"SLOWLOG": ADMIN,
     b"WATCH": READ_BUCKET,
 }
 """The rules for Redis commands that do not just read or write the selected bucket."""

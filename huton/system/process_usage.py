@@ -28,6 +28,7 @@ class ProcessUsage:
     heap_bytes: int | None = None
     resident_bytes: int | None = None
     peak_resident_bytes: int | None = None
+    pid: int | None = None
 
 
 def read_process_usage() -> ProcessUsage:
@@ -38,7 +39,9 @@ def read_process_usage() -> ProcessUsage:
         status = b""
     sizes = {name: int(kib) << 10 for name, kib in re.findall(rb"(?m)^(\w+):\s+(\d+) kB$", status)}
     times = os.times()
-    return ProcessUsage(times.user, times.system, sizes.get(b"RssAnon"), sizes.get(b"VmRSS"), sizes.get(b"VmHWM"))
+    return ProcessUsage(
+        times.user, times.system, sizes.get(b"RssAnon"), sizes.get(b"VmRSS"), sizes.get(b"VmHWM"), os.getpid()
+    )
 
 
 @attrs.frozen

@@ -145,6 +145,7 @@ REDIS = {
     "SPUBLISH": "write all",
     "FLUSHALL": "write all",
     "SELECT": "monitor bucket",
+    "SLOWLOG": "admin",
     "WATCH": "read bucket",
 }
 """What each Redis command needs, apart from those that read or write the selected bucket."""

@@ -23,6 +23,7 @@ class ConnectionStats:
         connections: open client connections.
         connections_max: the limit on client connections.
         refused: connections that are being rejected because of that limit.
+        refused_total: the total number of such connections.
         accepted: the total number of accepted connections.
         wrong_passwords: the total number of wrong passwords.
         requests: completed requests, by kind.
@@ -32,6 +33,7 @@ class ConnectionStats:
     connections: int = 0
     connections_max: int = 0
     refused: int = 0
+    refused_total: int = 0
     accepted: int = 0
     wrong_passwords: int = 0
     requests: dict[RequestKind, int] = attrs.field(factory=lambda: {"read": 0, "write": 0, "other": 0})

@@ -162,6 +162,7 @@ async def listen(
     )
 
     async def refuse(stream: trio.abc.Stream, refusal: bytes, warn: Callable[[str, str], None]) -> None:
+        stats.refused_total += 1
         if stats.refused >= REFUSED_MAX:
             return
         stats.refused += 1

@@ -29,6 +29,7 @@ from huton.server.redis.commands import (  # noqa: F401  # registers
     pops,
     pubsub,
     sentinel,
+    slowlog,
     streams,
     strings,
     transactions,

@@ -22,8 +22,9 @@ from huton.kv.redis.command_table import TABLE
 from huton.kv.results import RevisionResult, encode_result
 from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
 from huton.server.redis.calls import decode_call_reply, make_call
+from huton.server.redis.commands.slowlog import record_if_slow
 from huton.server.redis.connection import RedisConnection
-from huton.server.redis.resp import SINGLE_COMMAND_BYTES_MAX, encode, parse_single_command
+from huton.server.redis.resp import SINGLE_COMMAND_BYTES_MAX, CommandParser, encode, parse_single_command
 from huton.server.redis.transport import RedisTransport
 
 __all__ = ["FastPath"]
@@ -67,6 +68,7 @@ class FastPath:
         self._session = session = connection.session
         self._backend = session.backend
         self._server = session.server
+        self._slow_log = session.server.slow_log
         self._requests = session.server.stats.requests
         # Bind these methods once, because they are used for every command.
         self._reply_and_receive = transport.reply_and_receive
@@ -78,7 +80,7 @@ class FastPath:
         self._on_write: Callable[[Any], None] = self._finish_set
         self._on_call: Callable[[Any], None] = self._finish_addition
         self._resume: Callable[[Exception | None], None] = _noop
-        # The raw request, key and reply of the GET in progress.
+        # The raw request in progress, and the key and reply of a GET.
         self._data = b""
         self._key = b""
         self._read_reply = b""
@@ -118,6 +120,7 @@ class FastPath:
         if not isinstance(data, bytes):
             self._resume_handler(data)
             return
+        self._data = data
         is_write = data.startswith(SET_PREFIX) or data.startswith(LOWER_SET_PREFIX)
         try:
             started = self._try_set(data) if is_write else self._try_get(data)
@@ -134,7 +137,7 @@ class FastPath:
         heads = GET_HEADERS_BY_LENGTH.get(len(data))
         if heads is None or not (data.startswith(heads[0]) or data.startswith(heads[1])) or not data.endswith(b"\r\n"):
             return False
-        self._data, self._key = data, data[len(heads[0]) : len(data) - 2]
+        self._key = data[len(heads[0]) : len(data) - 2]
         self._session.last_command, self._session.active_ns = b"GET", self._now()
         call_when_done(self._backend.confirm_read(), self._on_read)
         return True
@@ -206,6 +209,7 @@ class FastPath:
             self._fall_back(self._data)
         else:
             self._server.hits += 1
+            self._record_if_slow()
             self._connection.queue_fast_path_reply("read", value)
             self._resume_handler()
 
@@ -238,16 +242,22 @@ class FastPath:
             self._resume_handler(error)
             return
         try:
+            self._record_if_slow()
             self._connection.queue_fast_path_reply(kind, self._server.error_reply(error))
         except Exception as another:
             self._resume_handler(another)
         else:
             self._resume_handler()
 
+    def _record_if_slow(self) -> None:
+        record_if_slow(self._session, CommandParser(unauthenticated=False).feed(self._data)[0])
+
     def _reply(self, kind: RequestKind, reply: bytes) -> None:
         self._server.commands_processed += 1
         self._requests[kind] += 1
         session = self._session
+        if self._now() - session.active_ns >= self._slow_log.threshold_ns:
+            self._record_if_slow()
         rest = reply if session.messages or session.closing else self._reply_and_receive(reply, self._on_data)
         if rest is not None:
             self._connection.queue_encoded_reply(rest)

@@ -7,8 +7,9 @@ from functools import partial
 
 from huton.eventloop.env import Clock
 from huton.server.redis.command_spec import BlockingCommand
+from huton.server.redis.commands.slowlog import record_if_slow
 from huton.server.redis.commands.transactions import TURN_COMMANDS
-from huton.server.redis.connection import RedisConnection
+from huton.server.redis.connection import CommandRun, RedisConnection
 from huton.server.redis.fast_path import FastPath
 from huton.server.redis.pipeline import OrderedRunner, execute_run
 from huton.server.redis.resp import OK, Reply
@@ -55,7 +56,7 @@ async def _command_loop(
                 del earlier
                 if session.closing:
                     return False
-            await _queue_replies(connection, await execute_run(session, run, in_order))
+            await _finish_run(connection, run, await execute_run(session, run, in_order))
         if connection.protocol_error is not None:
             session.warn("Redis protocol error", connection.protocol_error)
         replies = connection.pop_output()
@@ -74,8 +75,10 @@ async def _command_loop(
     return True
 
 
-async def _queue_replies(connection: RedisConnection, replies: Sequence[Reply]) -> None:
-    """Queue *replies*. Encoding an array can take long, so other clients get turns meanwhile."""
+async def _finish_run(connection: RedisConnection, run: CommandRun, replies: Sequence[Reply]) -> None:
+    """Queue the *replies* to *run*. Encoding an array can take long, so other clients get turns meanwhile."""
+    if not isinstance(run[0][0], BlockingCommand):
+        record_if_slow(connection.session, run[0][1], len(replies))
     encoded = None
     for reply in replies:
         if reply is not OK and reply is not None and not isinstance(reply, (bytes, int, str)):

@@ -29,6 +29,7 @@ from huton.server.common.tracebacks import clear_tracebacks
 from huton.server.redis.deliveries import CallLater, Deliveries
 from huton.server.redis.discovery import Discovery
 from huton.server.redis.resp import DISCONNECT, ErrorReply
+from huton.server.redis.slow_log import SlowLog
 from huton.server.redis.watch_tracking import KeyWatches
 from huton.system.process_usage import ProcessUsage
 
@@ -203,6 +204,7 @@ class ServerState:
         self.reply_budget = reply_budget
         self.commands_processed = 0
         self.read_usage = read_usage
+        self.slow_log = SlowLog()
         self.hits = 0
         self.misses = 0
         # When the current period without a leader began. Nothing commits without a leader, so a different commit index

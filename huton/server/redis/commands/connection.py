@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from huton.access.policy import DATA_ACCESS
+from huton.access.policy import DATA_ACCESS, REDIS_RULES
 from huton.errors import InvalidRequest
 from huton.kv.redis.patterns import compile_pattern
 from huton.server.redis.command_spec import ADMIN, ALWAYS, CONNECTION, GENERIC, HIDDEN, SERVER, LocalCommand
@@ -197,13 +197,22 @@ _CONFIG: Final[Mapping[bytes, bytes]] = {
 }
 
 
-@SERVER.register(b"CONFIG", LocalCommand, -2, "GET: read common settings", ADMIN)
+@SERVER.register(b"CONFIG", LocalCommand, -2, "Read common settings, or configure the slow log", ADMIN)
 def config(session: RedisSession, command: Command) -> Reply:
-    """Handle ``CONFIG GET pattern ...``: reply with the settings whose names match a pattern."""
+    """Handle ``CONFIG GET pattern ...``, and ``CONFIG SET name value ...`` for the settings of the slow log."""
+    slow_log = session.server.slow_log
+    if command[1].upper() == b"SET" and len(command) % 2 == 0:
+        changes = dict(zip(map(bytes.lower, command[2::2]), command[3::2], strict=True))
+        if changes and changes.keys() <= slow_log.settings.keys():
+            if session.permissions.name:
+                session.permissions.check(REDIS_RULES[b"SLOWLOG"], "CONFIG SET", None)
+            slow_log.configure(changes)
+            return OK
     if command[1].upper() != b"GET" or len(command) < 3:
-        return unknown_subcommand(command, "GET with a pattern")
+        return unknown_subcommand(command, "GET with a pattern, and changes only to the settings of the slow log")
     patterns = [compile_pattern(pattern.lower()) for pattern in command[2:]]
     settings = {**_CONFIG, b"maxclients": str(session.server.stats.connections_max).encode()}
+    settings |= {name: b"%d" % number for name, number in slow_log.settings.items()}
     limit, policy = eviction_settings(session)
     settings |= {b"maxmemory": b"%d" % limit, b"maxmemory-policy": policy.encode()}
     return {name: text for name, text in settings.items() if any(pattern.matches(name) for pattern in patterns)}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -45,6 +46,8 @@ def info(session: RedisSession, command: Command) -> Reply:
                 fields = {name: fields[name] for name in fields if _may_see(session, name)}
             elif section is _memory_section:
                 fields |= _bucket_fields(session)
+            elif section is _server_section:
+                fields["tcp_port"] = session.addresses[1].rpartition(":")[2] or 0
             emitted |= fields
             lines = [f"{name}:{text}\r\n" for name, text in fields.items()]
             blocks.append(f"# {title}\r\n{''.join(lines)}")
@@ -57,12 +60,17 @@ def _may_see(session: RedisSession, database: str) -> bool:
 
 
 def _server_section(server: ServerState) -> Mapping[str, object]:
+    uptime_s = (server.clock.now() - server.started_ns) // 1_000_000_000
     return {
         "redis_version": REDIS_VERSION,
         "redis_mode": "standalone",
         "arch_bits": 64 if sys.maxsize > 1 << 32 else 32,
         "huton_version": server.version,
-        "uptime_in_seconds": (server.clock.now() - server.started_ns) // 1_000_000_000,
+        "os": sys.platform,
+        "process_id": server.read_usage().pid or 0,
+        "server_time_usec": server.clock.utc() // 1_000,
+        "uptime_in_seconds": uptime_s,
+        "uptime_in_days": uptime_s // 86_400,
     }
 
 
@@ -70,6 +78,8 @@ def _clients_section(server: ServerState) -> Mapping[str, object]:
     return {
         "connected_clients": server.stats.connections,
         "blocked_clients": len(server.blocked),
+        "pubsub_clients": sum(session.subscriptions is not None for session in server.sessions.values()),
+        "watching_clients": sum(bool(session.watched) for session in server.sessions.values()),
         "maxclients": server.stats.connections_max,
         "unread_reply_bytes": server.reply_budget.size,
     }
@@ -132,7 +142,33 @@ def _stats_section(server: ServerState) -> Mapping[str, object]:
         "evicted_keys": _count_evicted_keys(server),
         "keyspace_hits": server.hits,
         "keyspace_misses": server.misses,
+        "rejected_connections": server.stats.refused_total,
+        "total_error_replies": sum(server.stats.errors.values()),
+        **_channel_fields(server),
     }
+
+
+def _channel_fields(server: ServerState) -> Mapping[str, object]:
+    try:
+        index = server.backend.watchers.channels
+    except NoLeader:
+        return {}  # The node is not in a cluster yet.
+    return {
+        "pubsub_channels": len(index.by_channel),
+        "pubsub_patterns": len(index.by_pattern),
+        "pubsubshard_channels": len(index.by_shard_channel),
+    }
+
+
+def _errors_section(server: ServerState) -> Mapping[str, object]:
+    # A script's error can start with any text, which may be private or break the format.
+    errors = server.stats.errors
+    return {f"errorstat_{code}": f"count={errors[code]}" for code in errors if re.fullmatch(r"[A-Z]{1,32}", code)}
+
+
+def _persistence_section(_server: ServerState) -> Mapping[str, object]:
+    # The data is mapped from disk, so it is never loaded. The Raft log has the role of the append-only file.
+    return {"loading": 0, "aof_enabled": 1}
 
 
 def _count_evicted_keys(server: ServerState) -> int:
@@ -189,9 +225,11 @@ _SECTIONS: Final[Mapping[str, Callable[[ServerState], Mapping[str, object]]]] = 
     "Server": _server_section,
     "Clients": _clients_section,
     "Memory": _memory_section,
+    "Persistence": _persistence_section,
     "Stats": _stats_section,
     "Replication": _replication_section,
     "CPU": _cpu_section,
+    "Errorstats": _errors_section,
     "Cluster": _cluster_section,
     "Keyspace": _keyspace_section,
     "Huton": _huton_section,

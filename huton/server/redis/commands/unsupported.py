@@ -32,7 +32,7 @@ UNSUPPORTED_COMMANDS: Final[Mapping[str, str]] = {
     "every node accepts every command: use INFO or huton members to inspect the cluster": (
         "ASKING CLUSTER FAILOVER PSYNC READONLY READWRITE REPLCONF REPLICAOF SFLUSH SLAVEOF SYNC"
     ),
-    "use INFO, huton status or the agent's log to inspect a node": "DEBUG LATENCY MEMORY MONITOR OBJECT SLOWLOG",
+    "use INFO, huton status or the agent's log to inspect a node": "DEBUG LATENCY MEMORY MONITOR OBJECT",
     "send SIGTERM to stop an agent": "SHUTDOWN",
     "huton has no equivalent": "LOLWUT MODULE",
 }
