@@ -159,6 +159,8 @@ class WorkloadOptions:
         silent: whether clients stop when the faults end, so that recovery cannot rely on new requests.
         plain: whether clients also increment keys without a TTL in the bucket of the expiring keys, and clear it.
         failing: whether some writes to expiring keys fail halfway, and must therefore change nothing.
+        bitmaps: whether collection clients also use the bit commands.
+        shard_channels: whether message clients also use Redis' shard channels.
         long_keys: whether app clients and collection clients also use keys of up to 8 KiB.
     """
 
@@ -188,6 +190,8 @@ class WorkloadOptions:
     plain: bool = False
     failing: bool = False
     long_keys: bool = False
+    bitmaps: bool = False
+    shard_channels: bool = False
 
     @property
     def writes_max(self) -> int:

@@ -6,6 +6,7 @@ rename r redis_r
 proc r {args} {
     switch -glob -- [string tolower [lrange $args 0 2]] {
         "config set maxmemory" - "config set min-replicas-*" - "config set notify-*" - "config set lua-time-limit" {}
+        "config set slowlog-*" {}
         "function flush" - "config set *" {return OK}
         "config get *-max-*" - "config get *-depth" {return [list [lindex $args 2] 0]}
     }

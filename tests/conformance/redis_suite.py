@@ -24,7 +24,19 @@ from tests.support.agents import free_addresses
 HERE: Final = Path(__file__).parent
 
 TYPES: Final = ("string", "incr", "hash", "list", "list-2", "list-3", "set", "zset", "stream", "stream-cgroups")
-UNITS: Final = (*(f"type/{name}" for name in TYPES), "expire", "keyspace", "scan", "multi", "pubsub", "scripting")
+UNITS: Final = (
+    *(f"type/{name}" for name in TYPES),
+    "expire",
+    "keyspace",
+    "scan",
+    "multi",
+    "pubsub",
+    "scripting",
+    "bitops",
+    "bitfield",
+    "pubsubshard",
+    "slowlog",
+)
 
 EXCLUDED_TAGS: Final = "-needs:debug -needs:repl -needs:config-maxmemory -needs:config-resetstat -needs:save"
 """Redis' own tags for the tests of DEBUG, replication and CONFIG."""
@@ -54,6 +66,9 @@ def main(source: Path, units: tuple[str, ...], only: str | None) -> None:
         # This file would repeat its tests under the same names with FCALL, which huton lacks.
         scripting = directory / "tests/unit/scripting.tcl"
         scripting.write_text(scripting.read_text().replace("foreach is_eval {0 1}", "foreach is_eval {1}"))
+        # The first block of this file needs only one server, but is tagged like those that need a replica.
+        shards = directory / "tests/unit/pubsubshard.tcl"
+        shards.write_text(shards.read_text().replace(" external:skip", "", 1))
         (directory / "tests/tmp").mkdir(exist_ok=True)
         for unit in units or UNITS:
             with open_agent() as address:

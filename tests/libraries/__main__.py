@@ -108,6 +108,7 @@ class _Cluster:
             "REDIS_PORT": str(node.resp.port),
             "REDIS_DATABASE": str(database),
             "STORED": f"http://{other.http}/v1/buckets/{database}/keys",
+            "AGENTS": str(len(self.children)),
             "LEADER": str(leader.pid),
         }
 

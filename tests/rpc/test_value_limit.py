@@ -16,6 +16,7 @@ from huton.rpc.server_protocol import _check_values
     "call",
     [
         Call(b"0", (b"SET", b"k", bytes(1001))),
+        Call(b"0", (b"setbit", b"k", b"8000", b"1")),
         Call(b"0", (b"setrange", b"k", b"1000", b"x")),
         ScriptCall(b"0", (b"EVAL", b"redis.call('SET', 'k', string.rep('x', 1001))", b"0")),
     ],

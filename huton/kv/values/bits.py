@@ -56,9 +56,7 @@ def _write_bits(value: bytearray, offset: int, width: int, number: int) -> None:
 def _check_length(call: CallContext, length: int) -> None:
     limit = min(VALUE_BYTES_CAP, call.environment.value_bytes_max)
     if length > limit:
-        raise Unsupported(
-            f"string exceeds maximum allowed size: it would have {length} bytes, and the limit is {limit}"
-        )
+        raise Unsupported(f"string exceeds maximum allowed size: expected at most {limit} bytes, got {length}")
 
 
 # ------------------------------------------------------------------------- bits and fields

@@ -7,12 +7,12 @@ in the committed commands. A difference is a violation with the name ``messages`
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Final
 
 from huton.api.publishing import publish_command
-from huton.backend.submit import submit, submit_transaction
+from huton.backend.submit import require_version, submit, submit_transaction
 from huton.backend.waiting.message_cursor import MessageCursor, MessagePosition
 from huton.errors import CommandFailed, MessagesLost, NotUpgraded, RequestError
 from huton.eventloop.coroutines import CallbackFuture, start_coroutine
@@ -20,7 +20,9 @@ from huton.kv.commands import VALUE_BYTES_MAX, TransactionCommand, decode_comman
 from huton.kv.redis.calls import Call
 from huton.kv.results import CallResult
 from huton.kv.scripts.operation import ScriptCall
+from huton.kv.values.messages import SHARD_CHANNELS_SINCE, SPUBLISH
 from huton.replica.channels import Publication
+from huton.replica.subscribers import Subscriber
 from huton.replica.watchers import Watcher
 from huton.sim.options import MS
 from huton.sim.process_backend import ProcessBackend, ProcessDied, ProcessSleeper
@@ -99,6 +101,8 @@ class MessageClient:
             self.open += 1
             try:
                 self._acknowledged = await self._publish(ProcessBackend(world, member, self.name))
+                if world.options.workload.shard_channels and self._draw(4) == 0:
+                    await self._publish_sharded(member)
             except (ProcessDied, NotUpgraded, CommandFailed):
                 pass
             except RequestError as error:
@@ -119,6 +123,20 @@ class MessageClient:
         elif ending == 1:
             calls.append(publish_command(CHANNELS[0], b"", VALUE_BYTES_MAX))
         return (await submit_transaction(backend, TransactionCommand((), tuple(calls)))).revision
+
+    async def _publish_sharded(self, member: SimMember) -> None:
+        """Check that a message on a shard channel arrives once. The other subscribers must not get it."""
+        backend = _MessageBackend(self._world, member, self.name)
+        await require_version(backend, SHARD_CHANNELS_SINCE)
+        watchers, data = backend.watchers, f"{self.name}.{self._draws}".encode()
+        with closing(Subscriber(watchers, per_match=True)) as subscriber:
+            subscriber.subscribe(CHANNELS[0], is_pattern=False, is_sharded=True)
+            await submit(backend, Call(b"0", (SPUBLISH, CHANNELS[0], data)), CallResult)
+            await backend.confirm_read()
+            watchers.catch_up()
+            count = [message.data for message in subscriber.queue].count(data)
+            if count != 1 and not subscriber.watcher.compacted:
+                raise Violation("messages", f"{member.name} delivered the shard message {data!r} {count} times")
 
     # ------------------------------------------------------------------ subscribing
 
@@ -194,7 +212,7 @@ class MessageClient:
 
 def _published(revision: int, command: bytes) -> Iterator[_Message]:
     """Yield the messages in *command*, which was applied at *revision*."""
-    if b"PUBLISH" in command:
+    if b"PUBLISH" in command and SPUBLISH not in command:
         decoded = decode_command(command)
         calls = decoded.then if isinstance(decoded, TransactionCommand) else (decoded,)
         for ordinal, call in enumerate(() if FAILING_CALL in calls else calls):

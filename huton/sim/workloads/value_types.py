@@ -42,7 +42,8 @@ class CollectionClient:
         self._count = 0
         self.open = 0
         self._numbers: Iterator[int] = iter(())
-        self._generator = CommandGenerator(lambda stop: next(self._numbers) % stop, GROUPS)
+        groups = (*GROUPS, "bitmap", "bitmap") if world.options.workload.bitmaps else GROUPS
+        self._generator = CommandGenerator(lambda stop: next(self._numbers) % stop, groups)
         self._actor = Actor(self._generator)
         self._schedule_next()
 
