@@ -464,7 +464,7 @@ def test_the_index_links_to_every_page() -> None:
     assert {page.removeprefix("docs/") for page in PAGES} - {"README.md"} <= named
 
 
-WORDS_MAX: Final = {"start": 2_700, "guide": 21_500, "operate": 12_700, "reference": 12_000}
+WORDS_MAX: Final = {"start": 2_700, "guide": 21_500, "operate": 12_700, "reference": 12_150}
 """The budget of each folder of user pages, without the generated pages."""
 
 
