@@ -183,6 +183,8 @@ class Shipper:
         self._position: Archived | None = None
         # The entry up to which a new base waits for the segments.
         self._awaited = -1
+        # The index and the revision of a checkpoint from before the first write.
+        self._start: tuple[int, int] | None = None
         self._backoff_ns = 0
         self._listing_due_at = self._retry_at = self._base_retry_at = host.now()
         self._is_writing_base = self._is_flushing = False
@@ -289,6 +291,18 @@ class Shipper:
                 self._is_writing_base = True
                 self._host.start_soon(self._renew_base)
             await self._wait_for_base()
+
+    async def checkpoint_start(self) -> None:
+        """Before the first write, prepare a first base without it, so that every later moment can be restored."""
+        revision = self._replica.revisions.last_write
+        await self._wait_for_checkpoint(self._last_applied())
+        if revision == self._replica.revisions.last_write:
+            self._start = self._raft.checkpoint_index, revision
+
+    def _usable_start(self) -> tuple[int, int] | None:
+        """Return the result of ``checkpoint_start``, unless a later checkpoint or a base has replaced it."""
+        start = self._start
+        return start if start and start[0] == self._raft.checkpoint_index and not self.has_base else None
 
     async def _wait_for_base(self) -> None:
         while self._is_writing_base:
@@ -473,7 +487,7 @@ class Shipper:
         if self._position is None:
             # The base will have at least this entry.
             with suppress(LookupError, CorruptRecord):
-                last = self._last_shippable()
+                last = start[0] if (start := self._usable_start()) else self._last_shippable()
                 self._position = Archived(last, 0, await self._read_stamp(last), 0, 0, PENDING, 0)
 
     def _last_shippable(self) -> int:
@@ -550,14 +564,8 @@ class Shipper:
     async def _store_base(self) -> None:
         if not self._is_base_due():
             return
-        index, revision = self._last_applied(), self._replica.revisions.last_write
-
-        def has_checkpoint() -> bool:
-            if self._raft.checkpoint_index < index:
-                self._host.start_checkpoint()
-            return self._raft.checkpoint_index >= index and not self._raft.is_restoring
-
-        await self._wait_until(has_checkpoint, "the node has not written a checkpoint: is its disk full?")
+        index, revision = self._usable_start() or (self._last_applied(), self._replica.revisions.last_write)
+        await self._wait_for_checkpoint(index)
         if self._replica.comparison.is_disputed:
             raise OSError(errno.EAGAIN, "this member's state may differ from those of the others")
         async with self._host.open_snapshot() as reader:
@@ -600,6 +608,14 @@ class Shipper:
         for offset in range(0, reader.size, BLOCK_BYTES):
             await self._host.run_blocking(partial(compress, spool, offset))
         return len(head) + spool.size, read
+
+    async def _wait_for_checkpoint(self, index: int) -> None:
+        def has_checkpoint() -> bool:
+            if self._raft.checkpoint_index < index:
+                self._host.start_checkpoint()
+            return self._raft.checkpoint_index >= index and not self._raft.is_restoring
+
+        await self._wait_until(has_checkpoint, "the node has not written a checkpoint: is its disk full?")
 
     async def _wait_until(self, condition: Callable[[], bool], problem: str) -> None:
         deadline = self._host.now() + BASE_WAIT_NS

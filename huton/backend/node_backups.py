@@ -75,6 +75,19 @@ class NodeBackups:
         elif self._timeline is not None:
             with trio.move_on_after(CLAIM_WAIT_S), suppress(OSError, HutonError):
                 await self._timeline.reserve_numbers()
+                # Revision 0 is a start without data.
+                if self._restored and self._config.backup_log_interval is not None:
+                    await self._checkpoint_start(self._timeline)
+
+    async def _checkpoint_start(self, timeline: OwnTimeline) -> None:
+        """Prepare the first base of a sole member that has restored a backup instead of continuing a log."""
+        backend = self._backend
+        if len(backend.status().members) == 1 and backend.last_write == self._restored:
+            history = await timeline.get_history()
+            if history is not None and history.timeline.fork is None:
+                await backend.wait_ready()
+                if backend.core.shipper is not None:
+                    await backend.core.shipper.checkpoint_start()
 
     async def run(self) -> None:
         """Write the scheduled backups until the node stops."""

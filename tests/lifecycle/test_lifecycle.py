@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 with_and_without_log = pytest.mark.parametrize("log_interval", [1, None])
 
 
-@pytest.mark.parametrize("seed", range(8, 20))
+@pytest.mark.parametrize("seed", range(7, 19))
 def test_random_history_keeps_each_promise(seed):
     check_history(*draw_history(seed))
 
@@ -137,6 +137,23 @@ def test_late_write_of_a_replaced_release_is_a_conflict(release):
 
         with pytest.raises(huton.ConfigError, match="Choose one"):
             await deployment.start_another()
+
+
+def test_each_moment_after_a_start_from_a_scheduled_backup_restores():
+    @Setup().run
+    async def _(deployment):
+        await deployment.machine.start(**deployment.settings | {"backup_log_interval": None})
+        await deployment.machine.node.bucket("keys").set("old", b"")
+        await deployment.machine.stop()
+        machine, moments = await deployment.start_another(), []
+        for key in "ab":
+            moments.append((deployment.world.time() + 0.02, await read_state(machine.node)))
+            await trio.sleep(0.04)
+            await machine.node.bucket("keys").set(key, b"")
+        await machine.stop()
+
+        for moment, state in moments:
+            assert (await deployment.restore("", "--at", f"{moment:.3f}"))[1] == state
 
 
 # ------------------------------------------------------------------ costs
