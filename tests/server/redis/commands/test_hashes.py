@@ -107,6 +107,10 @@ async def test_hashes_through_client_libraries(tmp_path: Path, monkeypatch: pyte
 
                 for name in (b"HSET", b"HLEN"):
                     monkeypatch.setitem(TABLE, name, attrs.evolve(TABLE[name], since=DATA_VERSION + 1))
+                monkeypatch.setattr("huton.server.redis.pipeline.DATA_VERSION", DATA_VERSION + 1)
+                mixed = client.pipeline(transaction=False).set("a", 1).hset("g", "f", 1).set("a", 1)
+                earlier, refusal, later = mixed.execute(raise_on_error=False)
+                assert (earlier, "upgrade it first" in str(refusal), later) == (True, True, True)
                 for act in (lambda to: to.hset("g", "f", 1), lambda to: to.hlen("h")):
                     with pytest.raises(redis.ResponseError, match="upgrade it first"):
                         act(client)
