@@ -318,6 +318,16 @@ class HutonCache(BaseCache):
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         return await sync_to_async(self.incr)(key, delta, version)
 
+    def incr_version(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
+        if self.options.max_staleness:
+            self._catch_up(key, version)
+        return super().incr_version(key, delta, version)
+
+    async def aincr_version(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
+        if self.options.max_staleness:
+            await sync_to_async(self._catch_up)(key, version)
+        return await super().aincr_version(key, delta, version)
+
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, ttl, bucket = self._key(key, version), self._ttl(timeout), self._buckets().sync[_is_session(key)]
         if ttl is None:
@@ -414,6 +424,10 @@ class HutonCache(BaseCache):
         if options.write_behind and buckets.background.is_pending(name):
             return None
         return local_hit(buckets.sync[False], name, options.max_staleness)
+
+    def _catch_up(self, key: Any, version: int | None) -> None:
+        """Make the next hit of *key* current. A stale value that is stored again would outlive ``max_staleness``."""
+        self._buckets().sync[_is_session(key)].ttl(self._key(key, version))
 
     def _wait_for_write(self, name: bytes) -> None:
         if self._bound is not None and (background := self._bound[1].background).is_pending(name):

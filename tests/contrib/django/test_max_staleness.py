@@ -48,6 +48,23 @@ def test_only_recent_hits_need_no_leader(huton_cluster: SyncCluster, name):
     huton_cluster.finished()
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_new_version_gets_the_current_value(huton_cluster: SyncCluster, is_async):
+    def program(_node):
+        cache = new_cache(max_staleness=60)
+        cache.set("key", "old")
+        time.sleep(6)
+        assert cache.get("key") == "old"
+        assert (asyncio.run(cache.aincr_version("key")) if is_async else cache.incr_version("key")) == 2
+        assert cache.get("key", version=2) == "new"
+
+    huton_cluster.start(program, on="n1")
+    huton_cluster.sleep(2)
+    huton_cluster.partition("n1", seconds=5)
+    huton_cluster.start(lambda _node: new_cache().set("key", "new"), on="n2")
+    huton_cluster.finished()
+
+
 @pytest.mark.parametrize("write_behind", [False, True])
 def test_a_process_sees_its_own_writes(huton_cluster: SyncCluster, write_behind):
     def program(_node):
