@@ -240,7 +240,9 @@ def _save_and_trim(replica: Replica, storage: LmdbStorage) -> None:
     deleted = [key for key, value in overlay.layers()[-1].items() if value is None]
     sizes = accumulate(len(key) + len(value) for key in deleted if (value := overlay.base.get(key)) is not None)
     saved = raft.checkpoint_index
-    if is_log_long or any(size >= space.state_used // DELETED_DIVISOR for size in sizes):
+    # A start rebuilds the history of watches from the last checkpoint, so write one only if the state can shrink.
+    _, state_bytes = storage.disk_usage()
+    if state_bytes > GAIN_BYTES_MIN and any(size >= space.state_used // DELETED_DIVISOR for size in sizes):
         checkpoint = replica.start_early_checkpoint()
         if checkpoint is not None and checkpoint_fits(checkpoint, space):
             storage.checkpoint(checkpoint.changes, checkpoint.snapshot, checkpoint.log_summary)

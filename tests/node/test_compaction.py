@@ -56,6 +56,22 @@ def test_closing_shrinks_the_state_and_leaves_it_readable(tmp_path):
     assert (closed.try_get(b"kept", b"key"), closed.try_get(b"b", b"0")) == (b"value", None)
 
 
+@pytest.mark.parametrize("deletes", [False, True])
+async def test_a_watch_resumes_after_a_close_that_cannot_shrink_the_state(tmp_path, deletes):
+    async with huton.open_node(single_node_config(tmp_path)) as node:
+        bucket = node.bucket("b")
+        await bucket.set("saved", bytes(10_000))
+        await save(node)
+        for _ in range(14):
+            await node.bucket("other").set("key", bytes(MIB))
+        revision = await bucket.set("seen", b"")
+        await (bucket.delete("saved") if deletes else bucket.set("saved", b""))
+
+    async with huton.open_node(single_node_config(tmp_path)) as node, node.bucket("b").watch(since=revision) as watch:
+        batch = await anext(watch)
+        assert (batch.reset, [change.key for change in batch.changes]) == (False, [b"saved"])
+
+
 @pytest.mark.parametrize("case", ["cancelled", "handover", "disputed", "partial entry"])
 async def test_only_an_ordinary_stop_shrinks_the_state(tmp_path, case):
     with trio.CancelScope() as scope:
