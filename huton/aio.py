@@ -2380,7 +2380,7 @@ class Queue(Generic[V]):
         """Delete all jobs atomically, including leased and dead ones, and return their number.
 
         If the queue belongs to tasks, their runs fail with ``WorkerLost``, and can be retried. Runs that wait for a
-        limit or a rate remain. While a limit is in use, each batch of 10,000 jobs is one write.
+        limit or a rate remain. If the queue has limits, a purge of over 10,000 jobs takes several writes.
 
         Args:
             dead_only: delete only the dead jobs. Each batch of 1,000 jobs is then one write.

@@ -38,6 +38,7 @@ from huton.kv.queries import (
     SlotHoldersQuery,
     TransactionQuery,
     TurnsQuery,
+    UnblockedJobsQuery,
 )
 from huton.kv.queues.commands import QueueCommand
 from huton.kv.receipts import SettleReceipts
@@ -124,7 +125,7 @@ DECLARATION_RULES: Final[Mapping[type, Rule]] = {
     LockHeld: READ_NAME,
     QueueCommand: WRITE_QUEUE,
     **dict.fromkeys((LeaseHeld, QueueCountsQuery, DeadJobsQuery, JobQuery, ReadyAtQuery, MarkQuery), READ_QUEUE),
-    **dict.fromkeys((LimitsQuery, HoldersQuery, SlotHoldersQuery), READ_QUEUE),
+    **dict.fromkeys((LimitsQuery, HoldersQuery, SlotHoldersQuery, UnblockedJobsQuery), READ_QUEUE),
     QueuesQuery: READ,  # The result is filtered.
     Sweep: ADMIN,
     SettleReceipts: ADMIN,

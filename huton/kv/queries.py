@@ -44,7 +44,15 @@ from huton.kv.preview import Preview, try_operations
 from huton.kv.queues import reads as queues
 from huton.kv.queues.fields import BATCH_JOBS_MAX, BatchSize, QueueName, ScheduleName
 from huton.kv.queues.limit_changes import HolderName
-from huton.kv.queues.limit_reads import HolderInfo, HoldersPage, LimitInfo, get_holders, list_holders, list_limits
+from huton.kv.queues.limit_reads import (
+    HolderInfo,
+    HoldersPage,
+    LimitInfo,
+    get_holders,
+    list_holders,
+    list_limits,
+    unblocked_jobs,
+)
 from huton.kv.queues.reads import JobInfo, JobsPage, QueueCounts, QueuesPage
 from huton.kv.redis.calls import Call, CallWords, evaluate_call
 from huton.kv.redis.replies import decode_reply, encode_reply
@@ -82,6 +90,7 @@ __all__ = [
     "TransactionQuery",
     "TtlQuery",
     "TurnsQuery",
+    "UnblockedJobsQuery",
     "UsageQuery",
     "ValueQuery",
     "decode_query",
@@ -638,6 +647,18 @@ class SlotHoldersQuery(Query[HoldersPage], frozen=True, tag=37):
 
     def evaluate(self, context: ReadContext) -> HoldersPage:
         return list_holders(context.state, self.name, self.after, self.count)
+
+
+class UnblockedJobsQuery(Query[tuple[list[int], int]], frozen=True, tag=38):
+    """Query a page of the ids of the jobs in the queue *name* that are not blocked. See ``unblocked_jobs``."""
+
+    since: ClassVar[int] = 3
+
+    name: QueueName
+    before: Revision = 0
+
+    def evaluate(self, context: ReadContext) -> tuple[list[int], int]:
+        return unblocked_jobs(context.state, self.name, self.before)
 
 
 # ---------------------------------------------------------------------- remote clients

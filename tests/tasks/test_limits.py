@@ -185,6 +185,21 @@ def test_a_purge_keeps_cool_downs_and_the_slots_of_waiting_workflows(tasks):
 
 
 @simulated
+def test_a_large_purge_keeps_the_runs_that_it_admits(tasks):
+    work = tasks.task(lambda key: None, limit=1, limit_by="key")
+    runs = [work.enqueue(key) for key in "abcde" * 3]
+
+    with (
+        mock.patch("huton.kv.queues.state.PURGE_JOBS_MAX", 2),
+        mock.patch("huton.kv.queues.limit_reads.PAGE_JOBS", 3),
+    ):
+        assert tasks.node.queue("tasks/default").purge() == 5
+
+    tasks.work(burst=True)
+    assert [run.info().status for run in runs] == ["failed"] * 5 + ["successful"] * 10
+
+
+@simulated
 def test_a_workflow_whose_timer_was_deleted_frees_its_slot(tasks):
     flow = tasks.workflow(lambda context, seconds: context.sleep("nap", seconds), limit=1)
     first, second = flow.enqueue(1_000), flow.enqueue(0)

@@ -20,7 +20,7 @@ from huton.errors import Conflict, HutonError, InvalidRequest, PermissionDenied,
 from huton.eventloop.slices import TaskRunner
 from huton.kv.commands import COMMAND_DECODER, check_bucket_name, check_key, encode_command
 from huton.kv.machine import KeyValue
-from huton.kv.queries import HoldersQuery, LimitsQuery, Query, ReadContext
+from huton.kv.queries import HoldersQuery, LimitsQuery, Query, QueueCountsQuery, ReadContext, UnblockedJobsQuery
 from huton.kv.queues import state as queue_state
 from huton.kv.queues.commands import ChangeLimits, DeleteJobs, JobSettings, PurgeQueue, PutJobs
 from huton.kv.queues.fields import BATCH_JOBS_MAX
@@ -56,13 +56,36 @@ async def purge_queue(backend: TransactionBackend, name: bytes, now: float) -> i
     for runs in [_Runs(backend, queue[:end], now) for end, character in enumerate(queue) if character == "/"]:
         with suppress(InvalidRequest, PermissionDenied):  # Workers find such runs too, once the queue is empty.
             found.append((runs, await trees.runs_with_jobs(runs, queue)))
-    counts: list[int] = []
-    while not counts or (counts[-1] == queue_state.PURGE_JOBS_MAX and await _has_limits(backend, name)):
-        counts.append((await submit(backend, PurgeQueue(name), DeleteResult)).count)
+    if found and await _needs_batches(backend, name):
+        count = await _purge_in_batches(backend, name)
+    else:
+        count = (await submit(backend, PurgeQueue(name), DeleteResult)).count
     for runs, ids in found:
         with suppress(RequestError):
             await trees.fail_purged(runs, await _without_job(backend, name, ids))
-    return sum(counts)
+    return count
+
+
+async def _needs_batches(backend: TransactionBackend, name: bytes) -> bool:
+    """Return whether one ``PurgeQueue`` might leave unblocked jobs in the queue *name*."""
+    if not await _has_limits(backend, name):
+        return False
+    counts = await backend.query(QueueCountsQuery(name))
+    return counts.ready + counts.delayed + counts.leased + counts.dead - counts.blocked > queue_state.PURGE_JOBS_MAX
+
+
+async def _purge_in_batches(backend: TransactionBackend, name: bytes) -> int:
+    """List all jobs before deleting any, because each deletion can admit a blocked job, which must remain."""
+    ids, before = await backend.query(UnblockedJobsQuery(name))
+    while before:
+        page, before = await backend.query(UnblockedJobsQuery(name, before))
+        ids += page
+    ids.reverse()  # Workers take the oldest jobs next.
+    count = 0
+    for start in range(0, len(ids), BATCH_JOBS_MAX):
+        batch = tuple(ids[start : start + BATCH_JOBS_MAX])
+        count += (await submit(backend, DeleteJobs(name, batch), JobsResult)).count
+    return count
 
 
 async def _has_limits(backend: TransactionBackend, name: bytes) -> bool:

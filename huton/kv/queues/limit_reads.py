@@ -9,14 +9,17 @@ from typing import Final
 import msgspec
 
 from huton.kv.keyspace import prefix_end
+from huton.kv.queues.fields import BATCH_JOBS_MAX
 from huton.kv.queues.gate import BLOCKED, ID_BYTES, POOL_BYTES, RATE, Gate, Holder, key_digest, limit_id
 from huton.kv.queues.limit_changes import Rules
-from huton.kv.queues.state import read_queue
+from huton.kv.queues.state import decode_job, read_queue
 from huton.statemachine import StateReader
 
-__all__ = ["HolderInfo", "HoldersPage", "LimitInfo", "get_holders", "list_holders", "list_limits"]
+__all__ = ["HolderInfo", "HoldersPage", "LimitInfo", "get_holders", "list_holders", "list_limits", "unblocked_jobs"]
 
 LIMITS_MAX: Final = 1_000
+
+PAGE_JOBS: int = BATCH_JOBS_MAX
 
 
 class LimitInfo(msgspec.Struct, frozen=True, array_like=True):
@@ -80,6 +83,19 @@ def list_holders(
             found += [each[len(base) :] for each, _ in islice(reader.scan(start, stop), count + 1 - len(found))]
     holders = [_describe(queue.gate, queue.gate.holder(each[POOL_BYTES:].decode())) for each in found[:count]]
     return holders, found[count - 1] if len(found) > count else b""
+
+
+def unblocked_jobs(reader: StateReader, name: bytes, before: int) -> tuple[list[int], int]:
+    """Return a page of the ids of unblocked jobs, the newest first, and the *before* of the next page or 0.
+
+    The ids are below *before*, unless that is 0. A page can be empty even if more follow.
+    """
+    if (queue := read_queue(reader, name)) is None:
+        return [], 0
+    prefix = queue.prefix + b"j"
+    records = reader.scan(prefix, prefix + before.to_bytes(8) if before else prefix_end(prefix), reverse=True)
+    jobs = [decode_job(record) for _, record in islice(records, PAGE_JOBS)]
+    return [job.id for job in jobs if job.state != BLOCKED], jobs[-1].id if len(jobs) == PAGE_JOBS else 0
 
 
 def _describe(gate: Gate, holder: Holder) -> HolderInfo:
