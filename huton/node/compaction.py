@@ -174,21 +174,23 @@ class Compactor:
     async def _replace_state(self, storage: LmdbStorage) -> None:
         disk, replica, run_sync = self._driver.disk, self._driver.replica, self._env.offload.run_sync
         raft = replica.raft
-        async with disk.holding_state():
-            copy = await run_sync(storage.start_compaction)
+        copy = await disk.hold_state(lambda: run_sync(storage.start_compaction))
+
+        async def copy_more() -> bool:
+            self._driver.check_open()
+            if not await run_sync(lambda: storage.continue_compaction(copy, yield_gil)):
+                return True
+            replica.overlay.rebase(storage.state())
+            disk.on_rebased()
+            # A long command that is paused may be in the middle of a scan of the old file.
+            index = raft.applied
+            while replica.is_applying and raft.applied == index and not raft.is_restoring:
+                await trio.sleep(POLL_INTERVAL_S)
+            return False
+
         try:
-            is_done = False
-            while not is_done:
-                async with disk.holding_state():
-                    self._driver.check_open()
-                    is_done = await run_sync(lambda: storage.continue_compaction(copy, yield_gil))
-                    if is_done:
-                        replica.overlay.rebase(storage.state())
-                        disk.on_rebased()
-                        # A long command that is paused may be in the middle of a scan of the old file.
-                        index = raft.applied
-                        while replica.is_applying and raft.applied == index and not raft.is_restoring:
-                            await trio.sleep(POLL_INTERVAL_S)
+            while await disk.hold_state(copy_more):
+                pass
         finally:
             with trio.CancelScope(shield=True):
                 await run_sync(copy.close)
