@@ -271,9 +271,10 @@ class Application:
         self._cluster.kill("n1", back_after=0.1)
         for run in self.model.runs:
             run.is_active = False
+        starts_before = len(self.model.starts)
         with self._outage():
             self._cluster.sleep(0.2)
-            self._call(lambda: self._find_interrupted(uses_try=True))
+            self._call(lambda: self._find_interrupted(starts_before))
 
     def fill_disk(self):
         with self._outage():
@@ -391,9 +392,12 @@ class Application:
         infos = {info.id: info for info in self._tasks.runs(limit=1_000) if not info.finished_at}
         return {run: infos[run.id] for run in self.model.runs if run.id in infos}
 
-    def _find_interrupted(self, *, uses_try=False):
+    def _find_interrupted(self, starts_before_crash=None):
         """Ask which tries have ended without an outcome, because a function cannot know that."""
+        uses_try = starts_before_crash is not None
         for run, info in self._unfinished().items():
+            if uses_try and any(each is run for _, each in self.model.starts[starts_before_crash:]):
+                continue  # The restarted worker is running it.
             if (info.status == "running") == uses_try:  # Only a crash leaves a run in this status.
                 run.is_open = not (uses_try and run.tries == 1)
                 run.is_interrupted = not uses_try
