@@ -163,12 +163,17 @@ def batch_writes(
 TURN_ELEMENTS_MAX: int = 8_192
 """Pipelined writes that visit stored elements are submitted together only while they may visit at most this many."""
 
-_STORES: Final = frozenset(b"SDIFFSTORE SINTERSTORE SUNIONSTORE ZDIFFSTORE ZINTERSTORE ZRANGESTORE ZUNIONSTORE".split())
+_BYTES_PER_ELEMENT: Final = 1_024
+"""This many bytes of a string count as one element."""
+
+_STORES: Final = frozenset(
+    b"BITOP SDIFFSTORE SINTERSTORE SUNIONSTORE ZDIFFSTORE ZINTERSTORE ZRANGESTORE ZUNIONSTORE".split()
+)
 _REMOVALS: Final = frozenset(
     b"LMPOP LPOP LTRIM RPOP SPOP XTRIM ZMPOP ZPOPMAX ZPOPMIN ZREMRANGEBYLEX ZREMRANGEBYRANK ZREMRANGEBYSCORE".split()
 )
-_BULK_WRITES: Final = _STORES | _REMOVALS | {b"LINSERT", b"LREM"}
-"""The writes whose work depends on the size of a collection. A pop does so only if it has a count."""
+_BULK_WRITES: Final = _STORES | _REMOVALS | {b"BITFIELD", b"LINSERT", b"LREM", b"SETBIT"}
+"""The writes whose work depends on the size of a stored value. A pop does so only if it has a count."""
 
 
 def writes_in_turn(session: RedisSession, run: Sequence[tuple[CommandKind, Command]]) -> int:
@@ -198,11 +203,17 @@ def writes_in_turn(session: RedisSession, run: Sequence[tuple[CommandKind, Comma
 
 
 def _count_elements(session: RedisSession, words: Sequence[bytes]) -> int:
-    """Return the total length of the collections that *words* name, or ``TURN_ELEMENTS_MAX`` if it is unknown."""
+    """Count the elements of the values that *words* name, until they fill a turn. An unknown number fills a turn."""
     if len(words) > BATCH_KEYS_MAX:
         return TURN_ELEMENTS_MAX
-    try:
-        records = [get_record(session.backend.state(), session.bucket, check_key(word)) for word in words]
-    except RequestError:
-        return TURN_ELEMENTS_MAX
-    return sum([record_length(record) for record in records if record is not None and record_kind(record)])
+    total = 0
+    for word in words:
+        try:
+            record = get_record(session.backend.state(), session.bucket, check_key(word))
+        except RequestError:
+            return TURN_ELEMENTS_MAX
+        if record is not None:
+            total += record_length(record) if record_kind(record) else len(record) // _BYTES_PER_ELEMENT
+        if total >= TURN_ELEMENTS_MAX:
+            break  # Reading a string copies it, so many long ones would block the event loop.
+    return total

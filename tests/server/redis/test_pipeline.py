@@ -359,14 +359,18 @@ def test_keepttl_fails_without_writing_if_the_member_cannot_catch_up() -> None:
         (["SUNIONSTORE a large", "SUNIONSTORE b a", "SUNIONSTORE c b"], 3),
         (["SUNIONSTORE a small"] * 3, 1),
         (["SADD large x", "SPOP large 1"] * 3, 1),
+        (["BITOP NOT a bits", "BITOP NOT b a", "BITOP NOT c b"], 3),
+        (["SETBIT bits 1 1", "BITFIELD bits INCRBY u8 0 1"], 2),
+        (["SETBIT flags 1 1", "BITOP NOT a flags"] * 3, 1),
     ],
 )
 def test_writes_that_visit_many_elements_are_submitted_in_turns(
     commands: list[str], turns: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(write_batching, "TURN_ELEMENTS_MAX", 4)
-    node, connection = connect(10)
+    node, connection = connect(11)
     exchange(node, connection, b"SADD large a b c d e\r\nSADD small a\r\n")
+    exchange(node, connection, b"SETBIT bits 50000 1\r\nSETBIT flags 100 1\r\n")
     before = node.replica.raft.applied
 
     exchange(node, connection, "".join(f"{command}\r\n" for command in commands).encode())
