@@ -23,7 +23,7 @@ NOT_LOWERED: Final = {
     # Limits on arguments and on decoded input. App clients exceed most of them with invalid calls.
     *("BUCKET_NAME_BYTES_MAX", "KEY_BYTES_MAX", "LOCK_NAME_BYTES_MAX", "LABEL_CHARACTERS_MAX", "VALUE_BYTES_MAX"),
     *("KEYS_MAX", "COMMAND_BYTES_MAX", "INTEGER_MAX", "FLOAT_BYTES_MAX", "EXPONENT_MAX", "PERMITS_MAX"),
-    *("BLOCK_BYTES_MAX", "STATE_KEY_BYTES_MAX", "REDIS_STRING_BYTES_MAX"),
+    *("BLOCK_BYTES_MAX", "STATE_KEY_BYTES_MAX", "REDIS_STRING_BYTES_MAX", "FLOOR_MAX"),
     *("CHANNEL_BYTES_MAX", "WORDS_MAX", "TIME_MAX", "SCAN_COUNT_MAX", "SCORE_TEXT_BYTES_MAX"),
     *("REASON_CHARACTERS_MAX", "PART_MAX", "ID_MAX", "SCRIPT_BYTES_MAX", "REPLY_NESTING_MAX", "MESSAGE_BYTES_MAX"),
     *("BATCH_JOBS_MAX", "JOB_BYTES_MAX", "PRIORITY_MAX", "TRIES_MAX", "QUEUE_NAME_BYTES_MAX"),
@@ -58,6 +58,12 @@ NOT_LOWERED: Final = {
     "EVICTED_KEYS_MAX",
     # This limit changes only which key RANDOMKEY picks, and any key is a correct reply.
     "SAMPLE_BYTES_MAX",
+    # This limit only shortens the list of a queue's limits.
+    "LIMITS_MAX",
+    # Clients purge a larger queue with ``DeleteJobs``. tests/tasks/test_limits.py lowers this limit.
+    "PURGE_JOBS_MAX",
+    # Only real processes read the state directly. tests/rpc/test_mapped_reader.py exceeds this limit.
+    "DIRECT_RECORDS_MAX",
 }
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, TypeVar
 
+from huton.kv.queries import HoldersQuery, LimitsQuery, ReadContext, SlotHoldersQuery, UnblockedJobsQuery
 from huton.kv.queues.audit import audit_queues
 from huton.kv.queues.commands import (
     ChangeLimits,
@@ -16,9 +17,9 @@ from huton.kv.queues.commands import (
     Settlement,
     TakeJobs,
 )
-from huton.kv.queues.gate import ID_BYTES, KEY, Holder
+from huton.kv.queues.gate import ID_BYTES, KEY, TOTAL, Holder
 from huton.kv.queues.limit_changes import Cool, Declare, Hold, JobSettings, LimitChange, Put, Release, Rules, Start
-from huton.kv.queues.state import DELAYED, LEASED, JobRecord, read_queue
+from huton.kv.queues.state import DEAD, DELAYED, LEASED, READY, JobRecord, read_queue
 from huton.sim.options import MS
 from huton.statemachine import StateReader
 
@@ -89,7 +90,21 @@ class LimitPromises:
         before, self._holders = self._holders, _holders(state)
         if sorted(self._started) != [name for name, holder in self._holders.items() if holder.has_started]:
             problems.append(f"expected the started holders {sorted(self._started)}, got {self._holders}")
-        return [*problems, *self._check_order(before, changes, state)]
+        return [*problems, *self._check_order(before, changes, state), *self._check_queries(ReadContext(state, now))]
+
+    def _check_queries(self, context: ReadContext) -> Iterator[str]:
+        holders = self._holders.values()
+        limits, _ = LimitsQuery(LIMITED_QUEUE).evaluate(context)
+        if sum(each.blocked for each in limits) != sum(bool(each.line) for each in holders):
+            yield f"the limits {limits} miscount their blocked jobs"
+        listed, _ = SlotHoldersQuery(LIMITED_QUEUE).evaluate(context)
+        names = tuple([each.name for each in holders if each.slots[KEY] or each.slots[TOTAL]])
+        if sorted(listed, key=lambda each: each.name) != HoldersQuery(LIMITED_QUEUE, names).evaluate(context):
+            yield f"expected the holders {names}, got {listed}"
+        ids, _ = UnblockedJobsQuery(LIMITED_QUEUE).evaluate(context)
+        expected = [job.id for each in (READY, DELAYED, LEASED, DEAD) for job in _jobs(context.state, each)]
+        if ids != sorted(expected, reverse=True):
+            yield f"expected the unblocked jobs {expected}, got {ids}"
 
     def _apply(self, change: LimitChange, now: int) -> Iterator[str]:
         if isinstance(change, Declare):
