@@ -221,7 +221,19 @@ def restore_plan(survey: Survey, time_ms: int | None = None, cluster: str = "") 
         return _plan_archive(survey, cluster, time_ms)
     if time_ms is not None:
         return _plan_moment(survey, time_ms)
-    return _plan_source(survey, only_choice(choices(survey)))
+    try:
+        return _plan_source(survey, only_choice(choices(survey)))
+    except OSError as error:
+        timeline = head(survey)
+        if timeline is None or survey.histories.get(timeline.name) is not None:
+            raise
+        # Without its history, the head seems to conflict with its own ancestors.
+        problem = "damaged" if timeline.name in survey.history_sizes else "missing"
+        raise OSError(
+            error.errno,
+            f"{history_path(timeline.name)} is {problem}: put back a copy if you have one. "
+            f"Without it, {error.strerror}",
+        ) from None
 
 
 def _plan_source(survey: Survey, source: Source) -> RestorePlan:

@@ -241,7 +241,17 @@ class ClusterArchive:
             self._inherited = [] if fork is None else survey.catalog(name).leading_to(fork.index)
             if name in survey.ends and name not in survey.history_sizes:
                 await self.store_history()
+            elif name in survey.ends and survey.history_sizes[name] != len(history.encode()):
+                await self._repair_history(history_path(name), survey.history_sizes[name])
         return survey
+
+    async def _repair_history(self, path: str, size: int) -> None:
+        """Replace the stored history if it is damaged. Another member's zlib may merely produce another *size*."""
+        try:
+            decode_history(await self._store.read(path, size))
+        except CorruptRecord:
+            await self._store.delete(path)  # An upload to a directory never replaces a file.
+            await self.store_history()
 
     def describe_conflict(self, survey: Survey) -> str | None:
         return describe_conflict(survey, self._cluster_id)

@@ -185,3 +185,8 @@ def test_a_damaged_history_leaves_the_choice_to_the_operator(prefix: Prefix) -> 
     old, new = prefix.create(), prefix.start().write()
     prefix.objects[history_path(new.name)] = new.history.encode()[:-1]
     assert prefix.choices() == [new.name, old.name]
+    with pytest.raises(OSError, match=f"{new.name}.history is damaged.*Choose one"):
+        prefix.start()
+    del prefix.objects[history_path(new.name)]
+    with pytest.raises(OSError, match=f"{new.name}.history is missing.*Choose one"):
+        prefix.start()

@@ -299,15 +299,24 @@ async def _replay(
         return await run_sync(run)
     except StorageError as error:
         if not (plan.substitute and isinstance(error, CorruptRecord)):
+            if reader.has_missed_object and isinstance(error, CorruptRecord):
+                raise BackupUnavailable(
+                    f"restore: {url}: an object was deleted during the restore, so try again: {error}"
+                ) from error
             raise ConfigError(f"restore: {url}: {error}") from error
         log.warning("%s has the same writes, and is restored instead of %s: %s", plan.substitute, url, error)
         return None
 
 
 class _ObjectReader:
-    """Reads the objects of *catalog* for a worker thread. It fetches ``REQUESTS_MAX`` segments at once."""
+    """Reads the objects of *catalog* for a worker thread. It fetches ``REQUESTS_MAX`` segments at once.
+
+    Attributes:
+        has_missed_object: whether a listed object was gone. A running cluster may have pruned it.
+    """
 
     def __init__(self, store: Store, catalog: Catalog) -> None:
+        self.has_missed_object = False
         self._store = store
         self._segments = [each for each in catalog.segments if each.kind != FORK]
         self._fetched: dict[Archived, bytes | OSError] = {}
@@ -318,6 +327,9 @@ class _ObjectReader:
             parts = self._store.download(archived.path, archived.size)
             try:
                 yield open_chunks(iter(partial(trio.from_thread.run, _next_part, parts), b""))
+            except FileNotFoundError:
+                self.has_missed_object = True
+                raise
             finally:
                 trio.from_thread.run(parts.aclose)
             return
@@ -325,6 +337,7 @@ class _ObjectReader:
             trio.from_thread.run(self._fetch_from, bisect_left(self._segments, archived))
         content = self._fetched.pop(archived)
         if isinstance(content, OSError):
+            self.has_missed_object |= isinstance(content, FileNotFoundError)
             raise content
         yield BytesIO(content)
 

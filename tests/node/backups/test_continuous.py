@@ -128,6 +128,40 @@ def test_a_bad_segment_is_an_error_that_names_the_last_good_time(damage: str) ->
     assert (result.exit_code, "last good time" in result.output) == (2, True)
 
 
+@pytest.mark.parametrize(("method", "suffix"), [("download", ".base"), ("read", ".segment")])
+def test_pruning_during_a_restore_is_a_temporary_failure(
+    method: str, suffix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with open_node("data", backup_dir="backups", **SETTINGS) as db:
+        ship(db, b"first")
+        ship(db, b"last")
+    for path in Path("backups").glob("*.backup"):
+        path.unlink()
+    fetch = getattr(DirectoryStore, method)
+
+    def prune_and_fetch(store: DirectoryStore, name: str, size: int) -> Any:
+        if name.endswith(suffix):
+            (store.url / name).unlink()
+        return fetch(store, name, size)
+
+    monkeypatch.setattr(DirectoryStore, method, prune_and_fetch)
+    with pytest.raises(huton.BackupUnavailable, match="deleted during the restore"):
+        open_node("restored", restore="backups")
+
+
+@pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_bytes(b"")], ids=["missing", "truncated"])
+def test_a_node_repairs_its_history(damage: Any) -> None:
+    settings = {"restore": "backups", "backup_dir": "backups", "backup_url": None}
+    for name in ("old", "new"):
+        with start(name, **settings) as db:
+            ship(db, b"early")
+    damage(max(Path("backups").glob("*/*.history")))
+    with start("new", **settings) as db:
+        ship(db, b"late")
+
+    assert restored("backups") == b"late"
+
+
 def test_at_accepts_the_times_that_huton_prints(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setenv("TZ", "WEST5")
