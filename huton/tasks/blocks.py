@@ -21,15 +21,18 @@ from huton.runs.records import Step, timeout_name
 from huton.runs.store import Waits
 from huton.tasks.attempt import Attempt, leaves
 from huton.tasks.endings import mismatch
-from huton.tasks.frontiers import CALLS_MAX, Frontier
+from huton.tasks.frontiers import Frontier
 from huton.tasks.history import LAST, History, Order
-from huton.tasks.journal import Journal
+from huton.tasks.journal import Journal, wait_name
 from huton.tasks.runtimes import TRIO, current_runtime
 from huton.tasks.unwinding import Suspended
 
 __all__ = ["Block", "Blocks", "Expired", "Timeout", "calling", "enclosing", "first_due", "stepping", "timers_of"]
 
 IN_TIME: Final = "in time"
+
+CALLS_MAX: Final = 10
+"""How many interrupted calls the journal lists for a block."""
 
 
 class Expired(BaseException):
@@ -123,9 +126,14 @@ def stepping(blocks: tuple[Block, ...]) -> Iterator[None]:
 
 
 class Blocks:
-    """The blocks of one replay. *timers* has the stored deadlines by name."""
+    """The blocks of one replay. *timers* has the stored deadlines by name.
+
+    Attributes:
+        held_up: the names of ended waits before which a block was suspended. Its expiry there would stop the run.
+    """
 
     def __init__(self, attempt: Attempt, history: History, journal: Journal, timers: Mapping[str, float]) -> None:
+        self.held_up: Final[list[str]] = []
         self._attempt: Final = attempt
         self._history: Final = history
         self._journal: Final = journal
@@ -160,6 +168,9 @@ class Blocks:
     def expire(self, block: Block) -> Step:
         """Cancel *block*, whose turn has come, and return its expiry."""
         assert block.expiry is not None
+        if wait := block.frontier.held_up_wait():
+            difference = f"the timeout {block.name!r} would now expire before the wait {wait_name(wait)!r}"
+            self._attempt.refuse(mismatch(f"{difference}, which has already ended"))
         block.is_active, block.has_expired = False, True
         self._journal.latest = step = block.expiry[1]
         if self._journal.get(key := f"block/{block.name}") is None:
@@ -196,6 +207,8 @@ class Blocks:
                 attempt.deadlines += [(each, block.deadline) for each in leaves(error)]
             raise
         finally:
+            if wait := frontier.held_up_wait():
+                self.held_up.append(wait_name(wait))
             block.is_active = False
             del self._open[block]
             self._fired.pop(block, None)

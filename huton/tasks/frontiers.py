@@ -1,13 +1,16 @@
 """``Frontier``: how far a run has come within a block of ``Context.timeout``.
 
-An overdue block interrupts its next new step. But a deployment can add a step before calls that have ended already. If
-the block expired there, the workflow would forget their outcomes, so such a step runs regardless of the deadline.
+The journal lists every call in the block. A replay is *behind* until it has repeated those that have ended, and an
+unlisted call that it makes until then was *added* by a deployment. If the block expired there, the workflow would
+forget outcomes that it has seen. So an added step runs regardless of the deadline. An added wait or polling step could
+last forever, so the run stops if the block expires during it, before a wait that has ended.
+
+A deployment can also remove calls. The replay stops expecting them once it has passed the place where the run had
+stopped, unless an added call is holding up another branch.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from itertools import chain, islice
 from typing import Final
 
 from huton.tasks.history import History
@@ -15,10 +18,11 @@ from huton.tasks.journal import Journal
 from huton.tasks.retries import requested_retry
 from huton.tasks.unwinding import Suspended
 
-__all__ = ["CALLS_MAX", "Frontier"]
+__all__ = ["Frontier"]
 
-CALLS_MAX: Final = 10
-"""How many calls an entry of the journal lists."""
+BEGUN: Final = "begun"
+ENDED: Final = "ended"
+POLLING: Final = "polling"  # An added step that has asked for another try.
 
 
 class Frontier:
@@ -27,38 +31,59 @@ class Frontier:
     def __init__(self, block: str, history: History, journal: Journal) -> None:
         self._key: Final = f"frontier/{block}"
         self._journal: Final = journal
-        self._steps: Final[dict[str, None]] = {}  # The unfinished ones, like the waits.
-        self._waits: Final[dict[str, None]] = {}
-        self._failed: Final[deque[str]] = deque()  # Those of the steps that have raised an error.
+        self._earlier: Final[dict[str, str]] = {}
+        while entry := journal.get(f"{self._key}/{len(self._earlier)}"):
+            self._earlier[entry[0]] = entry[1]
+        self._numbers: Final = {call: number for number, call in enumerate(self._earlier)}
+        begun = [call for call, state in self._earlier.items() if state == BEGUN]
+        saved = [call for call in begun if call.partition("/")[::2] in history.records]
+        self._unrecorded: Final = dict.fromkeys(saved, ENDED)  # A step is saved before the journal learns of its end.
+        self._earlier.update(self._unrecorded)
+        self._ahead: Final = {call: None for call, state in self._earlier.items() if state == ENDED}
+        self._latest: Final = {journal.get(f"{self._key}/last"), *saved} - {None}  # Those of them that ended last.
+        self._added: Final[set[str]] = set()  # Only while they are in progress.
         self._last: str | None = None
-        unfinished, last = journal.get(self._key) or ([], None)
-        saved = {call for call in unfinished if call.partition("/")[::2] in history.records}
-        self._pending: Final = {*unfinished} - saved  # The calls at which earlier replays have stopped.
-        self._ahead: Final = {last, *saved} - {None}  # Calls that they have finished, unlike this one so far.
 
     def has_passed(self, step: str) -> bool:
         """Return whether an earlier replay has gone beyond the place of the new *step*."""
-        return bool(self._ahead) and step not in self._pending
+        return bool(self._ahead) and step not in self._earlier
+
+    def held_up_wait(self) -> str | None:
+        """Return a wait that has ended before, if an added call keeps this replay from reaching it."""
+        waits = (call for call in self._ahead if call.startswith("wait/") and call not in self._unrecorded)
+        return next(waits, None) if self._added else None
 
     def begin(self, call: str) -> None:
-        (self._waits if call.startswith("wait/") else self._steps)[call] = None
-        while self._failed and len(self._steps) > CALLS_MAX:  # The workflow has continued after those.
-            self._steps.pop(self._failed.popleft(), None)
-        self._record()
+        if self._ahead and self._earlier.get(call) in (None, POLLING):
+            self._added.add(call)
+        self._record(call, ENDED if self._earlier.get(call) == ENDED else BEGUN)
 
     def end(self, call: str, error: BaseException | None) -> None:
-        is_suspended = isinstance(error, Suspended)
-        self._ahead.discard(call)
-        if call in self._pending or is_suspended or (error and (retry := requested_retry(error)) and not retry.use_try):
-            self._ahead.clear()  # A deployment must have removed them.
-        if error is None or (call in self._waits and not is_suspended):
-            self._steps.pop(call, None)
-            self._waits.pop(call, None)
-            self._last = call
-        elif not is_suspended:
-            self._failed.append(call)
-        self._record()
+        is_polling = error is not None and (retry := requested_retry(error)) is not None and not retry.use_try
+        is_at_frontier = self._earlier.get(call) == BEGUN or self._latest == {call}
+        self._ahead.pop(call, None)
+        self._latest.discard(call)
+        if is_polling or isinstance(error, Suspended):
+            if self.held_up_wait() is None:
+                self._ahead.clear()
+            elif is_polling and call in self._added:
+                self._put(call, POLLING)
+        else:
+            self._added.discard(call)
+            if is_at_frontier and not self._added:
+                self._ahead.clear()
+        has_ended = not isinstance(error, Exception | Suspended)  # A failed step gets another try.
+        self._last = call if has_ended else self._last
+        self._record(call, ENDED if has_ended else BEGUN)
 
-    def _record(self) -> None:
-        if not self._ahead and len(self._steps) <= CALLS_MAX:  # An unlisted step would count as an added one.
-            self._journal.put(self._key, [list(islice(chain(self._steps, self._waits), CALLS_MAX)), self._last])
+    def _record(self, call: str, state: str) -> None:
+        """Update the journal once the replay has caught up. Until then, the next one must find the same calls added."""
+        self._unrecorded[call] = state
+        if not self._ahead:
+            for each, its_state in self._unrecorded.copy().items():
+                self._put(each, its_state)
+                self._unrecorded.pop(each, None)
+            self._journal.put(f"{self._key}/last", self._last)
+
+    def _put(self, call: str, state: str) -> None:
+        self._journal.put(f"{self._key}/{self._numbers.setdefault(call, len(self._numbers))}", [call, state])

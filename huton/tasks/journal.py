@@ -6,7 +6,8 @@ change. So a replay notes such facts, and they are saved before its next step be
     key                  value
     wait/KIND/NAME/N     the step that ended the N-th such wait, or "interrupted"; see ``huton.tasks.endings``
     block/NAME           how a block of ``Context.timeout`` ended; see ``huton.tasks.blocks``
-    frontier/NAME        how far the run has come in that block; see ``huton.tasks.frontiers``
+    frontier/NAME/N      the N-th call in that block, and its state; see ``huton.tasks.frontiers``
+    frontier/NAME/last   the one of those that has ended last
     point/PLACE          the native timeouts that were running at a point; see ``huton.tasks.timeouts``
     expiry/NAME          what the expiry of one of those did
     polling/STEP         the deadline of a native timeout around a step that polls; see ``huton.tasks.unfollowed``
@@ -25,7 +26,7 @@ from typing import Any, Final
 from huton.runs.records import State, Step, StepKind, evolve, is_timeout, journal_name, timeout_name
 from huton.runs.store import RunStore
 
-__all__ = ["INTERRUPTED", "Journal"]
+__all__ = ["INTERRUPTED", "Journal", "wait_name"]
 
 INTERRUPTED: Final = "interrupted"
 
@@ -33,6 +34,11 @@ PAGE_ENTRIES: Final = 50
 """How many entries share a record. A change rewrites only its own page."""
 
 # Any, throughout this module: JSON values.
+
+
+def wait_name(key: str) -> str:
+    """Return the NAME in the *key* of a wait."""
+    return key.split("/", 2)[2].rpartition("/")[0]
 
 
 class Journal:
@@ -85,7 +91,7 @@ class Journal:
                 continue
             kind, _, name = key.partition("/")
             if kind in ("wait", "block") and key not in self.repeated and self.get(key) is not None:
-                yield name if kind == "block" else name.partition("/")[2].rpartition("/")[0]
+                yield name if kind == "block" else wait_name(key)
 
     def put(self, key: str, value: object, cause: Step | None = None) -> None:
         if key not in self._numbers and (not self._pages or len(self._pages[-1]) >= PAGE_ENTRIES):

@@ -132,12 +132,7 @@ class Replayer:
                     return Finding(task.name, "broken", reason=_describe(each))
         elif not attempt.waits:
             task._dump_result(ending.result())
-        if not unreached:
-            return Finding(task.name, "same")
-        waits = [name for _, name in attempt.waits if not is_timeout(name)]
-        if not new and (awaited := _awaited(state)) is not None and awaited not in waits:
-            new = waits
-        return Finding(task.name, "new step" if new else "unused records", tuple(new or unreached))
+        return _difference(task.name, context, state, unreached)
 
     def _call(self, task: Task[..., Any], attempt: Attempt, body: Callable[[], Any]) -> Future[Any] | None:
         """Return the outcome of *body*, or None if it takes too long."""
@@ -149,6 +144,19 @@ class Replayer:
         attempt.is_over = True
         self._hung[task.name] += not has_ended
         return future if has_ended else None
+
+
+def _difference(task: str, context: Context | AsyncContext, state: State, unreached: list[str]) -> Finding:
+    """Return the finding for a replay that has neither failed nor stopped."""
+    attempt, new = context._attempt, context._attempt.new_steps
+    if context._blocks.held_up and not new:
+        return Finding(task, "unused records", tuple(dict.fromkeys(context._blocks.held_up)))
+    if not unreached:
+        return Finding(task, "same")
+    waits = [name for _, name in attempt.waits if not is_timeout(name)]
+    if not new and (awaited := _awaited(state)) is not None and awaited not in waits:
+        new = waits
+    return Finding(task, "new step" if new else "unused records", tuple(new or unreached))
 
 
 def _awaited(state: State) -> str | None:

@@ -8,7 +8,8 @@ deploys an edit, and runs a worker. The model checks that:
 - no wait ends in two ways, and no step or enqueued task runs twice;
 - a dry run calls no step, writes nothing, and predicts each stop and no other;
 - unchanged code and the edits in ``SAFE`` stop no run, and skip no wait that has returned;
-- a stopped run finishes after a rollback.
+- a stopped run finishes after a rollback;
+- no block expires at an added or renamed wait, or among added steps, before a wait that has returned.
 """
 
 from __future__ import annotations
@@ -102,6 +103,7 @@ class Author:
             "remove call": [*WAITS, "step", "enqueue"],
             "reorder branches": ["fork"],
             "edit choices": ["first"],
+            "rename wait": WAITS,
         }.get(edit)
         places = [each for each in program.root.walk() if kinds is None or each[1].kind in kinds]
         if not places:
@@ -120,6 +122,10 @@ class Author:
             part.kind = "sequence"
         elif edit == "add step":
             parent.body[index] = self.part("sequence", [self.part("step"), part])
+        elif edit == "add steps":
+            parent.body[index] = self.part("sequence", [self.part("step"), self.part("step"), part])
+        elif edit == "add wait":
+            parent.body[index] = self.part("sequence", [self.part(self.random.choice(WAITS)), part])
         elif edit == "widen" and parent.body[index + 1 :] and parent.kind != "fork":
             part.body.append(parent.body.pop(index + 1))
         elif edit == "reorder branches":
@@ -272,12 +278,42 @@ def play(random, world):
     raise AssertionError("the run is stuck")
 
 
-def check_seed(seed):
+def play_in_block(random, world):
+    """Edit the calls within a running block, and let it expire. The run may stop then, long after the deployment."""
+    author, edit = Author(random, world.style), random.choice(("add wait", "rename wait", "add steps"))
+    block = Part("named", "all", [*author.parts(), Part("event", "never")], seconds=4)
+    parts = [part for _, part in block.walk()]
+    for part in parts:
+        part.kind = "fork" if part.kind == "native" else part.kind
+    tasks, flow, order = world.deploy(program := Program(block, []))
+    run = flow.enqueue(order("root"))
+    for part in random.sample(parts[:-1], len(parts) - 1):
+        if part.kind in ("event", "first") and random.random() < 0.8:
+            run.send(part.name + " choice" * (part.kind == "first"), "sent")
+    for _ in range(random.randint(1, 3)):
+        assert not world.work(tasks, run)
+        time.sleep(random.choice((0.5, 1, 4)))
+    deployed = world.deploy(edited := author.edit(program, edit))[0]
+    verdict = world.predict(deployed, run)
+    for seconds in (0, 4):
+        time.sleep(seconds)
+        if has_stopped := world.work(deployed, run):
+            assert verdict != "same", "the dry run has not warned"
+            assert edit != "add steps", "a safe edit has stopped the run"
+            assert not world.work(tasks, run), "the rollback has not resumed the run"
+            break
+    else:
+        assert verdict != "broken"
+        assert not world.skipped & {part.name for _, part in edited.root.walk()}, f"skipped {world.skipped}"
+    return Counter([(verdict, has_stopped)])
+
+
+def check_seed(seed, scenario=play):
     """Return the number of deployments by their verdict, and by whether they have stopped the run."""
     world = World(STYLES[seed % len(STYLES)])
     try:
         with huton.testing.open_cluster(nodes=1) as cluster:
-            return cluster.start_main(play, Random(seed), world).wait(within=500)["n1"]
+            return cluster.start_main(scenario, Random(seed), world).wait(within=500)["n1"]
     except BaseException as error:
         error.add_note("\n".join([f"seed {seed}, {world.style}:", *world.log]))
         raise
@@ -288,7 +324,8 @@ def main():
     parser.add_argument("--seeds", default="0..99", help="the first and the last seed")
     first, _, last = parser.parse_args().seeds.partition("..")
     logging.disable()
-    counts = sum(map(check_seed, range(int(first), int(last or first) + 1)), Counter())
+    seeds = range(int(first), int(last or first) + 1)
+    counts = sum((check_seed(seed, scenario) for seed in seeds for scenario in (play, play_in_block)), Counter())
     for (verdict, has_stopped), count in sorted(counts.items()):
         print(f"{verdict}, {'stopped' if has_stopped else 'continued'}: {count} deployments")
 

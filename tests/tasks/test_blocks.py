@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from huton.tasks import Retry, StepFailed, TaskFailed
-from huton.tasks.replay import Replayer
+from huton.tasks.replay import Finding, Replayer
 from huton.tasks.runtimes import ASYNCIO, complete
 from tests.tasks.random_workflows import concurrently, resolved
 from tests.tasks.simulated import simulated, start_worker
@@ -359,3 +359,109 @@ def test_a_block_knows_how_far_it_has_come_among_many_waits(tasks):
     work(tasks, "asyncio")
 
     assert run.result(0) == ["yes"]
+
+
+@pytest.mark.parametrize("style", ["asyncio", "trio"])
+@simulated
+def test_a_block_knows_how_far_each_branch_has_come(tasks, style):
+    names = []
+
+    async def flow(context):
+        async def pay():
+            for name in names:
+                await context.step(name, int)
+            payments.append(await context.event("paid"))
+
+        payments = []
+        with suppress(TimeoutError), context.timeout("order", 2):
+            await concurrently(pay, partial(context.event, "packed"))
+            await context.event("collected")
+        return payments
+
+    (run := declare(tasks, style, flow).enqueue()).send("paid", 5)
+    run.send("packed")
+    work(tasks, style)
+    names += ["audit", "remind"]
+    time.sleep(2.5)
+    work(tasks, style)
+
+    assert run.result(0) == [5]
+
+
+@simulated
+def test_a_block_knows_how_far_it_has_come_after_an_inner_one_has_interrupted_a_step(tasks):
+    names = []
+
+    @tasks.workflow
+    def flow(context):
+        is_paid = False
+        with suppress(TimeoutError), context.timeout("order", 2):
+            with suppress(TimeoutError), context.timeout("offer", 0):
+                context.step("too late", pytest.fail)
+            for name in names:
+                context.step(name, int)
+            is_paid = context.event("paid")
+            context.event("packed")
+        return "refund" if is_paid else "release"
+
+    (run := flow.enqueue()).send("paid", True)
+    work(tasks, "plain")
+    names.append("audit")
+    time.sleep(2.5)
+    work(tasks, "plain")
+
+    assert run.result(0) == "refund"
+
+
+@simulated
+def test_no_step_among_many_begins_again_after_the_deadline(tasks):
+    calls = []
+
+    async def poll(number):
+        calls.append(number)
+        if number:
+            await asyncio.sleep(0.5)
+            raise Retry(60, use_try=False)
+
+    @tasks.workflow
+    async def flow(context):
+        with suppress(TimeoutError), context.timeout("export", 2):
+            await asyncio.gather(*(context.step(f"poll {number}", poll, number) for number in range(15)))
+
+    run = flow.enqueue()
+    work(tasks, "asyncio", 2.5)
+
+    assert (run.result(0), sorted(calls)) == (None, list(range(15)))
+
+
+@every_style
+@pytest.mark.parametrize("added", ["wait", "polling step"])
+@simulated
+def test_a_run_stops_if_its_block_would_expire_before_an_event_that_it_has_received(tasks, style, added):
+    def poll():
+        raise Retry(60, use_try=False)
+
+    async def flow(context):
+        is_paid = False
+        with suppress(TimeoutError), context.timeout("order", 2):
+            if is_edited:
+                await resolved(context.event("approved") if added == "wait" else context.step("approve", poll))
+            is_paid = await resolved(context.event("paid"))
+            await resolved(context.event("packed"))
+            await resolved(context.event("collected"))
+        return "refund" if is_paid else "release"
+
+    is_edited = False
+    (run := declare(tasks, style, flow).enqueue()).send("paid", True)
+    work(tasks, style)
+    is_edited = True
+    if added == "wait":
+        assert Replayer(tasks, ASYNCIO, 60).check(run.id) == Finding("flow", "unused records", ("paid",))
+    run.send("packed")
+    work(tasks, style, 2.5)
+
+    assert run.info().status == "ready"
+    assert "ReplayMismatch: the timeout 'order' would now expire before the wait 'paid'" in run.info().errors[-1]
+    is_edited = False
+    work(tasks, style, 5)
+    assert run.result(0) == "refund"

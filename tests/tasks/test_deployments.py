@@ -278,3 +278,9 @@ def test_reordered_branches_keep_their_deadlines(tasks, style, limit):
 @pytest.mark.parametrize("seed", range(8, 20))
 def test_random_edits_keep_the_promise(seed):
     assert random_deployments.check_seed(seed).total() == random_deployments.ROUNDS
+
+
+@slow
+@pytest.mark.parametrize("seed", range(4))
+def test_random_edits_within_a_block_forget_no_wait(seed):
+    assert random_deployments.check_seed(seed, random_deployments.play_in_block).total() == 1
