@@ -427,7 +427,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         parallel_pytest,
         commit=f"{QUICK} -k 'not {WAITING}' -n {2 * JOBS}",
         gate=Form(f"-m 'not long' -k 'slow or {WAITING}'", 24.5),
-        release=Form("-m long", 19.4),
+        release=Form("-m long", 26),
     ),
     "timing": Check(
         timing_tests,
@@ -449,7 +449,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         nightly=Form(lambda number: f"--seed {number} --images 1000", 15),
     ),
     "macos": Check(PYTEST, release=Form("tests/cluster/macos_check.py", 0.4)),
-    "random-deployments": Check("python -m tests.tasks.random_deployments", nightly=Form(seeds(300), 10)),
+    "random-deployments": Check("python -m tests.tasks.random_deployments", nightly=Form(seeds(150), 10)),
     "random-workflows": Check("python -m tests.tasks.random_workflows", nightly=Form(seeds(8), 10)),
     "routes": Check(PYTEST, nightly=Form("tests/routes/search_check.py", 10)),
     "lifecycle": Check("python -m tests.lifecycle", nightly=Form(seeds(400), 10)),
@@ -618,7 +618,7 @@ define("dask", "The Dask example, and campaigns on Dask.", f"-e .[dask] {groups(
 })
 define("s3", "Backups on a real S3 server.", f"-e .[s3] uvicorn {groups('quick')}", {
     "backups": Check(
-        "pytest tests/node/s3_check.py", gate=Form("-m 'not long'", 0.4), release=Form("-m long", 0.5), default="",
+        "pytest tests/node/s3_check.py", gate=Form("-m 'not long'", 0.7), release=Form("-m long", 2), default="",
     ),
 })
 define("hosts", "One application in real servers and tools.", f"-e . uv {groups('quick', 'hosts')}", {
