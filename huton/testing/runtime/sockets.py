@@ -174,11 +174,19 @@ class SimulatedSocket:
         if (level, option) == (socket.SOL_SOCKET, socket.SO_ERROR):
             code, self._error = self._error, 0
             return code
-        fixed = {socket.SO_ACCEPTCONN: int(self._backlog > 0), socket.SO_TYPE: self.type}
+        fixed = {
+            socket.SO_ACCEPTCONN: int(self._backlog > 0),
+            socket.SO_TYPE: self.type,
+            socket.SO_SNDBUF: WINDOW_BYTES,
+            socket.SO_RCVBUF: WINDOW_BYTES,
+        }
         return self._options.get((level, option), fixed.get(option, 0) if level == socket.SOL_SOCKET else 0)
 
     def setblocking(self, flag: bool) -> None:
         self._timeout = None if flag else 0.0
+
+    def getblocking(self) -> bool:
+        return self._timeout != 0
 
     def settimeout(self, seconds: float | None) -> None:
         self._timeout = seconds
@@ -189,10 +197,16 @@ class SimulatedSocket:
     def set_inheritable(self, flag: bool) -> None:
         """Do nothing: simulated programs have no child processes."""
 
-    def _check_usable(self) -> None:
+    def get_inheritable(self) -> bool:
+        return False
+
+    def _check_open(self) -> None:
         if self._fileno < 0:
             raise _error(errno.EBADF)
-        if self._timeout != 0:
+
+    def _check_usable(self) -> None:
+        self._check_open()
+        if self.getblocking():
             raise NotSimulated(
                 f"{self.owner.program} uses a socket in blocking mode, which the simulation does not support: "
                 "use a client or server for asyncio or trio"
@@ -201,6 +215,7 @@ class SimulatedSocket:
     # ------------------------------------------------------------------ making connections
 
     def bind(self, address: Address) -> None:
+        self._check_open()
         ip, port = self._resolve(address)
         if self._address[1]:
             raise _error(errno.EINVAL)
@@ -223,6 +238,7 @@ class SimulatedSocket:
 
     def listen(self, backlog: int = 128) -> None:
         """Start listening. While more than *backlog* connections wait for ``accept``, handshakes get no answer."""
+        self._check_open()
         if not self._address[1]:
             self.bind((ANY, 0))
         self._backlog = max(backlog, 0) + 1
@@ -317,6 +333,11 @@ class SimulatedSocket:
             self._network.streams.write(stream, segment)
         return len(segment)
 
+    def sendall(self, data: Any, flags: int = 0) -> None:
+        rest = memoryview(data).cast("B")
+        while rest:
+            rest = rest[self.send(rest, flags) :]
+
     def sendmsg(self, buffers: Iterable[Any]) -> int:
         data = bytearray()
         for buffer in buffers:
@@ -324,6 +345,8 @@ class SimulatedSocket:
         return self.send(data)
 
     def recv(self, size: int, flags: int = 0) -> bytes:
+        if size < 0:
+            raise ValueError("negative buffersize in recv")
         if _is_unwinding() or not size:
             return b""
         self._connected_stream()
@@ -375,7 +398,9 @@ class SimulatedSocket:
     # ------------------------------------------------------------------ ending connections
 
     def shutdown(self, how: int) -> None:
-        self._connected_stream()
+        self._check_open()
+        if self._stream is None:
+            raise _error(errno.ENOTCONN)
         if how != socket.SHUT_RD:
             self._send_eof()
         if how != socket.SHUT_WR:

@@ -246,6 +246,31 @@ async def trio_has_one_reader_which_closing_wakes(network):
             await client.receive_some()
 
 
+@behaviour
+async def a_plain_socket_has_the_standard_methods(network):
+    with socket.socket() as sock:
+        sock.setblocking(False)
+        assert not sock.getblocking()
+        assert not sock.get_inheritable()
+        assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) > 0
+        sock.connect_ex(("127.0.0.1", await network.listen()))
+        server = await network.accept()
+        sock.sendall(b"hello")
+        with pytest.raises(ValueError, match="negative"):
+            sock.recv(-1)
+        sock.setblocking(True)
+        sock.shutdown(socket.SHUT_WR)
+        assert await read_all(server) == b"hello"
+
+
+@behaviour
+async def a_closed_socket_cannot_take_a_port(network):
+    sock = socket.socket()
+    sock.close()
+    with pytest.raises(OSError, match=r"Bad file descriptor|not a socket"):
+        sock.bind(("127.0.0.1", 0))
+
+
 CASES = [
     pytest.param(check, loop, id=f"{check.__name__}-{loop}")
     for check in BEHAVIOURS
