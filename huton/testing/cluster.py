@@ -149,8 +149,8 @@ class BaseCluster(ABC, Generic[H]):
         Programs, fakes and the test, whose host is ``test``, can use TCP over IPv4 on trio and asyncio. If a member's
         server listens on 127.0.0.1, only that member and the test reach it. ``kill`` closes a member's connections, but
         half of the random crashes leave its peers waiting. Keepalive options have no effect. TLS works, but the seed
-        does not determine its bytes. On trio, anyio's ``extra()`` fails, because it needs a real socket. An unretrieved
-        error from a broken connection does not fail the test.
+        does not determine its bytes. On trio, anyio's ``extra()`` fails, because it needs a real socket. A broken
+        connection may end an asyncio server's handler without failing the test.
 
         A socket is real if it is created outside the simulation: in a fixture, during the import of a shared module, or
         directly in an ``open_cluster`` block.

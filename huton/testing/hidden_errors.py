@@ -24,6 +24,7 @@ from huton.errors import HutonError, LeaseLost, LockLost
 from huton.eventloop.thread_guard import Closed
 from huton.testing.calls import is_library_file
 from huton.testing.event_log import FAULT_ERRORS
+from huton.testing.runtime.asyncio_sockets import is_serving
 from huton.testing.runtime.cooperative_thread import current
 
 __all__ = ["FailedAssertionWarning", "HiddenErrors", "ProcessErrors", "watch_logs"]
@@ -123,7 +124,7 @@ class ProcessErrors:
     def _add(self, error: BaseException, place: str, **details: Any) -> None:
         if _is_terminating():
             return
-        if self._uses_sockets() and any(map(_is_disconnect, _with_causes(error))) and not _is_assertion(error):
+        if self._uses_sockets() and _is_harmless_disconnect(error):
             return
         if (known := self._errors.find(error)) is not None:
             if known.work is not None or not (known.is_stored or "work" in details):
@@ -243,6 +244,13 @@ def watch_logs() -> Iterator[None]:
 def _is_terminating() -> bool:
     """Return whether the calling thread is unwinding, after a crash or after the end of the run."""
     return current.thread is not None and current.thread.terminating
+
+
+def _is_harmless_disconnect(error: BaseException) -> bool:
+    """Return whether *error* is from a broken connection, and has ended only a server's handler or a library's task."""
+    if _is_assertion(error) or not any(map(_is_disconnect, _with_causes(error))):
+        return False
+    return is_serving.get() or all(is_library_file(frame.filename) for frame in extract_tb(error.__traceback__, 1))
 
 
 def _is_disconnect(error: BaseException) -> bool:

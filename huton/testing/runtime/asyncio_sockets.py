@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from contextvars import ContextVar
+from typing import Any, Final
 
 from huton.testing.runtime.cooperative_thread import current
 from huton.testing.runtime.futures import WatchedLoop
 from huton.testing.runtime.socket_patches import getaddrinfo
 
-__all__ = ["NetworkLoop"]
+__all__ = ["NetworkLoop", "is_serving"]
+
+is_serving: Final = ContextVar("is_serving", default=False)
+"""Whether the current task or callback descends from a connection that a server has accepted."""
 
 
 class NetworkLoop(WatchedLoop):
@@ -39,7 +43,11 @@ class NetworkLoop(WatchedLoop):
         return transport, protocol
 
     async def create_server(self, protocol_factory: Any, *args: Any, **kwargs: Any) -> Any:
-        return await super().create_server(lambda: _Handover(protocol_factory(), self._track), *args, **kwargs)
+        def create_protocol() -> _Handover:
+            is_serving.set(True)  # asyncio sets up each connection in a task of its own.
+            return _Handover(protocol_factory(), self._track)
+
+        return await super().create_server(create_protocol, *args, **kwargs)
 
     def _track(self, transport: asyncio.Transport) -> None:
         self._sockets_by_transport[transport] = transport.get_extra_info("socket")

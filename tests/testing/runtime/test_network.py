@@ -7,7 +7,7 @@ import gc
 import select
 import socket
 import threading
-from contextlib import suppress
+from contextlib import closing, nullcontext, suppress
 
 import anyio
 import httpx
@@ -225,6 +225,22 @@ def test_an_unretrieved_error_fails_a_program_with_sockets(work) -> None:
         await asyncio.wait([asyncio.create_task(work())])
 
     with pytest.raises((ConnectionRefusedError, LookupError)), open_cluster(nodes=1) as cluster:
+        cluster.start_main(main, loop="asyncio").wait()
+
+
+@pytest.mark.parametrize("reading_side", ["client", "server"])
+def test_a_broken_connection_may_end_only_a_task_of_the_server(reading_side) -> None:
+    async def talk(reader, writer, side="server"):
+        with closing(writer):
+            await reader.readexactly(int(side == reading_side))
+
+    async def main():
+        async with await asyncio.start_server(talk, "127.0.0.1", 7):
+            await asyncio.wait([asyncio.create_task(talk(*await asyncio.open_connection("127.0.0.1", 7), "client"))])
+            await asyncio.sleep(1)
+
+    outcome = pytest.raises(asyncio.IncompleteReadError) if reading_side == "client" else nullcontext()
+    with outcome, open_cluster(nodes=1) as cluster:
         cluster.start_main(main, loop="asyncio").wait()
 
 
