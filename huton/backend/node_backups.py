@@ -20,6 +20,7 @@ from huton.base.object_url import parse_object_url
 from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton.config import Config, restores_on_start
 from huton.errors import HutonError
+from huton.kv.backup_schedule import read_schedule
 from huton.node.backups.archive_host import NodeShipperHost
 from huton.node.backups.restore import Origin
 from huton.node.backups.target import StoredBackups
@@ -73,11 +74,27 @@ class NodeBackups:
                 if core.shipper is not None:
                     await core.shipper.shorten_replay()
         elif self._timeline is not None:
+            is_new = False
             with trio.move_on_after(CLAIM_WAIT_S), suppress(OSError, HutonError):
-                await self._timeline.reserve_numbers()
+                is_new = await self._timeline.reserve_numbers()
                 # Revision 0 is a start without data.
                 if self._restored and self._config.backup_log_interval is not None:
                     await self._checkpoint_start(self._timeline)
+            if is_new and self._restores_on_start and self._config.backup_log_interval is None:
+                await self._back_up_inherited_state()
+
+    async def _back_up_inherited_state(self) -> None:
+        """Write the first backup of a timeline whose schedule began earlier, as after an upgrade.
+
+        All earlier commands count as writes, even those that recorded the last backup. If they were left to the final
+        backup, an idle node would conflict with a successor that has started meanwhile.
+        """
+        with suppress(HutonError):
+            if read_schedule(self._backend.replica.state()).last is not None:
+                scheduler = self._get_scheduler()
+                with scheduler.paused():
+                    if reason := await scheduler.flush(None):
+                        log.warning("the first backup failed, so stop this node before replacing it: %s", reason)
 
     async def _checkpoint_start(self, timeline: OwnTimeline) -> None:
         """Prepare the first base of a sole member that has restored a backup instead of continuing a log."""

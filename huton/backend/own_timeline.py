@@ -59,8 +59,11 @@ class OwnTimeline:
     def _has_only_old_writes(self) -> bool:
         return self._backend.last_write == self._old_write
 
-    async def reserve_numbers(self) -> None:
-        """Begin the timeline of a restored, recovered or upgraded sole member, which later starts then exceed."""
+    async def reserve_numbers(self) -> bool:
+        """Begin the timeline of a restored, recovered or upgraded sole member, which later starts then exceed.
+
+        Return whether such a member has begun it during this start.
+        """
         status = self._backend.status
         if (self._origin is not None or self._restores_on_start) and len(status().members) <= 1:
             # The directory of an older release is upgraded at a heartbeat, unless an old client prevents that.
@@ -69,6 +72,8 @@ class OwnTimeline:
                     await trio.sleep(self._backend.core.config.heartbeat_interval)
             if self._is_new:
                 await self.archive(status().cluster_id or "").ensure_history()
+                return True
+        return False
 
     async def get_history(self) -> History | None:
         """Return the history of the timeline, or None if the cluster's data version is too old for one.

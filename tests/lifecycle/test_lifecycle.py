@@ -109,6 +109,13 @@ def test_upgraded_directory_may_stop_at_once(steps):
     check_history(Setup(origin="0.5.0", seed=1), f"{steps} replace write replace restore_moment")
 
 
+@with_and_without_log
+@pytest.mark.parametrize("interval", [4, 86400])
+def test_idle_upgraded_directory_may_overlap_with_its_successor(interval, log_interval):
+    setup = Setup(log_interval=log_interval, interval=interval, origin="0.5.0", seed=1)
+    check_history(setup, "overlap_with_idle_predecessor:19 restore_beside:2")
+
+
 def test_recovery_continues_a_start_that_has_stored_no_write():
     check_history(Setup("basic-s3", interval=4, seed=6), "write:68 crash_early:87 crash:89 recover:33 replace:84")
 
