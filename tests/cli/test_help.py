@@ -59,6 +59,7 @@ def stub_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(huton.server.agent, "run_agent", reach)
     monkeypatch.setattr(huton.cli.demo.tour, "run_demo", reach)
     monkeypatch.setattr(huton.tasks.command.WorkerCommand, "must_supervise", reach)
+    monkeypatch.setattr("huton.cli.commands.replay.find_tasks", reach)
     monkeypatch.chdir(tmp_path)
     authority = trustme.CA()
     certificate = authority.issue_cert("a")

@@ -25,7 +25,10 @@ from huton.sim.world import World
 
 ROOT = Path(__file__).parents[3]
 
-BEHAVIOUR_OPTIONS = ("keys", "think_ns", "burst", "ahead", "stay", "ttl_ns", "silent", "plain", "failing", "long_keys")
+BEHAVIOUR_OPTIONS = (
+    *("keys", "think_ns", "burst", "ahead", "stay", "ttl_ns", "silent", "plain", "failing", "long_keys"),
+    *("bitmaps", "shard_channels"),
+)
 """The fields of ``WorkloadOptions`` that add no clients."""
 
 IDLE = Schedule(seed=1, options=Options(tier="wire", workload=WorkloadOptions(clients=0)))
