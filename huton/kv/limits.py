@@ -209,7 +209,7 @@ def check_key(key: object) -> bytes:
         InvalidRequest: the key is not a byte string of 1 to ``KEY_BYTES_MAX`` bytes.
     """
     # Fast path: this is the most frequently called check.
-    if type(key) is bytes and 1 <= len(key) <= KEY_BYTES_MAX:
+    if type(key) is bytes and key and len(key) <= KEY_BYTES_MAX:
         return key
     return _check_bytes("key", key, 1, KEY_BYTES_MAX)
 
@@ -244,7 +244,7 @@ def check_items(
     Raises:
         InvalidRequest: there are not 1 to ``KEYS_MAX`` items, or a key or value is invalid.
     """
-    if not 1 <= len(items) <= KEYS_MAX:
+    if not items or len(items) > KEYS_MAX:
         raise InvalidRequest(f"expected 1 to {KEYS_MAX:,} keys, got {len(items):,}")
     return tuple([(check_key(key), check_value(value, value_bytes_max)) for key, value in items.items()])
 
