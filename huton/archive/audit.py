@@ -1,7 +1,8 @@
 """Check that a restore would choose the writes that a member has shipped.
 
-A write can conflict with another cluster's. Both clusters list the prefix after their uploads, so at least the later
-one finds the conflict before its lag becomes zero. The other one finds it in a periodic survey.
+A write can conflict with another cluster's. A sole member lists the prefix after each upload, so it finds a conflict
+that its write causes before its lag becomes zero. A larger cluster checks its uploads only once in ``FLEET_INTERVALS``
+intervals, and may report no lag until its next check. Periodic surveys find the remaining conflicts.
 """
 
 from __future__ import annotations

@@ -233,7 +233,7 @@ class ClusterArchive:
             await self.store_history()
 
     async def survey(self) -> Survey:
-        """List the whole prefix, and notice the loss of the history or of an ancestor's object."""
+        """List the whole prefix, repair the history, and notice the loss of an ancestor's object."""
         history = await self.get_history()
         survey = await survey_prefix(self._store, history)
         if history is not None:
@@ -241,14 +241,16 @@ class ClusterArchive:
             self._inherited = [] if fork is None else survey.catalog(name).leading_to(fork.index)
             if name in survey.ends and name not in survey.history_sizes:
                 await self.store_history()
-            elif name in survey.ends and survey.history_sizes[name] != len(history.encode()):
+            elif name in survey.ends:
                 await self._repair_history(history_path(name), survey.history_sizes[name])
         return survey
 
     async def _repair_history(self, path: str, size: int) -> None:
-        """Replace the stored history if it is damaged. Another member's zlib may merely produce another *size*."""
+        """Replace the stored history if it is damaged. Another member's zlib may encode it differently."""
         try:
             decode_history(await self._store.read(path, size))
+        except FileNotFoundError:
+            pass  # Another node has just pruned it, or is replacing it.
         except CorruptRecord:
             await self._store.delete(path)  # An upload to a directory never replaces a file.
             await self.store_history()

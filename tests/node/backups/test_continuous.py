@@ -149,7 +149,11 @@ def test_pruning_during_a_restore_is_a_temporary_failure(
         open_node("restored", restore="backups")
 
 
-@pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_bytes(b"")], ids=["missing", "truncated"])
+@pytest.mark.parametrize(
+    "damage",
+    [Path.unlink, lambda path: path.write_bytes(b""), lambda path: path.write_bytes(bytes(path.stat().st_size))],
+    ids=["missing", "truncated", "zeroed"],
+)
 def test_a_node_repairs_its_history(damage: Any) -> None:
     settings = {"restore": "backups", "backup_dir": "backups", "backup_url": None}
     for name in ("old", "new"):
