@@ -192,7 +192,7 @@ class Blocks:
         attempt, journal, key, timer = self._attempt, self._journal, f"block/{name}", timeout_name(name)
         earlier = journal.get(key)
         landmarks = (earlier[0], earlier[1]) if isinstance(earlier, list) and earlier[1] else None
-        frontier = Frontier(name, self._history, journal)
+        frontier = Frontier(name, self._history, journal, attempt.raised)
         block = Block(name, self._timers.get(timer, deadline), earlier != IN_TIME, landmarks, frontier)
         self._open[block] = None
         self._find_expiry(block)

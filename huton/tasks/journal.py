@@ -6,7 +6,7 @@ change. So a replay notes such facts, and they are saved before its next step be
     key                  value
     wait/KIND/NAME/N     the step that ended the N-th such wait, or "interrupted"; see ``huton.tasks.endings``
     block/NAME           how a block of ``Context.timeout`` ended; see ``huton.tasks.blocks``
-    frontier/NAME/N      the N-th call in that block, and its state; see ``huton.tasks.frontiers``
+    frontier/NAME/N      the N-th call or caught error in that block, and its state; see ``huton.tasks.frontiers``
     frontier/NAME/last   the one of those that has ended last
     point/PLACE          the native timeouts that were running at a point; see ``huton.tasks.timeouts``
     expiry/NAME          what the expiry of one of those did
@@ -101,6 +101,12 @@ class Journal:
         if self._pages[number].get(key) != entry:
             self._pages[number][key] = entry
             self._changed_at[number] = self.changes = self.changes + 1
+
+    def truncate(self, prefix: str, length: int) -> None:
+        """Drop the entries PREFIX/N, except for the first *length*."""
+        while (key := f"{prefix}/{length}") in self._numbers:
+            self.put(key, None)
+            length += 1
 
     def set_timer(self, name: str, deadline: float | None) -> None:
         """Add a timer to the run's state, or remove one, together with the next entries."""

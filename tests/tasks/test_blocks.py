@@ -465,3 +465,88 @@ def test_a_run_stops_if_its_block_would_expire_before_an_event_that_it_has_recei
     is_edited = False
     work(tasks, style, 5)
     assert run.result(0) == "refund"
+
+
+@pytest.mark.parametrize("style", ["asyncio", "trio"])
+@simulated
+def test_a_branch_begins_no_late_step_while_another_catches_up(tasks, style):
+    names, effects = [], []
+
+    async def flow(context):
+        async def pay():
+            for name in names:
+                await context.step(name, effects.append, name)
+            payments.append(await context.event("paid"))
+
+        async def ship():
+            await context.event("packed")
+            await context.step("ship", effects.append, "ship")
+
+        payments = []
+        with suppress(TimeoutError), context.timeout("order", 2):
+            await concurrently(pay, ship)
+        await context.sleep("rest", 0)
+        return payments
+
+    (run := declare(tasks, style, flow).enqueue()).send("paid", 5)
+    work(tasks, style)
+    run.send("packed")
+    names += ["audit", "remind"]
+    time.sleep(2.5)
+    work(tasks, style)
+
+    assert (run.result(0), effects) == ([5], names)
+
+
+@pytest.mark.parametrize("style", ["asyncio", "trio"])
+@pytest.mark.parametrize("call", ["step", "event"])
+@simulated
+def test_branches_that_a_failed_try_has_ended_begin_no_late_step(tasks, style, call):
+    effects = []
+
+    def poll():
+        raise Retry(60, use_try=False)
+
+    async def flow(context):
+        async def branch(name):
+            await (context.step(name, time.sleep, 0.5) if call == "step" else context.event(name))
+            await context.step(f"after {name}", effects.append, name)
+
+        with suppress(TimeoutError), context.timeout("order", 2):
+            await concurrently(partial(context.step, "poll", poll), *[partial(branch, name) for name in "abcd"])
+        await context.sleep("rest", 0)
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+    run.send("a")
+    run.send("b")
+    time.sleep(2.5)
+    work(tasks, style)
+
+    assert (run.result(0), effects) == (None, [])
+
+
+@every_style
+@pytest.mark.parametrize("failure", ["step", "event", "block"])
+@simulated
+def test_a_block_expires_after_a_retry_has_bypassed_an_error_handler(tasks, style, failure):
+    async def flow(context):
+        with context.timeout("order", 3):
+            try:
+                await resolved(context.step("charge", int, amount))
+                with context.timeout("payment", 0.2 if failure == "block" else 60):
+                    await resolved(context.event("paid", timeout=0.4))
+            except Exception:
+                await resolved(context.sleep("grace", 0))
+                raise
+            await resolved(context.event("packed"))
+
+    amount = "declined" if failure == "step" else "5"
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style, 0.3, 0.3)
+    amount = "5"
+    assert run.retry()
+    run.send("paid")
+    work(tasks, style, 3)
+
+    assert "TimeoutError: the timeout 'order' has expired" in run.info().errors[-1]
