@@ -104,6 +104,7 @@ class Branches:
         self._steps = 0
         self._replayed_steps = 0
         self._saving: Final[list[Order]] = []
+        self._journal_commits: Final[dict[Any, None]] = {}
         self._parked: Final[dict[Any, Waits]] = {}  # With the waits that have not ended.
         self._turns: Final[list[tuple[Order, int, Any]]] = []  # A heap, with entries that are no longer parked.
         self._numbers: Final = itertools.count()
@@ -170,6 +171,21 @@ class Branches:
             yield order
         finally:
             self._saving.remove(order)
+
+    @contextmanager
+    def saving_journal(self) -> Iterator[None]:
+        """Surround a commit of the journal, for ``await_journal``."""
+        self._journal_commits[done := self._runtime.event()] = None
+        try:
+            yield
+        finally:
+            del self._journal_commits[done]
+            done.set()
+
+    async def await_journal(self, changes: int) -> None:
+        """Wait while other steps may be committing the first *changes*. Otherwise each would write the same pages."""
+        while self._journal_commits and changes > self._journal.saved_changes:
+            await next(iter(self._journal_commits)).wait()
 
     @contextmanager
     def working(self) -> Iterator[None]:

@@ -237,8 +237,13 @@ class BaseContext:
         async def run() -> tuple[Step, StepFailed | None]:
             self._operations.append(None)
             try:
-                if (changes := journal.changes) > journal.saved_changes or failures:
-                    await attempt.commit_from_task(runtime, save_path)
+                needed = journal.changes
+                if branches is not None:
+                    await branches.await_journal(needed)
+                if needed > journal.saved_changes or failures:
+                    changes = journal.changes
+                    with nullcontext() if branches is None else branches.saving_journal():
+                        await attempt.commit_from_task(runtime, save_path)
                     journal.saved_changes = max(journal.saved_changes, changes)
                     attempt.failures = [step for step in attempt.failures if step not in failures]
                 self._began[name] = time.monotonic()

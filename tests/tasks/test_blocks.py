@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from huton.tasks import Retry, StepFailed, TaskFailed
+from huton.tasks.journal import Journal
 from huton.tasks.replay import Finding, Replayer
 from huton.tasks.runtimes import ASYNCIO, complete
 from tests.tasks.random_workflows import concurrently, resolved
@@ -550,3 +551,20 @@ def test_a_block_expires_after_a_retry_has_bypassed_an_error_handler(tasks, styl
     work(tasks, style, 3)
 
     assert "TimeoutError: the timeout 'order' has expired" in run.info().errors[-1]
+
+
+@pytest.mark.parametrize("style", ["asyncio", "trio"])
+@simulated
+def test_concurrent_steps_share_a_commit_of_the_journal(tasks, style, monkeypatch):
+    saves, save = [], Journal.save
+    monkeypatch.setattr(Journal, "save", lambda *args: saves.append(None) or save(*args))
+
+    async def flow(context):
+        with context.timeout("all", 60):
+            await concurrently(*[partial(context.step, f"step {number}", int) for number in range(20)])
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+
+    assert run.result(0) is None
+    assert 0 < len(saves) < 5
