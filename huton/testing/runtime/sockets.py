@@ -159,9 +159,11 @@ class SimulatedSocket:
         return self._fileno
 
     def getsockname(self) -> Address:
+        self._check_open()
         return self._address
 
     def getpeername(self) -> Address:
+        self._check_open()
         if self._stream is None:
             raise _error(errno.ENOTCONN)
         return self.peer_address
@@ -239,6 +241,8 @@ class SimulatedSocket:
     def listen(self, backlog: int = 128) -> None:
         """Start listening. While more than *backlog* connections wait for ``accept``, handshakes get no answer."""
         self._check_open()
+        if self._stream is not None:
+            raise _error(errno.EINVAL)
         if not self._address[1]:
             self.bind((ANY, 0))
         self._backlog = max(backlog, 0) + 1
@@ -360,6 +364,9 @@ class SimulatedSocket:
             self._open_window(len(data))
             self._observer.on_receive(self, data)
         return data
+
+    def recvfrom(self, size: int, flags: int = 0) -> tuple[bytes, None]:
+        return self.recv(size, flags), None
 
     def _open_window(self, size: int) -> None:
         """Give read bytes back to the sender in whole segments, which avoids TCP's silly window syndrome."""

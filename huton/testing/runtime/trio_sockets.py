@@ -113,6 +113,9 @@ class _TrioSocket(trio.socket.SocketType):
     async def recv(self, size: int, flags: int = 0, /) -> bytes:
         return await self._retry(self._inner.is_readable, self._inner.recv, size, flags)
 
+    async def recvfrom(self, size: int, flags: int = 0, /) -> tuple[bytes, None]:
+        return await self.recv(size, flags), None
+
     async def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
         return await self._retry(self._inner.is_readable, self._inner.recv_into, buffer, nbytes, flags)
 

@@ -256,6 +256,10 @@ async def a_plain_socket_has_the_standard_methods(network):
         sock.connect_ex(("127.0.0.1", await network.listen()))
         server = await network.accept()
         sock.sendall(b"hello")
+        with pytest.raises(OSError, match=r"[Ii]nvalid argument|already connected"):
+            sock.listen()
+        with pytest.raises(BlockingIOError):
+            sock.recvfrom(1)
         with pytest.raises(ValueError, match="negative"):
             sock.recv(-1)
         sock.setblocking(True)
@@ -269,6 +273,15 @@ async def a_closed_socket_cannot_take_a_port(network):
     sock.close()
     with pytest.raises(OSError, match=r"Bad file descriptor|not a socket"):
         sock.bind(("127.0.0.1", 0))
+
+
+@behaviour
+async def a_closed_socket_has_no_addresses(network):
+    sock = socket.socket()
+    sock.close()
+    for method in (sock.getsockname, sock.getpeername):
+        with pytest.raises(OSError, match=r"Bad file descriptor|not a socket"):
+            method()
 
 
 CASES = [
