@@ -32,6 +32,7 @@ TIMEOUT_MIN_NS: Final = 100 * MS
 """A caller that closes its socket sooner than this has not been waiting for a reply."""
 
 HTTP_LINE: Final = re.compile(rb"([A-Z]+ [!-~]+) HTTP/1\.[01]\r\n|HTTP/1\.[01] (\d{3}[ -~]*)\r\n")
+WEBSOCKET_UPGRADE: Final = re.compile(rb"HTTP/1\.1 101 .*\nupgrade: *websocket", re.IGNORECASE | re.DOTALL)
 TLS_HANDSHAKE: Final = (b"\x14\x03", b"\x16\x03")
 TLS_DATA: Final = (b"\x15\x03", b"\x17\x03")
 
@@ -44,9 +45,11 @@ class _Message:
     is_sent: bool
     data: bytes = b""
 
-    def extend(self, data: bytes) -> str:
+    def extend(self, data: bytes, *, is_masked: bool) -> str:
         """Add *data*, and return a description of the whole message. It omits the headers of HTTP."""
         self.data += data[: KEPT_BYTES_MAX - len(self.data)]
+        if is_masked:  # aiohttp draws its masks from a generator that outlives the run.
+            return "WebSocket data"
         if self.data.startswith(TLS_HANDSHAKE + TLS_DATA):
             return "a TLS handshake" if self.data.startswith(TLS_HANDSHAKE) else "TLS data"
         if (match := HTTP_LINE.match(self.data)) is None:
@@ -65,6 +68,7 @@ class SocketCalls(ConnectionObserver):
         self._messages: dict[SimulatedSocket, _Message] = {}
         self._sent_bytes: Counter[SimulatedSocket] = Counter()
         self._read_bytes: Counter[SimulatedSocket] = Counter()
+        self._is_websocket = False
         # Where the latest request and its reply begin in their streams. Earlier data may still be on its way.
         self._request_offset = self._reply_offset = inf
 
@@ -88,7 +92,9 @@ class SocketCalls(ConnectionObserver):
         ):
             message = self._messages[sock] = _Message(self._new_call(sock, ""), is_sent=True)
         call = message.call
-        call.text = f"send {message.extend(data)} to {self._peer_of(sock)}"
+        description = message.extend(data, is_masked=self._is_websocket and sock is self._client)
+        call.text = f"send {description} to {self._peer_of(sock)}"
+        self._is_websocket |= WEBSOCKET_UPGRADE.match(message.data) is not None
         if message is previous:
             return
         if sock is self._client:
@@ -126,7 +132,7 @@ class SocketCalls(ConnectionObserver):
             self._record(call, "")
         if sock is not self._client and offset <= self._request_offset < self._read_bytes[sock]:
             self._remark(f"{sock.host} DID read this request, at {self._time}")
-        message.call.outcome = message.extend(data)
+        message.call.outcome = message.extend(data, is_masked=self._is_websocket and sock is not self._client)
         self._yield_if(is_reply and self._call.visit > 0 and self._faults.after_call(self._call))
 
     def on_end(self, sock: SimulatedSocket, error: OSError | None) -> None:

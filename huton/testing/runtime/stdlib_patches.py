@@ -233,6 +233,14 @@ def _seed(real: Callable[..., None], generator: random.Random, a: Any = None, ve
     real(generator, rng.getrandbits(256) if a is None else a, version)
 
 
+def _init_runner(real: Callable[..., None], runner: asyncio.Runner, **options: Any) -> None:
+    """Use the simulated loop where a program asks for a stock event loop, as ``uvicorn.run`` does."""
+    module = getattr(options.get("loop_factory"), "__module__", None) or ""
+    if module.partition(".")[0] in ("asyncio", "uvloop", "winloop"):
+        del options["loop_factory"]
+    real(runner, **options)
+
+
 def _refuse_real_node(real: object, *args: object) -> NoReturn:
     raise NotSimulated(
         "a simulated program uses a real node, which was opened outside the simulation, for example when the test "
@@ -243,6 +251,7 @@ def _refuse_real_node(real: object, *args: object) -> NoReturn:
 _VIRTUAL_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     **THREAD_METHODS,
     **IDENTITY_METHODS,
+    (asyncio.Runner, "__init__"): _init_runner,
     (random.Random, "seed"): _seed,
     (socket.socket, "__new__"): new_socket,
     (TrioLoop, "new_waiter"): _refuse_real_node,

@@ -13,6 +13,7 @@ import anyio
 import httpx
 import pytest
 import trio
+from aiohttp import ClientSession, web
 
 from huton import InvalidRequest
 from huton.testing import Cluster, NotSimulated, open_cluster, simulate
@@ -273,3 +274,31 @@ async def test_the_segments_of_a_long_transfer_stay_large(cluster: Cluster) -> N
             left -= len(await stream.receive_some())
             reads += 1
     assert reads < 300
+
+
+@simulate(seeds=1, nodes=1)
+async def test_a_runner_that_asks_for_a_stock_loop_is_simulated(cluster: Cluster) -> None:
+    def main():
+        with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:  # Like uvicorn.run.
+            runner.run(asyncio.sleep(20))
+
+    await cluster.start_main(main)
+    assert cluster.now >= 20
+
+
+@simulate(seeds=1, nodes=1, loop="asyncio", twice=True)
+async def test_websocket_masks_do_not_make_two_runs_differ(cluster: Cluster) -> None:
+    async def handle(request):
+        websocket = web.WebSocketResponse()
+        await websocket.prepare(request)
+        async for message in websocket:
+            await websocket.send_str(message.data)
+        return websocket
+
+    app = web.Application()
+    app.router.add_get("/", handle)
+    cluster.start_main(lambda: web.run_app(app, port=80))
+    await asyncio.sleep(1)
+    async with ClientSession() as session, session.ws_connect("ws://n1/") as websocket:
+        await websocket.send_str("hello")
+        assert await websocket.receive_str() == "hello"
