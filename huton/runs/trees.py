@@ -15,8 +15,8 @@ from typing import Final, Protocol, TypeVar
 
 import attrs
 
-from huton.errors import InvalidRequest, RequestError
-from huton.runs.records import RUN_ID, UNFINISHED, State, Step, StepKind, index_prefix, keys_of, step_key
+from huton.errors import InvalidRequest, RequestError, StorageFull
+from huton.runs.records import RUN_ID, UNFINISHED, State, Step, StepKind, busy_key, index_prefix, keys_of, step_key
 from huton.runs.store import RunStore
 
 __all__ = [
@@ -85,8 +85,22 @@ async def retry(access: Access, ids: Sequence[str], *, skip_handled: bool = Fals
 
 async def delete(access: Access, ids: Sequence[str]) -> list[str]:
     """Delete the finished runs among *ids*, and return their ids."""
-    deleted = await in_batches(access, RunStore.delete, ids, may_be_refused=True)
-    return [each for each, is_deleted in zip(ids, deleted, strict=True) if is_deleted]
+
+    def delete_idle(store: RunStore, run_id: str) -> bool | None:
+        return store.delete(run_id) if store.get(busy_key(run_id)) == [None] else None
+
+    async def delete_busy(run_id: str) -> bool:
+        try:
+            return await access.transact(lambda store: store.delete(run_id, keeps_call=True))
+        except StorageFull:
+            return await access.transact(lambda store: store.delete(run_id))
+
+    deleted = await in_batches(access, delete_idle, ids, reads=lambda each: [busy_key(each)], may_be_refused=True)
+    return [
+        each
+        for each, is_deleted in zip(ids, deleted, strict=True)
+        if is_deleted or (is_deleted is None and await delete_busy(each))
+    ]
 
 
 async def propagate(access: Access, root_id: str) -> None:

@@ -237,6 +237,8 @@ class Declarations:
             complete(trees.in_batches(self._connection.access(BLOCKING), change, list(states), check, reads=reads))
             if len(ids) == PAGE_RUNS:
                 yield
+        for ids in self._ids_under(busy_key("")):  # This comes last, because a run may expire during the refiling.
+            complete(trees.in_batches(self._connection.access(BLOCKING), partial(self._hold_orphan, names), ids, check))
         self._transact(partial(self._finish, names))
 
     def _stored_runs(self, queues: Sequence[str]) -> Iterator[list[str]]:
@@ -250,12 +252,28 @@ class Declarations:
                     break
         statuses = map(index_prefix, ("running", "sleeping", "waiting", "ready", "running"))
         for prefix in (*statuses, slot_key(""), busy_key("")):
-            start = None
-            while page := self._bucket.scan(prefix, start=start, limit=PAGE_RUNS):
-                start = page[-1].key + b"\0"
-                yield [entry.key[-32:].decode(errors="replace") for entry in page]
-                if len(page) < PAGE_RUNS:
-                    break
+            yield from self._ids_under(prefix)
+
+    def _ids_under(self, prefix: str) -> Iterator[list[str]]:
+        start = None
+        while page := self._bucket.scan(prefix, start=start, limit=PAGE_RUNS):
+            start = page[-1].key + b"\0"
+            yield [entry.key[-32:].decode(errors="replace") for entry in page]
+            if len(page) < PAGE_RUNS:
+                break
+
+    def _hold_orphan(self, names: Collection[str], store: RunStore, run_id: str) -> None:
+        """Give slots to a function whose run has expired or was deleted. A new run may have the same id."""
+        data, state, busy = store.get(*keys_of(run_id), busy_key(run_id))
+        try:
+            if data is None or busy is None or (state is not None and State.decode(state).started_at is not None):
+                return
+            call = Call.decode(data).join()
+        except ValueError:  # A damaged record must not keep the limit closed.
+            return
+        is_affected = call.path in names and self._application.queue_of(call) is not None
+        if is_affected and (gate := self._application.gate_for(call, None)):
+            store.hold_stray(run_id, gate)
 
     def _is_misfiled(self, state: State) -> bool:
         return state.limit is not None or not Declaration(self._gates[state.name]).files_like(Gate.of(state))

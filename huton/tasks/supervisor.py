@@ -2,7 +2,7 @@
 
 Python cannot stop a thread. A function that outlives its try is a *stray*. The run's record ``busy`` delays its next
 try in every worker, keeps its slot of a limit, and holds back a schedule without overlap. The supervisor renews that
-record until the stray has ended.
+record, and the run's call, until the stray has ended.
 """
 
 from __future__ import annotations
@@ -273,7 +273,9 @@ class Supervisor:
     def _renew(self, watched: _Watched) -> None:
         attempt, watched.renewed_at = watched.attempt, time.monotonic()
         with self._renewing, suppress(huton.HutonError):
-            watched.node.bucket(attempt.connection.bucket).expire(busy_key(attempt.id), watched.state.lease)
+            lease = watched.state.lease
+            if watched.node.bucket(attempt.connection.bucket).expire(busy_key(attempt.id), lease):
+                watched.node.transact(lambda each: attempt.connection.store(each).keep_call(attempt.id, lease))
 
 
 def _call_plain(attempt: Attempt, function: Callable[[], Any]) -> Any:

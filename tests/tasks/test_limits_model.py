@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 import huton
+from huton.runs.records import busy_key
 from huton.tasks import Tasks
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.tasks.limits_model import check, scenario_of
@@ -80,6 +81,13 @@ PINNED = {
         do("enqueue", keys="xy", kind="hangs"),
         do("deploy", limit=1),
     ],
+    "an added limit counts the thread of a run that has expired": [
+        do("deploy", retention=1),
+        do("enqueue", kind="hangs"),
+        do("operate"),
+        do("operate"),
+        do("deploy", limit=1, named=True, every=4),
+    ],
     "tasks share a named limit": [
         do("deploy", named=True, limit=2, total=3, by=True, workers=2),
         do("enqueue", keys="xxy", kind="slow"),
@@ -122,3 +130,18 @@ def test_a_backlog_that_has_filled_the_quota_can_be_cancelled_and_drained(tmp_pa
         assert runs.pop().cancel()
         wait_until(lambda: tasks.work(burst=True) or runs[-1].info().finished_at)
         assert order == list(range(len(runs)))
+
+
+@pytest.mark.real_time
+def test_a_full_store_deletes_a_run_whose_function_is_still_running(tmp_path):
+    with huton.sync.open(tmp_path, shared=False, map_size_bytes=16 << 20, request_timeout=DEADLINE_S) as node:
+        run, bucket = Tasks(node).task(lambda: None, name="work").enqueue(), node.bucket("tasks")
+        run.cancel()
+        bucket.set(busy_key(run.id), b"1")
+        for size in (100_000, 1_000, 1):
+            with suppress(huton.StorageFull):
+                for number in range(10_000):
+                    bucket.set(f"filler/{size}/{number}", bytes(size))
+
+        assert run.delete()
+        assert not bucket.scan(run.id)

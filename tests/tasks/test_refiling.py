@@ -15,7 +15,7 @@ import huton
 import huton.aio
 import huton.sync
 from huton.runs.announcements import Announcement
-from huton.tasks import TaskFailed, Tasks, refiling
+from huton.tasks import TaskFailed, Tasks, UnknownRun, refiling
 from tests.support.waiting import DEADLINE_S
 from tests.tasks.simulated import simulated, start_worker
 from tests.tasks.test_limits import leftovers
@@ -63,6 +63,41 @@ def test_tasks_share_a_named_limit(tasks):
     tasks.work(burst=True, concurrency=8)
 
     assert (probe.most, len(probe.order), leftovers(tasks)) == ({"a": 2, "b": 2, "all": 3}, 8, [])
+
+
+@pytest.mark.parametrize(
+    ("ending", "options"),
+    [
+        ("cancel", {"retention": 1}),
+        ("timeout", {"retention": 1}),
+        ("timeout", {"retention": 4, "limit": 5}),
+        ("delete", {}),
+    ],
+    ids=str,
+)
+@simulated
+def test_a_new_limit_counts_a_function_whose_run_is_gone(tasks, ending, options):
+    probe, stop = Probe(), threading.Event()
+    old, work = probe.deploy(tasks, timeout=1, tries=1, lease=3, **options)
+    run = work.enqueue("a", 0, 12)
+    threading.Thread(target=lambda: old.work(stop=stop)).start()
+    time.sleep(0.5)
+    assert ending == "timeout" or run.cancel()
+    assert ending != "delete" or run.delete()
+    time.sleep(6)
+    stop.set()
+    time.sleep(2)
+    for read in (run.info, run.result):
+        with pytest.raises(UnknownRun):
+            read()
+
+    new, work = probe.deploy(tasks, limit=1, limit_by="tenant")
+    start_worker(new)
+    time.sleep(0.5)
+    wait_for([work.enqueue("a", 1), work.enqueue("b", 2)])
+
+    assert (probe.order, probe.most["a"], leftovers(tasks)) == ([0, 2, 1], 1, [])
+    assert not tasks.node.bucket("tasks").scan(run.id)
 
 
 @simulated
