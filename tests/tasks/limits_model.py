@@ -270,6 +270,8 @@ class Application:
         self._crashes += 1
         self._cluster.kill("n1", back_after=0.1)
         for run in self.model.runs:
+            if run.is_active and (run.kind, run.tries) == ("hangs", 1):  # Its only try may have timed out already.
+                run.is_open &= run.is_interrupted
             run.is_active = False
         starts_before = len(self.model.starts)
         with self._outage():

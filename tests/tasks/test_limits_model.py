@@ -88,6 +88,12 @@ PINNED = {
         do("operate"),
         do("deploy", limit=1, named=True, every=4),
     ],
+    "a crash ends the thread of a run that has failed": [
+        do("deploy", tries=1),
+        do("enqueue", kind="hangs"),
+        do("wait", seconds=3),
+        do("crash"),
+    ],
     "tasks share a named limit": [
         do("deploy", named=True, limit=2, total=3, by=True, workers=2),
         do("enqueue", keys="xxy", kind="slow"),
