@@ -133,15 +133,24 @@ class _Keeper:
         return self._is_first or self._seen_before.get(subject) == detail
 
     def _fail_dead_jobs(self) -> None:
-        for queue in map(self._node.queue, self._queues):
-            after = 0
+        """Fail the runs whose job is dead, also in a queue that their task has left, which may have no worker."""
+        with_dead = [name for name, counts in self._node.queues().items() if counts.dead]
+        for name in sorted({*self._queues, *[name for name in with_dead if name.startswith(self._prefix)]}):
+            queue, after = self._node.queue(name), 0
             while jobs := queue.dead(after=after):
                 after = jobs[-1].id
                 for job in jobs:
                     if self._is_confirmed(job.id) and (parsed := parse_job_value(job.data)) is not None:
                         with suppress(ValueError, huton.InvalidRequest):
-                            self._lose(*parsed, job.id, f"the run's job is dead: {job.reason}")
-                            queue.delete(job.id)
+                            if name in self._queues or self._serves(parsed[0]):
+                                self._lose(*parsed, job.id, f"the run's job is dead: {job.reason}")
+                                queue.delete(job.id)
+
+    def _serves(self, run_id: str) -> bool:
+        """Return whether the run's task uses one of this worker's queues today."""
+        data = self._bucket.get(keys_of(run_id)[0])
+        queue = None if data is None else self._application.queue_of(Call.decode(data))
+        return queue is not None and self._prefix + queue in self._queues
 
     def _lose(self, run_id: str, turn: int, job_id: int, reason: str) -> None:
         error = self._application.lost_error(reason)

@@ -94,6 +94,12 @@ PINNED = {
         do("wait", seconds=3),
         do("crash"),
     ],
+    "a run fails if its job dies in a former queue": [
+        do("deploy", tries=1),
+        do("enqueue", kind="slow"),
+        do("crash"),
+        do("deploy", queue="b"),
+    ],
     "tasks share a named limit": [
         do("deploy", named=True, limit=2, total=3, by=True, workers=2),
         do("enqueue", keys="xxy", kind="slow"),
