@@ -200,8 +200,12 @@ class Lock:
             NotUpgraded: a member runs an older version.
         """
         self._backend.guard.check_task()
-        await self._acquire_in_task(self._new_acquisition(trio.lowlevel.current_task(), timeout))
-        return True
+        acquisition = self._new_acquisition(trio.lowlevel.current_task(), timeout)
+        try:
+            return await self._acquire(acquisition)
+        except BaseException:
+            self._abandon(acquisition)
+            raise
 
     async def release(self) -> None:
         """Release the lock, if it is held.
