@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 import re
 import sys
 from collections.abc import Callable, Mapping
@@ -66,7 +67,7 @@ def _server_section(server: ServerState) -> Mapping[str, object]:
         "redis_mode": "standalone",
         "arch_bits": 64 if sys.maxsize > 1 << 32 else 32,
         "huton_version": server.version,
-        "os": sys.platform,
+        "os": platform.system(),
         "process_id": server.read_usage().pid or 0,
         "server_time_usec": server.clock.utc() // 1_000,
         "uptime_in_seconds": uptime_s,
