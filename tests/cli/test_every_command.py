@@ -28,8 +28,8 @@ pytestmark = pytest.mark.real_time
 NO_RUNNING_NODE: Final = {"agent", "demo", "keygen", "recover", "restore"}
 """The commands that start nodes, need none, or that need them to be stopped."""
 
-TESTED_ELSEWHERE: Final = {"ui", "worker", "tasks workers", "tasks schedules", "tasks limits"}
-"""The commands that serve until they are interrupted, or that need a running worker."""
+TESTED_ELSEWHERE: Final = {"ui", "worker", "tasks workers", "tasks schedules", "tasks limits", "tasks replay"}
+"""The commands that serve until they are interrupted, or that need a running worker or its code."""
 
 PATIENT: Final = {"request_timeout": DEADLINE_S, "election_timeout": DEADLINE_S}
 """Only the steps change the leader."""

@@ -14,8 +14,8 @@ import pytest
 
 from tests.repository.test_conventions import MODULES, PACKAGE, offences_in, position
 
-REPLACEMENTS: Final = ("file_locks", "socket_patches", "sockets", "trio_sockets")
-"""These modules imitate ``fcntl``, ``select`` and ``socket`` for simulated programs."""
+REPLACEMENTS: Final = ("file_locks", "identity", "socket_patches", "sockets", "trio_sockets")
+"""These modules imitate ``fcntl``, ``os``, ``select`` and ``socket`` for simulated programs."""
 
 EXEMPT: Final = ("system", "bench", "testing/real_nodes", *(f"testing/runtime/{name}.py" for name in REPLACEMENTS))
 """The benchmarks and the simulation of real nodes do not run on Windows."""

@@ -244,9 +244,9 @@ def test_timeout_names_a_hung_owner(path: Path, node: huton.sync.Node) -> None:
         os.kill(process, signal.SIGSTOP)
         try:
             with pytest.raises(huton.NoLeader, match=f"no reply from process {process}"):
-                client.bucket("b").get_entry("k")
+                client.bucket("b").scan(limit=1_000)  # A smaller read needs no reply from the node.
             with pytest.raises(huton.NoLeader, match=f"process {process}"):
-                client.bucket("b").get_entry_local("k")
+                client.bucket("b").scan_local(limit=1_000)
         finally:
             os.kill(process, signal.SIGCONT)
     assert node.bucket("b").get("k") is None

@@ -149,12 +149,12 @@ async def test_shard_channels_are_separate_and_cover_the_cluster(
         await servers.connect_resp("n1") as a,
         await servers.connect_resp("n2") as b,
     ):
-        await expect(a, "PSUBSCRIBE *;SSUBSCRIBE x", frame("psubscribe", "*", 1), frame("ssubscribe", "x", 1))
+        await expect(a, "PSUBSCRIBE ?;SSUBSCRIBE x", frame("psubscribe", "?", 1), frame("ssubscribe", "x", 1))
         await expect(b, "PUBSUB SHARDNUMSUB x y;PUBSUB NUMSUB x", frame("x", 1, "y", 0), frame("x", 0))
         await expect(b, "PUBSUB SHARDCHANNELS;PUBSUB CHANNELS", frame("x"), frame())
         await expect(b, "SPUBLISH x 1;PUBLISH x 2;SPUBLISH y 0;SPUBLISH x 3", b":1\r\n:1\r\n:0\r\n:1\r\n")
-        await expect(a, "", frame("smessage", "x", "1"), frame("pmessage", "*", "x", "2"), frame("smessage", "x", "3"))
-        await expect(a, "PUNSUBSCRIBE;PING", frame("punsubscribe", "*", 0), frame("pong", ""))
+        await expect(a, "", frame("smessage", "x", "1"), frame("pmessage", "?", "x", "2"), frame("smessage", "x", "3"))
+        await expect(a, "PUNSUBSCRIBE;PING", frame("punsubscribe", "?", 0), frame("pong", ""))
         await expect(a, "RESET;PUBSUB SHARDCHANNELS", b"+RESET\r\n", frame())
 
 
