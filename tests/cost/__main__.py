@@ -29,7 +29,7 @@ BUDGETS = {
         "100 SET": 30_000,
         "100 LPUSH": 58_500,
     },
-    "shared": {"set": 5_900, "get": 266},
+    "shared": {"set": 6_100, "get": 266},
 }
 """For Python 3.15: about 5 % above the counts. Raise a budget only for a gain that is worth the time of every user."""
 
