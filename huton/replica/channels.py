@@ -18,7 +18,7 @@ class Publication(NamedTuple):
         revision: the revision of the command that published the message.
         ordinal: the number of messages that the same command published earlier.
         pattern: the pattern that matched the channel; None if the subscriber named the channel itself.
-        is_sharded: whether the channel is a shard channel. Nobody resumes those, so the ordinal is always 0.
+        is_sharded: whether the channel is a shard channel. Those cannot be resumed, so the ordinal is 0.
     """
 
     revision: int
