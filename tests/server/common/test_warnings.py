@@ -38,8 +38,8 @@ async def test_wrong_passwords_and_tokens_are_counted(tmp_path: Path, caplog: py
         with caplog.at_level(logging.WARNING, "huton.frontends"):
             async with await servers.connect_resp() as stream:
                 await stream.send_all(b"GET k\r\nAUTH x\r\nAUTH alice p\r\nHELLO 3 AUTH default y\r\n")
-                await stream.send_all(b"AUTH p\r\nINFO stats\r\n")
-                answer = await read_until(stream, b"keyspace_misses:0\r\n\r\n")
+                await stream.send_all(b"AUTH p\r\nINFO stats\r\nPING\r\n")
+                answer = await read_until(stream, b"+PONG\r\n")
                 assert answer.count(b"-WRONGPASS") == 3
                 assert b"\nacl_access_denied_auth:3\r\n" in answer
             for headers in AUTH_HEADERS:
