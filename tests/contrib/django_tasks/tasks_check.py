@@ -465,7 +465,10 @@ def test_on_commit_enqueues_only_after_a_commit(shop):
         ({"OPTIONS": {"tries": 0}}, "E001 OPTIONS: tries"),
         ({"OPTIONS": {"result_ttl": "1d"}}, "E001 OPTIONS: result_ttl"),
         ({"OPTIONS": {"backoff": (9, 1)}}, "E001 OPTIONS: backoff"),
-        ({"OPTIONS": {"retry_on": OSError}}, "E001 OPTIONS: retry_on"),
+        ({"OPTIONS": {"retry_on": int}}, "E001 OPTIONS: retry_on"),
+        ({"OPTIONS": {"retry_if": [callable]}}, "E001 OPTIONS: retry_if"),
+        ({"OPTIONS": {"retry_if": asyncio.sleep}}, "E001 OPTIONS: retry_if"),
+        ({"OPTIONS": {"timeout": 1, "time_limit": 2}}, "E001 OPTIONS: time_limit is another name for timeout"),
         ({"OPTIONS": {"retry_on": ["os.Missing"]}}, "E001 OPTIONS: retry_on: cannot import"),
         ({"OPTIONS": {"time_limit": 0}}, "E001 OPTIONS: time_limit"),
         ({"OPTIONS": {"time_limits": {"os.missing": 1}}}, "E001 OPTIONS: time_limits: cannot import"),
@@ -495,7 +498,29 @@ def test_durations_may_be_timedeltas():
 
     options = parse_task_options({"LOCATION": "unused", "OPTIONS": given})
 
-    assert (options.lease, options.result_ttl, options.backoff) == (60, 120, (60, 180))
+    assert (options.lease, options.retention, options.backoff) == (60, 120, (60, 180))
+
+
+@pytest.mark.parametrize("names", [("timeout", "retention"), ("time_limit", "result_ttl")])
+def test_options_have_the_names_of_huton_tasks_and_their_old_ones(names):
+    options = parse_task_options({"LOCATION": "unused", "OPTIONS": dict(zip(names, (5, None), strict=True))})
+
+    assert (options.timeout, options.retention) == (5, None)
+
+
+@pytest.mark.parametrize(
+    ("retry_if", "attempts"),
+    [
+        (OSError, 3),
+        (["builtins.KeyError"], 1),
+        (lambda error: str(error) == "attempt 1", 2),
+        ("operator.not_", 1),
+        (lambda error: error.missing, 3),
+    ],
+)
+def test_retry_if_takes_classes_or_a_predicate(shop, retry_if, attempts):
+    with override_settings(TASKS={"default": {**settings.HUTON, "OPTIONS": {"retry_if": retry_if, "backoff": (0, 0)}}}):
+        assert run(shop.flaky.enqueue(5)).attempts == attempts
 
 
 def test_a_check_warns_if_the_application_is_not_installed(shop):

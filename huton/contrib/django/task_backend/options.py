@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
-from typing import Any, Final
+from inspect import iscoroutinefunction
+from typing import Any, Final, TypeGuard
 
 import attrs
 from django.conf import settings
@@ -19,17 +20,20 @@ __all__ = ["CENTURY_S", "TaskOptions", "parse_task_options"]
 
 DEFAULTS: Final[Mapping[str, object]] = {
     "bucket": "django.tasks",
-    "result_ttl": 7 * 86_400,
+    "retention": 7 * 86_400,
     "lease": 30,
     "tries": 3,
-    "retry_on": (),
+    "retry_if": (),
     "backoff": (1, 600),
-    "time_limit": None,
+    "timeout": None,
     "time_limits": {},
     "own_loop": (),
     "periodic": {},
     "unknown_task_wait": 86_400,
 }
+
+OLD_NAMES: Final = {"retention": "result_ttl", "retry_if": "retry_on", "timeout": "time_limit"}
+"""The names that these options had before version 0.6. Both are accepted."""
 
 TASK_TRIES_MAX: Final = 100
 """The highest value of the option ``tries``. A result lists the error of every try."""
@@ -58,13 +62,13 @@ class TaskOptions:
     Attributes:
         nodes: provides the node.
         bucket: the name of the bucket for results, and the prefix of the queues' names.
-        result_ttl: how long the result of a finished task is kept; None for no limit.
+        retention: how long the result of a finished task is kept; None for no limit.
         lease: how long after a worker's death its tasks become available again.
         tries: after how many errors a task has failed. A lost worker counts as an error.
-        retry_on: the exceptions after which a task is tried again.
+        retry_if: returns whether a task is tried again after an exception.
         backoff: the delay before the first retry, and the longest delay.
-        time_limit: how long one try may take; None for no limit.
-        time_limits: replaces *time_limit* for the tasks with these paths.
+        timeout: how long one try may take; None for no limit.
+        time_limits: replaces *timeout* for the tasks with these paths.
         own_loop: the paths of the async tasks that get an event loop of their own.
         periodic: the schedules by name.
         unknown_task_wait: how long a task that is due waits for a worker that can import it.
@@ -72,12 +76,12 @@ class TaskOptions:
 
     nodes: NodeSource
     bucket: str
-    result_ttl: float | None
+    retention: float | None
     lease: float
     tries: int
-    retry_on: tuple[type[BaseException], ...]
+    retry_if: Callable[[BaseException], object]
     backoff: tuple[float, float]
-    time_limit: float | None
+    timeout: float | None
     time_limits: Mapping[str, float | None]
     own_loop: Sequence[str]
     periodic: Mapping[str, Periodic]
@@ -94,8 +98,8 @@ class TaskOptions:
             tries=self.tries,
             lease=self.lease,
             backoff=list(self.backoff),
-            timeout=self.time_limits.get(call.path, self.time_limit),
-            retention=self.result_ttl,
+            timeout=self.time_limits.get(call.path, self.timeout),
+            retention=self.retention,
         )
 
     def queue_name(self, name: object) -> str:
@@ -113,18 +117,19 @@ def parse_task_options(params: Mapping[str, object]) -> TaskOptions:
         ImproperlyConfigured: a setting is invalid.
     """
     given = {**DEFAULTS, **options_of(params)}
-    tries, result_ttl = given["tries"], given["result_ttl"]
+    retention, retry_if, timeout = (_name_used(params, name) for name in ("retention", "retry_if", "timeout"))
+    tries = given["tries"]
     if type(tries) is not int or not 1 <= tries <= TASK_TRIES_MAX:
         raise ImproperlyConfigured(f"OPTIONS: tries: expected a whole number from 1 to {TASK_TRIES_MAX}, got {tries!r}")
     options = TaskOptions(
-        nodes=parse_nodes(params.get("LOCATION", ""), params, DEFAULTS),
+        nodes=parse_nodes(params.get("LOCATION", ""), params, (*DEFAULTS, *OLD_NAMES.values())),
         bucket=parse_bucket(given["bucket"]),
-        result_ttl=None if result_ttl is None else _parse_seconds("result_ttl", result_ttl, 1, CENTURY_S),
+        retention=None if given[retention] is None else _parse_seconds(retention, given[retention], 1, CENTURY_S),
         lease=_parse_seconds("lease", given["lease"], 1, DAY_S),
         tries=tries,
-        retry_on=_parse_exceptions(given["retry_on"]),
+        retry_if=_parse_retry_if(retry_if, given[retry_if]),
         backoff=_parse_backoff(given["backoff"]),
-        time_limit=_parse_limit("time_limit", given["time_limit"]),
+        timeout=_parse_limit(timeout, given[timeout]),
         time_limits={
             path: _parse_limit(f"time_limits: {path}", limit)
             for path, limit in _parse_dict("time_limits", given["time_limits"]).items()
@@ -142,6 +147,14 @@ def parse_task_options(params: Mapping[str, object]) -> TaskOptions:
     except ValueError as error:
         raise ImproperlyConfigured(f"QUEUES: {error}") from None
     return options
+
+
+def _name_used(params: Mapping[str, object], name: str) -> str:
+    """Return the old name of the option *name* if *params* uses that, and otherwise *name*."""
+    given, old = options_of(params), OLD_NAMES[name]
+    if name in given and old in given:
+        raise ImproperlyConfigured(f"OPTIONS: {old} is another name for {name}: remove one of them")
+    return old if old in given else name
 
 
 def _parse_seconds(name: str, value: object, lowest: float, highest: int) -> float:
@@ -197,17 +210,23 @@ def _parse_backoff(value: object) -> tuple[float, float]:
     raise ImproperlyConfigured(f"OPTIONS: backoff: expected the first and the longest delay, got {value!r}")
 
 
-def _parse_exceptions(value: object) -> tuple[type[BaseException], ...]:
-    expected = "OPTIONS: retry_on: expected a list of exception classes or their dotted paths"
-    if not isinstance(value, list | tuple):
-        raise ImproperlyConfigured(f"{expected}, got {value!r}")
+def _parse_retry_if(name: str, value: object) -> Callable[[BaseException], object]:
+    items = value if isinstance(value, list | tuple) else [value]
     classes = []
-    for item in value:
+    for item in items:
         try:
             found = import_string(item) if isinstance(item, str) else item
         except ImportError as error:
-            raise ImproperlyConfigured(f"OPTIONS: retry_on: cannot import {item!r}: {error}") from None
-        if not (isinstance(found, type) and issubclass(found, BaseException)):
-            raise ImproperlyConfigured(f"{expected}, got {item!r}")
-        classes.append(found)
-    return tuple(classes)
+            raise ImproperlyConfigured(f"OPTIONS: {name}: cannot import {item!r}: {error}") from None
+        if isinstance(found, type) and issubclass(found, BaseException):
+            classes.append(found)
+        elif item is value and _is_predicate(found):
+            return found
+        else:
+            expected = "exception classes or one plain predicate, or their dotted paths"
+            raise ImproperlyConfigured(f"OPTIONS: {name}: expected {expected}, got {item!r}")
+    return lambda raised: isinstance(raised, tuple(classes))
+
+
+def _is_predicate(value: object) -> TypeGuard[Callable[[BaseException], object]]:
+    return callable(value) and not isinstance(value, type) and not iscoroutinefunction(value)

@@ -175,7 +175,11 @@ class BackendTasks(Application):
         return normalize_json(value)
 
     def may_retry(self, error: BaseException) -> bool:
-        return isinstance(error, (WorkerLost, *self._options.retry_on))
+        try:
+            return isinstance(error, WorkerLost) or bool(self._options.retry_if(error))
+        except Exception:
+            log.exception("retry_if has failed, so the task keeps its tries")
+            return True
 
     def refund(self, state: State) -> State:
         return attrs.evolve(state, worker_ids=state.worker_ids[:-1])  # Django counts the attempts by this list.
