@@ -49,7 +49,7 @@ MOVING_ROUNDS_MAX: Final = 1_000
 SHORT_TIMEOUT_S: Final = 0.25
 """A native timeout that is this short may have expired by itself in an earlier replay, without leaving a record."""
 
-PATIENCE_MIN_S: Final = 0.1
+SUSPEND_DELAY_MIN_S: Final = 0.1
 """The least time for which a run waits for futures, once a suspension has come too early for one."""
 
 LOOK_S: Final = 0.25
@@ -295,9 +295,9 @@ class Branches:
         """
         if not self._doubtful:
             return
-        patience, waited = self._journal.get("patience") or 0, time.monotonic() - self._resting_since
-        if patience < BUSY_S and (not patience or waited > patience + 2 * BUSY_POLL_S):
-            self._journal.put("patience", min(max(PATIENCE_MIN_S, 2 * waited), BUSY_S))
+        delay, waited = self._journal.get("suspend_delay") or 0, time.monotonic() - self._resting_since
+        if delay < BUSY_S and (not delay or waited > delay + 2 * BUSY_POLL_S):
+            self._journal.put("suspend_delay", min(max(SUSPEND_DELAY_MIN_S, 2 * waited), BUSY_S))
             self._attempt.must_replay, self._doubtful = True, []
 
     def reach(self, step: Step) -> None:
@@ -352,12 +352,12 @@ class Branches:
             await self._settle()
             if self._changed.is_set() or self._coroutines() != coroutines:
                 return
-        patience = BUSY_S if has_work else (self._journal.get("patience") or 0) if doubtful else 0
+        delay = BUSY_S if has_work else (self._journal.get("suspend_delay") or 0) if doubtful else 0
         self._resting_since = min(self._resting_since, time.monotonic())
-        if time.monotonic() < self._resting_since + patience:
+        if time.monotonic() < self._resting_since + delay:
             await self._runtime.wait(self._changed, BUSY_POLL_S)
             return
-        if patience == BUSY_S:
+        if delay == BUSY_S:
             self._warn("is busy")
         if self._timeouts.turn < LAST:
             self._timeouts.advance(coroutines, bool(self._parked_steps))

@@ -11,7 +11,7 @@ change. So a replay notes such facts, and they are saved before its next step be
     point/PLACE          the native timeouts that were running at a point; see ``huton.tasks.timeouts``
     expiry/NAME          what the expiry of one of those did
     polling/STEP         the deadline of a native timeout around a step that polls; see ``huton.tasks.unfollowed``
-    patience             for how many seconds to wait for futures of unknown origin; see ``huton.tasks.branches``
+    suspend_delay        for how many seconds to wait for futures of unknown origin; see ``huton.tasks.branches``
     idle                 how many of those futures have never ended
 
 An entry can have a *cause*, which is a saved step. It is void once ``Run.retry`` has deleted that step.
