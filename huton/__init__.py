@@ -112,6 +112,7 @@ if TYPE_CHECKING:
     from huton.errors import OutcomeUnknown as OutcomeUnknown
     from huton.errors import OutdatedCopy as OutdatedCopy
     from huton.errors import Overloaded as Overloaded
+    from huton.errors import OversizedValue as OversizedValue
     from huton.errors import PermissionDenied as PermissionDenied
     from huton.errors import ReadOnly as ReadOnly
     from huton.errors import RemoteError as RemoteError
@@ -208,6 +209,7 @@ _HOMES = {
     "OutcomeUnknown": "huton.errors",
     "OutdatedCopy": "huton.errors",
     "Overloaded": "huton.errors",
+    "OversizedValue": "huton.errors",
     "PeriodicJob": "huton.api.queues.periodic",
     "PermissionDenied": "huton.errors",
     "Queue": "huton.api.queues.queue",

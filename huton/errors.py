@@ -12,7 +12,7 @@ HutonError
         NotUpgraded         a member's version does not support the request: upgrade the remaining members
         PermissionDenied    the client's credential does not allow the request; nothing was written
             ReadOnly        the directory is open for reading only; nothing was written
-        AdminRequestRefused  a membership or leadership change was refused (older name: OrderRefused)
+        AdminRequestRefused  a membership or leadership change was refused
         ViewExpired         a view was open for too long: open a new one
         MessagesLost        a subscription has missed messages: read the current state, and subscribe again
         LockTaken           another caller holds the lock: wait longer, or continue without it
@@ -28,12 +28,13 @@ HutonError
                 Conflict    data that a transaction read has changed: retry the transaction
             NotAnInteger    an increment found a value that is not a 64-bit integer, or would overflow
             WrongType       the key holds another type of value, such as a hash instead of a string
-            ValueTooLarge   a key with its value exceeds the size limit of the whole bucket
+            ValueTooLarge   a value exceeds the size limit of its bucket, or the maximum size
+                OversizedValue  a value exceeds the maximum size; also an InvalidRequest
     RemoteError             a peer or client violated the protocol; only that connection is closed
         FrameError          a frame is malformed or too large
         WrongCluster        the peer belongs to another cluster
         NameTaken           another process already uses this node's name
-            DuplicateMember  another process runs a copy of this member (older name: RunsElsewhere)
+            DuplicateMember  another process runs a copy of this member
         OutdatedCopy        the data directory is an outdated copy that lacks the member's votes or log entries
         MemberRemoved       this node has been removed from its cluster
         NotCertified        authentication failed: a certificate has the wrong name, or a token is wrong
@@ -42,7 +43,7 @@ HutonError
         DirectoryLocked     another process has this data directory open
         FormatTooNew        a newer version of huton or LMDB wrote this data directory
         WrongIdentity       the data directory belongs to another node or cluster
-        NoSpace             the disk or LMDB map is full; the write had no effect (older name: NoRoom)
+        NoSpace             the disk or LMDB map is full; the write had no effect
     SafetyViolation         a guarantee in Figure 3 of the Raft paper was violated: stop the node
 """
 
@@ -80,6 +81,7 @@ __all__ = [
     "OutcomeUnknown",
     "OutdatedCopy",
     "Overloaded",
+    "OversizedValue",
     "PermissionDenied",
     "ReadOnly",
     "RemoteError",
@@ -97,6 +99,7 @@ __all__ = [
     "WrongThread",
     "WrongType",
     "command_failed",
+    "stable_name",
 ]
 
 
@@ -163,7 +166,7 @@ class ReadOnly(PermissionDenied):
     """The program passed ``read_only=True``, or may not write to the data directory. Nothing was written."""
 
 
-class OrderRefused(RequestError):
+class AdminRequestRefused(RequestError):
     """A membership or leadership change was refused, and nothing changed. The message says what to do."""
 
 
@@ -253,12 +256,16 @@ class NotAnInteger(CommandFailed):
 
 
 class ValueTooLarge(CommandFailed):
-    """A key with its value is larger than the size limit of its bucket. The key's previous value is unchanged."""
+    """A key with its value exceeds the size limit of its bucket, or a value is oversized. Nothing was written."""
 
     CODE = "over-size-limit"
 
     def __init__(self, message: str) -> None:
         super().__init__(self.CODE, message)
+
+
+class OversizedValue(InvalidRequest, ValueTooLarge):
+    """A value, element, job or message exceeds ``Config.max_value_bytes`` or a fixed maximum. Nothing was written."""
 
 
 class WrongType(CommandFailed):
@@ -299,7 +306,7 @@ class NameTaken(RemoteError):
     """Another process already uses this node's name."""
 
 
-class RunsElsewhere(NameTaken):
+class DuplicateMember(NameTaken):
     """Two processes are running as the same cluster member, because one's data directory is a copy of the other's."""
 
 
@@ -344,7 +351,7 @@ class WrongIdentity(StorageError):
     stored_name: str | None = None
 
 
-class NoRoom(StorageError):
+class NoSpace(StorageError):
     """The disk or the LMDB map has no space for a write. No part of the write was stored."""
 
 
@@ -352,7 +359,19 @@ class SafetyViolation(HutonError):
     """A guarantee in Figure 3 of the Raft paper was violated. The node must stop."""
 
 
-# The preferred names. The classes keep their older names, which RPC replies carry and released versions expect.
-AdminRequestRefused = OrderRefused
-DuplicateMember = RunsElsewhere
-NoSpace = NoRoom
+# The names of these classes before version 0.6.
+OrderRefused = AdminRequestRefused
+RunsElsewhere = DuplicateMember
+NoRoom = NoSpace
+
+_STABLE_NAMES: dict[type[BaseException], str] = {
+    AdminRequestRefused: "OrderRefused",
+    DuplicateMember: "RunsElsewhere",
+    NoSpace: "NoRoom",
+    OversizedValue: "InvalidRequest",
+}
+
+
+def stable_name(error: BaseException) -> str:
+    """Return the class name of *error* for RPC replies and stored task errors. It is the same in every version."""
+    return _STABLE_NAMES.get(type(error), type(error).__qualname__)

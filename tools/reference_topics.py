@@ -121,8 +121,8 @@ All runtimes raise the same errors. Indentation shows inheritance.
 ::: huton AddressUnavailable AdminRequestRefused BackupUnavailable Closed CommandFailed CompareFailed ConfigError
 Conflict CorruptRecord DirectoryLocked DuplicateMember FormatTooNew FrameError HutonError InvalidRequest LeaseLost
 LockLost LockTaken MemberRemoved MessagesLost NameTaken NoLeader NoRoom NoSpace NotAnInteger NotCertified NotShared
-NotUpgraded OrderRefused OutcomeUnknown OutdatedCopy Overloaded PermissionDenied ReadOnly RemoteError RequestError
-RunsElsewhere
+NotUpgraded OrderRefused OutcomeUnknown OutdatedCopy Overloaded OversizedValue PermissionDenied ReadOnly RemoteError
+RequestError RunsElsewhere
 SafetyViolation SessionExpired StorageError StorageFull ValueTooLarge ViewExpired WrongCluster WrongIdentity
 WrongProcess WrongThread WrongType
 """,

@@ -9,7 +9,7 @@ from typing import Final
 
 from huton.api.codecs import make_coder
 from huton.backend.waiting.message_cursor import NAMES_MAX
-from huton.errors import InvalidRequest
+from huton.errors import InvalidRequest, OversizedValue
 from huton.kv.limits import check_lock_name, describe_value, to_builtin
 from huton.kv.redis.calls import Call
 from huton.kv.values.messages import PUBLISH
@@ -44,7 +44,7 @@ def publish_command(channel: object, data: bytes, bytes_max: int) -> Call:
         InvalidRequest: the channel is invalid, or the message is too long.
     """
     if len(data) > bytes_max:
-        raise InvalidRequest(f"expected a message of at most {bytes_max:,} bytes, got {len(data):,}")
+        raise OversizedValue(f"expected a message of at most {bytes_max:,} bytes, got {len(data):,}")
     return Call(_BUCKET, (PUBLISH, _check_name("channel", channel), data), bytes_max=bytes_max)
 
 

@@ -22,7 +22,7 @@ import trio
 
 from huton.backend.interface import NodeBackend
 from huton.backend.submit import require_version, submit, submit_transaction
-from huton.errors import InvalidRequest, NotUpgraded, RequestError, ValueTooLarge, WrongType
+from huton.errors import InvalidRequest, NotUpgraded, OversizedValue, RequestError, ValueTooLarge, WrongType
 from huton.kv.buckets import BucketUsage
 from huton.kv.commands import Delete, DeleteResult, Expire, Operation, TransactionCommand
 from huton.kv.conditions import AtRevision, Condition
@@ -157,7 +157,7 @@ async def write_parts(
 
 async def _check_supported(backend: NodeBackend, size: int) -> None:
     if size > CACHED_BYTES_MAX:
-        raise InvalidRequest(f"expected a cached value of at most {CACHED_BYTES_MAX:,} bytes, got {size:,}")
+        raise OversizedValue(f"expected a cached value of at most {CACHED_BYTES_MAX:,} bytes, got {size:,}")
     try:
         await require_version(backend, PARTS_SINCE)
     except NotUpgraded:

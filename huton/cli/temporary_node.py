@@ -30,7 +30,7 @@ from huton.backend.server_context import ServerContext
 from huton.base.settings_table import SETTINGS
 from huton.cli.client.closed_directory import READ_ONLY, SOCKET_SUFFIX, WRITABLE
 from huton.config import NO_ADDRESS, Config, make_directory_config, parse_address
-from huton.errors import DirectoryLocked, HutonError, OrderRefused, StorageError
+from huton.errors import AdminRequestRefused, DirectoryLocked, HutonError, StorageError
 from huton.eventloop.env import Env
 from huton.node.adoption import open_storage
 from huton.node.core import NodeCore
@@ -148,7 +148,9 @@ class _Backend(LocalBackend):
         return build_member_reports(await self.core.members.query_progress()) if self.status().leader else {}
 
     async def membership(self) -> NoReturn:
-        raise OrderRefused("only a running node can change the members or the leader: start its program or agent")
+        raise AdminRequestRefused(
+            "only a running node can change the members or the leader: start its program or agent"
+        )
 
 
 class _Server:

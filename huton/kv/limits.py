@@ -13,7 +13,7 @@ from typing import Any, Final, Literal, TypeVar, cast
 
 import attr
 
-from huton.errors import InvalidRequest
+from huton.errors import InvalidRequest, OversizedValue
 
 __all__ = [
     "BUCKET_NAME_BYTES_MAX",
@@ -218,11 +218,12 @@ def check_value(value: object, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
     """Validate and return *value*, which may be empty.
 
     Raises:
-        InvalidRequest: the value is not a byte string of at most *bytes_max* bytes.
+        InvalidRequest: the value is not a byte string.
+        OversizedValue: it is longer than *bytes_max*.
     """
     if type(value) is bytes and len(value) <= bytes_max:
         return value
-    return _check_bytes("value", value, 0, bytes_max, " (or a bucket with a codec)")
+    return _check_bytes("value", value, 0, bytes_max, " (or a bucket with a codec)", size_error=OversizedValue)
 
 
 def check_keys(keys: Sequence[bytes]) -> tuple[bytes, ...]:
@@ -350,12 +351,20 @@ def _encode_text(name: str, value: object) -> object:
         raise InvalidRequest(f"the {name} is not valid Unicode: {error}") from None
 
 
-def _check_bytes(name: str, value: object, minimum: int, maximum: int, hint: str = "") -> bytes:
+def _check_bytes(
+    name: str,
+    value: object,
+    minimum: int,
+    maximum: int,
+    hint: str = "",
+    *,
+    size_error: type[InvalidRequest] = InvalidRequest,
+) -> bytes:
     value = to_builtin(value)
     if type(value) is not bytes:
         raise InvalidRequest(f"expected a {name} of type bytes{hint}, got {type(value).__name__}")
     if not minimum <= len(value) <= maximum:
-        raise InvalidRequest(
+        raise size_error(
             f"expected a {name} of {f'{minimum} to' if minimum else 'at most'} {maximum} bytes, got {len(value)}"
         )
     return value

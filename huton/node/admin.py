@@ -16,12 +16,12 @@ import trio
 
 from huton.base.address import Address, parse_address
 from huton.errors import (
+    AdminRequestRefused,
     ConfigError,
     InvalidRequest,
     NoLeader,
     NotCertified,
     NotUpgraded,
-    OrderRefused,
     OutcomeUnknown,
     RequestError,
     StorageFull,
@@ -82,15 +82,15 @@ TRANSIENT_REASONS: Final = (
 ERRORS_BY_REASON: Final[dict[str, tuple[type[RequestError], str]]] = {
     FailureReason.NOT_LEADER.value: (NoLeader, "the cluster has no leader; nothing was changed"),
     FailureReason.CHANGE_PENDING.value: (
-        OrderRefused,
+        AdminRequestRefused,
         "another change is in progress and waiting for a quorum; nothing was changed: retry when it has finished",
     ),
     FailureReason.NOT_CAUGHT_UP.value: (
-        OrderRefused,
+        AdminRequestRefused,
         "the new voter has not caught up yet; nothing was changed: 'huton members' shows how far behind it is",
     ),
     FailureReason.QUORUM_LOST.value: (
-        OrderRefused,
+        AdminRequestRefused,
         "the old and the new voters each need a quorum; nothing was changed: restart or remove dead members first",
     ),
     FailureReason.UNKNOWN_MEMBER.value: (
@@ -102,7 +102,7 @@ ERRORS_BY_REASON: Final[dict[str, tuple[type[RequestError], str]]] = {
         "a member runs a huton version that is too old for this operation: upgrade it first",
     ),
     FailureReason.STORAGE_FULL.value: (StorageFull, "the leader's disk or quota is full; nothing was changed"),
-    FailureReason.TIMED_OUT.value: (OrderRefused, "the leadership transfer timed out; the leader is unchanged"),
+    FailureReason.TIMED_OUT.value: (AdminRequestRefused, "the leadership transfer timed out; the leader is unchanged"),
 }
 """The error type and message that the caller gets for each failure reason."""
 
@@ -183,7 +183,7 @@ class AdminRequests:
                 await trio.sleep(RETRY_DELAY_S)
         if in_doubt and reason in TRANSIENT_REASONS:
             raise OutcomeUnknown("no leader replied in time; the change may have been made, or may still be made")
-        error, message = ERRORS_BY_REASON.get(reason, (OrderRefused, reason))
+        error, message = ERRORS_BY_REASON.get(reason, (AdminRequestRefused, reason))
         if reason == FailureReason.QUORUM_LOST.value and reply is not None and reply.silent:
             message = f"no reply from {', '.join(member_name(peer) for peer, _ in reply.silent)}: {message}"
         raise error(message)
@@ -204,9 +204,9 @@ class AdminRequests:
                 while (leader := self._status().leader) is None or leader == previous:
                     await self._role_changed.wait()
             if leader is None or leader == previous:
-                raise OrderRefused("this node saw no new leader after the leadership transfer")
+                raise AdminRequestRefused("this node saw no new leader after the leadership transfer")
             if to is not None and leader != to:
-                raise OrderRefused(
+                raise AdminRequestRefused(
                     f"{member_name(leader)} became leader instead of {member_name(to)}: retry the transfer"
                 )
 
@@ -391,7 +391,9 @@ class MembershipAdmin:
         except ConfigError as error:
             raise InvalidRequest(str(error)) from None
         if not self._listens:
-            raise OrderRefused("this node listens on no port, so it cannot have other members: reopen it with bind=")
+            raise AdminRequestRefused(
+                "this node listens on no port, so it cannot have other members: reopen it with bind="
+            )
         # The probe prompts the node to send its own join request, which may ask for another role.
         self._additions += 1
         try:
@@ -402,11 +404,11 @@ class MembershipAdmin:
     async def _probe_and_admit(self, target: str, *, learner: bool) -> str:
         hello = await self._probe_address(target)
         if isinstance(hello, str):
-            raise OrderRefused(f"no huton node answers at the peer address {target}: {hello}")
+            raise AdminRequestRefused(f"no huton node answers at the peer address {target}: {hello}")
         if hello.cluster_id is not None or not hello.joins:
             known = any(member.id == hello.node for member in (await self._read_configuration()).members)
             state = "is already a member" if known else "was not started with --join"
-            raise OrderRefused(f"{member_name(hello.node)} at {target} {state}")
+            raise AdminRequestRefused(f"{member_name(hello.node)} at {target} {state}")
         await self.admit(Member(hello.node, hello.address, MemberRole.LEARNER if learner else MemberRole.JOINING))
         return member_name(hello.node)
 
@@ -428,7 +430,7 @@ class MembershipAdmin:
             member.id for member in configuration.members if member_name(member.id) == member_name(new_member.id)
         ]
         if len(configuration.members) - len(previous) >= MEMBERS_MAX:
-            raise OrderRefused(f"the cluster already has the maximum of {MEMBERS_MAX} members")
+            raise AdminRequestRefused(f"the cluster already has the maximum of {MEMBERS_MAX} members")
         await self._change_members(put=(new_member,), remove=tuple(previous))
 
     async def handle_join_request(self, new_member: Member, send_reply: Callable[[NodeId, str | None], None]) -> None:

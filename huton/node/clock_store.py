@@ -10,7 +10,7 @@ from typing import Any, Final, NoReturn
 import msgspec
 import trio
 
-from huton.errors import NoRoom, StorageError
+from huton.errors import NoSpace, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.ticker import sleep_aligned
 from huton.kv.leases import may_have_leases
@@ -90,7 +90,7 @@ class ClockStore:
     def _write(self, record: bytes) -> bool:
         try:
             self._storage.save_clock(record)
-        except NoRoom:
+        except NoSpace:
             if not self._retry_at:
                 log.warning("no disk space to save the clock; if this node stops now, TTLs may not count its downtime")
             self._retry_at = self._env.clock.now() + CHECK_INTERVAL_NS

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import attrs
 import trio
 
-from huton.errors import NoLeader, NoRoom, NotUpgraded, OrderRefused, OutcomeUnknown, Overloaded, StorageError
+from huton.errors import AdminRequestRefused, NoLeader, NoSpace, NotUpgraded, OutcomeUnknown, Overloaded, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.wakeup import Wakeup
 from huton.node.checkpoint_pacing import yield_gil
@@ -82,7 +82,7 @@ class Compactor:
         """Have *member* compact its files, and return their size before and after. Cancelling does not stop it.
 
         Raises:
-            NotUpgraded, OrderRefused: the member cannot compact its files.
+            NotUpgraded, AdminRequestRefused: the member cannot compact its files.
             OutcomeUnknown: the member does not reply.
         """
         if member != self._me and self._driver.replica.status().configuration.version < COMPACTION_SINCE:
@@ -98,7 +98,7 @@ class Compactor:
                 status = self._replies[id]
                 if status is not None and status.is_done:
                     if status.error:
-                        raise OrderRefused(status.error)
+                        raise AdminRequestRefused(status.error)
                     return status.bytes_before, status.bytes_after
                 silent_s = silent_s + POLL_INTERVAL_S if status is None else 0
         finally:
@@ -198,12 +198,12 @@ class Compactor:
 
 
 def _make_room_to_begin(storage: LmdbStorage) -> None:
-    """Raise ``NoRoom`` unless ``FREE_BYTES_MIN`` are free, or the log's unused pages can provide them."""
+    """Raise ``NoSpace`` unless ``FREE_BYTES_MIN`` are free, or the log's unused pages can provide them."""
     space = storage.free_space()
     if space.disk < FREE_BYTES_MIN and storage.disk_usage()[0] > space.log_used + GAIN_BYTES_MIN:
         storage.release_log_pages()
     if (free := storage.free_space().disk) < FREE_BYTES_MIN:
-        raise NoRoom(f"not enough space to begin: {FREE_BYTES_MIN} bytes needed, {free} available")
+        raise NoSpace(f"not enough space to begin: {FREE_BYTES_MIN} bytes needed, {free} available")
 
 
 def compact_at_close(replica: Replica, any_storage: Storage, read_lock: AbstractContextManager[object]) -> None:

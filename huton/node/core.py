@@ -15,10 +15,10 @@ import huton.kv.scripts.redis_api  # noqa: F401  # An upgrade may replace the fi
 from huton.access.credentials import Credentials
 from huton.config import Address, Config
 from huton.errors import (
+    AdminRequestRefused,
     CorruptRecord,
     MemberRemoved,
     NoLeader,
-    OrderRefused,
     Overloaded,
     RemoteError,
     StorageError,
@@ -414,7 +414,7 @@ class NodeCore:
         """Have the member *name* compact its files; see ``Compactor.request``."""
         driver = await self.wait_for_driver()
         if self._compactor is None:
-            raise OrderRefused("only a running member can compact its files: start its program or agent")
+            raise AdminRequestRefused("only a running member can compact its files: start its program or agent")
         return await self._compactor.request(self.members.find_member(driver.replica.status().configuration, name).id)
 
     async def compact_at_close(self) -> None:

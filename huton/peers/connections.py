@@ -7,12 +7,12 @@ from typing import Final
 
 from huton.base.log_limiter import RateLimitedLog
 from huton.errors import (
+    DuplicateMember,
     FrameError,
     NameTaken,
     NotCertified,
     OutdatedCopy,
     RemoteError,
-    RunsElsewhere,
     WrongCluster,
 )
 from huton.peers.connection import PeerConnection
@@ -28,7 +28,7 @@ WARNING_KINDS: Final[dict[type[RemoteError], str]] = {
     NotCertified: "an unauthorized peer",
     WrongCluster: "a node of another cluster",
     NameTaken: "a name conflict in a handshake",
-    RunsElsewhere: "a copy of a member",
+    DuplicateMember: "a copy of a member",
     OutdatedCopy: "a copy of a member",
 }
 """The log category for each type of peer error."""

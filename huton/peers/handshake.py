@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from huton.errors import (
+    DuplicateMember,
     FrameError,
     NameTaken,
     NotCertified,
     OutdatedCopy,
     RemoteError,
-    RunsElsewhere,
     WrongCluster,
 )
 from huton.wire import Frame, FrameKind, Refusal, RefusalReason
@@ -21,7 +21,7 @@ ERRORS_BY_REASON: Final[dict[RefusalReason, type[RemoteError]]] = {
     RefusalReason.WRONG_CLUSTER: WrongCluster,
     RefusalReason.NAME_TAKEN: NameTaken,
     RefusalReason.NOT_CERTIFIED: NotCertified,
-    RefusalReason.RUNS_ELSEWHERE: RunsElsewhere,
+    RefusalReason.RUNS_ELSEWHERE: DuplicateMember,
     RefusalReason.OUTDATED: OutdatedCopy,
 }
 REASONS_BY_ERROR: Final = {error: reason for reason, error in ERRORS_BY_REASON.items()}

@@ -7,7 +7,7 @@ from typing import Final
 import attrs
 
 from huton.base.address import parse_address
-from huton.errors import ConfigError, OutdatedCopy, RemoteError, RunsElsewhere
+from huton.errors import ConfigError, DuplicateMember, OutdatedCopy, RemoteError
 from huton.peers.addresses import AddressBook
 from huton.peers.auth import PeerAuth
 from huton.peers.clone_detection import CloneDetector, must_yield
@@ -125,7 +125,7 @@ class IdentityCheck:
         *hello* is the handshake message from the other process.
 
         Raises:
-            RunsElsewhere: the other process must stop.
+            DuplicateMember: the other process must stop.
         """
         assert hello.run is not None
         if must_yield(hello.run, self.process_id(now)):
@@ -134,7 +134,7 @@ class IdentityCheck:
 
     def handle_refusal(self, error: RemoteError) -> None:
         """Notify the node that a peer refused it with *error*."""
-        self.is_refused = self.is_refused or isinstance(error, RunsElsewhere | OutdatedCopy)
+        self.is_refused = self.is_refused or isinstance(error, DuplicateMember | OutdatedCopy)
         self._callbacks.on_refused(error)
 
     def resolve_peer_clone(self, hello: Hello, other: Hello | None) -> None:
@@ -144,7 +144,7 @@ class IdentityCheck:
         *other* is None if that probe got no reply.
 
         Raises:
-            RunsElsewhere: the sender of *hello* is the duplicate and must stop.
+            DuplicateMember: the sender of *hello* is the duplicate and must stop.
         """
         if other is None or other.node != hello.node or other.run is None or hello.run is None:
             return
@@ -180,8 +180,8 @@ def _check_address(hello: Hello) -> None:
         raise RemoteError(f"{hello.node} advertises an invalid address: {error}") from None
 
 
-def _clone_error(hello: Hello, address: str) -> RunsElsewhere:
-    return RunsElsewhere(
+def _clone_error(hello: Hello, address: str) -> DuplicateMember:
+    return DuplicateMember(
         f"{hello.node} at {hello.address} is refused: the same member runs at {address}, so one of "
         "the two data directories is a copy of the other. See docs/operate/backup.md to choose "
         "between them"

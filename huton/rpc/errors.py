@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from huton import errors
-from huton.errors import CommandFailed, HutonError, RequestError, command_failed
+from huton.errors import CommandFailed, HutonError, OversizedValue, RequestError, command_failed, stable_name
 from huton.replica import Overtaken, SessionOver
 from huton.wire.rpc import ClientChallenge, ClientProof, ClientReply, compute_proof
 
@@ -22,8 +22,9 @@ _ERRORS_BY_NAME: Final[Mapping[str, type[HutonError]]] = {
 def error_reply(id: int, error: Exception, revision: int) -> ClientReply:
     """Return the reply that reports *error* for request *id*, at *revision*."""
     if isinstance(error, CommandFailed):
-        return ClientReply(id, error="CommandFailed", code=error.code, message=str(error), revision=revision)
-    return ClientReply(id, error=type(error).__name__, message=str(error), revision=revision)
+        name = stable_name(error) if isinstance(error, OversizedValue) else "CommandFailed"
+        return ClientReply(id, error=name, code=error.code, message=str(error), revision=revision)
+    return ClientReply(id, error=stable_name(error), message=str(error), revision=revision)
 
 
 def decode_error(reply: ClientReply) -> RequestError | None:
@@ -32,6 +33,8 @@ def decode_error(reply: ClientReply) -> RequestError | None:
         return None
     if reply.error == "CommandFailed":
         return command_failed(reply.code, reply.message)
+    if reply.error == "InvalidRequest" and reply.code == OversizedValue.CODE:
+        return OversizedValue(reply.message)
     error = error_from_name(reply.error, reply.message)
     return error if isinstance(error, RequestError) else RequestError(f"{reply.error}: {reply.message}")
 

@@ -28,7 +28,15 @@ from huton.api.node import Node, serve_shared_stream
 from huton.backend.remote.local_clients import peek_data_version
 from huton.base.text import EscapingFormatter
 from huton.config import Config, restores_on_start
-from huton.errors import AddressUnavailable, ConfigError, DirectoryLocked, HutonError, RemoteError, StorageError
+from huton.errors import (
+    AddressUnavailable,
+    ConfigError,
+    DirectoryLocked,
+    HutonError,
+    RemoteError,
+    StorageError,
+    stable_name,
+)
 from huton.eventloop.ticker import TICK_NS
 from huton.node.closed_state import leave_closed_state, wait_until_settled
 from huton.node.core import NodeCore
@@ -328,7 +336,7 @@ class _SharedNodeProcess:
                     await self._startup_done.wait()
             if self._startup_error is not None:
                 await stream.send_all(
-                    encode_client_frame(ClientRefusal(type(self._startup_error).__name__, str(self._startup_error)))
+                    encode_client_frame(ClientRefusal(stable_name(self._startup_error), str(self._startup_error)))
                 )
             elif self._node is not None:
                 self._check_directory()  # The client may have opened the directory at its new path.

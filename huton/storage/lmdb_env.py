@@ -24,7 +24,7 @@ from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple, cast
 import lmdb
 
 from huton.base.fork_safety import check_fork, detect_fork, release_in_children
-from huton.errors import CorruptRecord, FormatTooNew, NoRoom, StorageError, WrongProcess
+from huton.errors import CorruptRecord, FormatTooNew, NoSpace, StorageError, WrongProcess
 from huton.storage.lmdb_map import GrowingMap, ReadOnlyMap, initial_map_bytes, trim_file
 from huton.storage.lmdb_pages import META_PAGES_BYTES_MAX, PageFile, has_all_pages, read_format_version
 from huton.storage.permissions import inherit_access, inherit_access_recursively
@@ -264,7 +264,7 @@ class LmdbEnvironment:
         if isinstance(error, lmdb.MapFullError):
             size = self._capacity
             cause = ", and the address space is limited (ulimit -v)" if size < self._map_size_bytes else ""
-            return NoRoom(f"{self.path}: the memory map of {size} bytes is full{cause}; nothing was written")
+            return NoSpace(f"{self.path}: the memory map of {size} bytes is full{cause}; nothing was written")
         return _translate_error(error, self.path)
 
 

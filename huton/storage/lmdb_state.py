@@ -11,7 +11,7 @@ from zlib import crc32
 
 import lmdb
 
-from huton.errors import CorruptRecord, NoRoom
+from huton.errors import CorruptRecord, NoSpace
 from huton.raft.types import LogSummary, Snapshot
 from huton.storage import layout
 from huton.storage.interface import PinnedState
@@ -98,11 +98,11 @@ class LmdbState:
         """Write *changes* and the checkpoint metadata *snapshot* in one synced transaction.
 
         Raises:
-            NoRoom: the map is full; nothing was written.
+            NoSpace: the map is full; nothing was written.
         """
         try:
             self._write(changes, snapshot)
-        except NoRoom:
+        except NoSpace:
             # LMDB cannot reuse the pages that the latest transaction freed. An empty transaction makes them available.
             self._write((), self.checkpoint)
             self._write(changes, snapshot)

@@ -6,7 +6,7 @@ import sys
 from contextlib import suppress
 from functools import reduce
 
-from huton.errors import HutonError
+from huton.errors import HutonError, InvalidRequest, OversizedValue
 from huton.tasks.options import Seconds, to_seconds
 
 __all__ = [
@@ -126,6 +126,8 @@ def replayed_failure(subject: str, error_type: str, traceback: str) -> StepFaile
     for length in range(1, len(path)):
         with suppress(Exception):  # The module is another one, or the constructor needs arguments.
             kind: object = reduce(getattr, path[length:], sys.modules[".".join(path[:length])])
+            if kind is InvalidRequest and traceback.rpartition("\nhuton.errors.")[2].startswith("OversizedValue:"):
+                kind = OversizedValue  # Both have the same ``stable_name``.
             if isinstance(kind, type) and issubclass(kind, Exception):
                 failure.__cause__ = kind.__new__(kind)
     return failure

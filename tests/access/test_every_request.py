@@ -20,7 +20,7 @@ import huton
 from huton.access.policy import declaration_rule, redis_rule, route_rule, rpc_rule
 from huton.api.bucket import Bucket
 from huton.backend.remote import handlers
-from huton.errors import CompareFailed, ConfigError, InvalidRequest, OrderRefused, PermissionDenied
+from huton.errors import AdminRequestRefused, CompareFailed, ConfigError, InvalidRequest, PermissionDenied
 from huton.kv.commands import COMMAND_SINCE
 from huton.kv.conditions import Condition
 from huton.kv.queries import Query
@@ -282,7 +282,7 @@ async def try_every_call(servers: Servers, user: str, bucket: str) -> None:
     async with connect(servers, user) as node:
         for name, (needs, call) in CALLS.items():
             was_denied = False
-            with suppress(OrderRefused, CompareFailed, InvalidRequest, ConfigError):
+            with suppress(AdminRequestRefused, CompareFailed, InvalidRequest, ConfigError):
                 try:
                     if inspect.isawaitable(result := call(node, node.bucket(bucket))):
                         await result

@@ -11,7 +11,8 @@ import huton
 from huton.api.bucket import Bucket
 from huton.backend.replica_backend import ReplicaBackend
 from huton.kv.commands import decode_command
-from huton.rpc.errors import error_reply
+from huton.rpc.errors import error_from_name, error_reply
+from huton.runs.records import describe_error
 from tests.backend.fake_backend import FakeBackend, run_now
 
 pytestmark = pytest.mark.real_time
@@ -25,7 +26,10 @@ def test_preferred_names_equal_older_names_and_leave_the_wire_format_unchanged(t
         (huton.NoSpace, "NoRoom"),
     ):
         assert preferred is getattr(huton, older)
+        assert preferred.__name__ != older
         assert error_reply(1, preferred("message"), 0).error == older
+        assert type(error_from_name(older, "message")) is preferred
+        assert describe_error(preferred("message"))[0] == f"huton.errors.{older}"
 
     backend = FakeBackend()
     for when, stored in (

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from huton.errors import OrderRefused
+from huton.errors import AdminRequestRefused
 from tests.cluster.load import Writer
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -42,7 +42,7 @@ def test_all_machines_are_replaced_under_load(tmp_path: Path) -> None:
             wait_until(lambda: set(member_roles(new).values()) == {"voter"})  # noqa: B023  # called here
             before = writer.written
             # The leader refuses while a remaining member is silent.
-            wait_until(lambda: new.client.remove_member(old.name) or True, ignoring=OrderRefused)  # noqa: B023
+            wait_until(lambda: new.client.remove_member(old.name) or True, ignoring=AdminRequestRefused)  # noqa: B023
             assert old.wait() == 6
             wait_until(lambda: writer.written > before)  # noqa: B023
         writer.stop()

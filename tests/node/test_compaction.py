@@ -14,7 +14,7 @@ from click.testing import CliRunner
 import huton
 from huton.cli import main
 from huton.config import make_directory_config
-from huton.errors import NotUpgraded, OrderRefused, OutcomeUnknown
+from huton.errors import AdminRequestRefused, NotUpgraded, OutcomeUnknown
 from huton.node import compaction
 from huton.node.recovery.startup import _log_bytes_kept_alone
 from huton.storage.mapped.closed import load_closed_state
@@ -158,7 +158,7 @@ async def test_a_full_disk_compacts_within_its_reserve(tmp_path, monkeypatch):
         await save(node)
         free_bytes = node._backend.core.config.disk_reserve_bytes // 2 + 4 * MIB
         monkeypatch.setattr(files, "free_disk_bytes", lambda path: free_bytes)
-        with pytest.raises(OrderRefused, match="not enough space for a copy"):
+        with pytest.raises(AdminRequestRefused, match="not enough space for a copy"):
             await node._backend.core.compact_member("n1")
 
         assert await node.bucket("b").delete("large") == 1
@@ -175,7 +175,7 @@ async def test_a_disk_without_any_space_is_not_written(tmp_path, monkeypatch):
         base = core._storage.log_base
         monkeypatch.setattr(files, "free_disk_bytes", lambda path: 0)
 
-        with pytest.raises(OrderRefused, match="not enough space to begin"):
+        with pytest.raises(AdminRequestRefused, match="not enough space to begin"):
             await core.compact_member("n1")
 
         assert core._storage.log_base == base

@@ -14,7 +14,7 @@ import trio
 
 from huton.api.open import open_node
 from huton.config import Config
-from huton.errors import ConfigError, InvalidRequest, MemberRemoved, NameTaken, OrderRefused
+from huton.errors import AdminRequestRefused, ConfigError, InvalidRequest, MemberRemoved, NameTaken
 from huton.node.admin import AdminRequests, MembershipAdmin
 from huton.raft import leader_transfer
 from huton.raft.types import MemberRole, NodeId
@@ -215,7 +215,7 @@ async def test_removal_that_would_lose_quorum_is_refused(tmp_path: Path) -> None
         await cluster.ready()
         await cluster.stop("n3")
         await cluster.sleep_at_least(0.5)
-        with pytest.raises(OrderRefused, match="no reply from n3"):
+        with pytest.raises(AdminRequestRefused, match="no reply from n3"):
             await cluster.node("n1").remove_member("n2")
         await cluster.node("n1").remove_member("n3")
         await cluster.node("n1").bucket("b").set(b"k", b"v")
@@ -242,9 +242,9 @@ async def test_node_can_be_added_by_address(tmp_path: Path, monkeypatch: pytest.
         await cluster.node("n4").wait_ready()
         assert member_roles(cluster, "n4")["n4"] == "learner"
 
-        with pytest.raises(OrderRefused, match=r"n4 at .* is already a member"):
+        with pytest.raises(AdminRequestRefused, match=r"n4 at .* is already a member"):
             await cluster.node("n2").add_member(str(where))
-        with pytest.raises(OrderRefused, match="no huton node answers"):
+        with pytest.raises(AdminRequestRefused, match="no huton node answers"):
             await cluster.node("n2").add_member(free_address())
         with pytest.raises(InvalidRequest, match="is not host:port"):
             await cluster.node("n2").add_member("n4")

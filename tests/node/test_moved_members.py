@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from huton.api.open import open_node
-from huton.errors import OutdatedCopy, RunsElsewhere
+from huton.errors import DuplicateMember, OutdatedCopy
 from huton.node import readiness
 from huton.peers import clone_detection
 from tests.node.cluster import free_address, local_cluster
@@ -54,7 +54,7 @@ async def test_copy_of_running_member_stops_and_keeps_its_data(tmp_path: Path, m
         shutil.copytree(tmp_path / "n2", tmp_path / "copy")
         config = attrs.evolve(cluster.configs["n2"], data_dir=tmp_path / "copy", bind=free_address())
 
-        with pytest.raises(RunsElsewhere, match=r"n2#.* is refused: the same member runs at"):
+        with pytest.raises(DuplicateMember, match=r"n2#.* is refused: the same member runs at"):
             async with open_node(config):
                 await trio.sleep_forever()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from huton.errors import OutdatedCopy, RunsElsewhere, WrongCluster
+from huton.errors import DuplicateMember, OutdatedCopy, WrongCluster
 from huton.peers.connections import DEFAULT_WARNING_KIND
 from huton.raft.messages import PreVote, RequestVoteReply
 from huton.raft.types import Index, Member, NodeId, Term
@@ -120,7 +120,7 @@ def test_clone_is_refused_while_the_member_runs(seed: int) -> None:
     copy = world.copy("b", "elsewhere")
     world.run(3)
 
-    assert isinstance(copy.refusal, RunsElsewhere)
+    assert isinstance(copy.refusal, DuplicateMember)
     assert copy.admitted_at is None
     assert not copy.up
     member = world.nodes["b"]
@@ -153,7 +153,7 @@ def test_first_of_two_clones_keeps_running() -> None:
     world.run(5)
 
     assert (first.refusal, first.up) == (None, True)
-    assert isinstance(second.refusal, RunsElsewhere)
+    assert isinstance(second.refusal, DuplicateMember)
 
 
 def test_outdated_copy_is_refused_after_long_downtime() -> None:
@@ -195,7 +195,7 @@ def test_take_over_makes_the_copy_the_member() -> None:
     assert copy.refusal is None
     assert world.nodes["a"].restarts == [world.disks["b"].member.id]
     assert copy.reaches() == ("a", "c")
-    assert isinstance(world.nodes["b"].refusal, RunsElsewhere)
+    assert isinstance(world.nodes["b"].refusal, DuplicateMember)
     assert world.nodes["a"].reaches() == ("b", "c")
 
 
@@ -207,7 +207,7 @@ def test_clone_of_single_node_cluster_is_detected() -> None:
     copy = world.copy("a", "elsewhere")
     world.run(1)
 
-    assert isinstance(copy.refusal, RunsElsewhere)
+    assert isinstance(copy.refusal, DuplicateMember)
     assert world.nodes["a"].up
 
 
@@ -224,7 +224,7 @@ def test_clone_admitted_during_partition_stops_when_it_heals() -> None:
     world.streams.retransmit_all()
     world.run(10)
 
-    assert isinstance(copy.refusal, RunsElsewhere)
+    assert isinstance(copy.refusal, DuplicateMember)
     assert world.nodes["b"].refusal is None
     assert world.nodes["a"].reaches() == ("b", "c")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable
 
-from huton.errors import OutdatedCopy, RemoteError, RunsElsewhere
+from huton.errors import DuplicateMember, OutdatedCopy, RemoteError
 from huton.peers import AddressBook, PeerAuth, Peers
 from huton.raft.messages import AppendEntriesReply
 from huton.raft.types import Index, Member, NodeId, Term
@@ -107,7 +107,7 @@ class FakeNode:
         pass
 
     def on_refused(self, error: RemoteError) -> None:
-        if isinstance(error, RunsElsewhere | OutdatedCopy) and self.refusal is None:
+        if isinstance(error, DuplicateMember | OutdatedCopy) and self.refusal is None:
             self.refusal = error
             self.world.after(0, self.kill)  # A real node would stop with this error.
 

@@ -15,7 +15,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
-from huton.errors import CorruptRecord, NoRoom, StorageError
+from huton.errors import CorruptRecord, NoSpace, StorageError
 from huton.raft.types import HardState
 from huton.storage import compaction, lmdb_map
 from huton.storage.lmdb import LmdbStorage
@@ -94,7 +94,7 @@ class Compactions(RuleBasedStateMachine):
             assert self.storage.recover().applied == self.index
             assert len(list(self.disk.path.rglob("data.mdb"))) == 2
         elif fault == "full disk":
-            with pytest.MonkeyPatch.context() as patch, suppress(NoRoom):
+            with pytest.MonkeyPatch.context() as patch, suppress(NoSpace):
                 patch.setattr(files, "free_disk_bytes", lambda path: 0)
                 self.step()
             self.close_copy()

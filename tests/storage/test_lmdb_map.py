@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from huton.errors import NoRoom
+from huton.errors import NoSpace
 from huton.storage import lmdb_map
 from huton.storage.lmdb_env import create_environment
 from huton.storage.lmdb_state import LmdbState, open_state
@@ -47,7 +47,7 @@ def fill(state: LmdbState, size: int) -> None:
 def test_map_starts_small_and_grows_up_to_the_quota(state: LmdbState) -> None:
     assert mapped_bytes(state) < MIB
 
-    with pytest.raises(NoRoom):
+    with pytest.raises(NoSpace):
         fill(state, 2 * QUOTA)
 
     assert mapped_bytes(state) == QUOTA + QUOTA // 8
@@ -90,7 +90,7 @@ def test_view_of_an_earlier_commit_postpones_growth(state: LmdbState, monkeypatc
     view = state.reader.pin()
     state.write([(b"a", b"new")], state.checkpoint)
 
-    with pytest.raises(NoRoom):
+    with pytest.raises(NoSpace):
         fill(state, MIB)
 
     assert view.get(b"a") == VALUE
@@ -126,7 +126,7 @@ def test_exhausted_address_space_counts_as_full(state: LmdbState, monkeypatch: p
     with monkeypatch.context() as patch:
         patch.setattr(lmdb_map, "free_address_space", lambda margin=0: 0)
         assert state.environment.free_space() < MIB
-        with pytest.raises(NoRoom, match="ulimit -v"):
+        with pytest.raises(NoSpace, match="ulimit -v"):
             fill(state, MIB)
 
     fill(state, MIB)

@@ -14,7 +14,7 @@ import lmdb
 import msgspec
 import pytest
 
-from huton.errors import CorruptRecord, NoRoom
+from huton.errors import CorruptRecord, NoSpace
 from huton.storage.interface import SnapshotReader, SnapshotWriter, Storage
 from huton.storage.lmdb import LmdbStorage
 from huton.storage.lmdb_env import LmdbEnvironment
@@ -416,7 +416,7 @@ def test_full_state_fits_a_receiver_with_the_same_quota(tmp_path: Path, eighths:
             with closing(receiver.write_snapshot(reader.snapshot, reader.size, reader.digest)) as writer:
                 send(reader.read(0, reader.size), writer)
                 receiver.restore(writer)
-            with pytest.raises(NoRoom, match="quota"):
+            with pytest.raises(NoSpace, match="quota"):
                 receiver.write_snapshot(reader.snapshot, 2 * quota, reader.digest)
 
         assert receiver.state().get(b"6") == bytes(quota // 8)
@@ -429,5 +429,5 @@ def test_snapshot_may_use_half_of_the_disk_reserve(tmp_path: Path, monkeypatch: 
         monkeypatch.setattr(files, "free_disk_bytes", lambda path: 2000)
 
         storage.write_snapshot(snapshot_at(1, 1), 1500, b"").close()
-        with pytest.raises(NoRoom, match="1501 bytes needed, 1500 available"):
+        with pytest.raises(NoSpace, match="1501 bytes needed, 1500 available"):
             storage.write_snapshot(snapshot_at(1, 1), 1501, b"")

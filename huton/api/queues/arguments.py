@@ -12,7 +12,7 @@ import attrs
 from huton.api.arguments import Seconds
 from huton.api.codecs import Coder, make_coder
 from huton.backend.ttl import ttl_ns
-from huton.errors import InvalidRequest
+from huton.errors import InvalidRequest, OversizedValue
 from huton.kv.limits import INTEGER_MAX, KEYS_MAX, V9_KEY_BYTES_MAX, check_integer, describe_value, to_builtin
 from huton.kv.queues.commands import JobSettings, PutJobs
 from huton.kv.queues.fields import (
@@ -82,7 +82,7 @@ class QueueOptions:
             raise InvalidRequest(f"expected a job of type bytes (or a queue with a codec), got {type(value).__name__}")
         data, limit = to_builtin(self.coder.encode(value)), min(bytes_max, JOB_BYTES_MAX)
         if len(data) > limit:
-            raise InvalidRequest(f"expected a job of at most {limit:,} bytes, got {len(data):,}")
+            raise OversizedValue(f"expected a job of at most {limit:,} bytes, got {len(data):,}")
         return data
 
 

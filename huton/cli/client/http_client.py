@@ -28,11 +28,11 @@ from huton.base.keys import KeyContext, explain_key_failure
 from huton.base.text import bytes_to_json_field, escape_controls
 from huton.config import Address
 from huton.errors import (
+    AdminRequestRefused,
     ConfigError,
     HutonError,
     InvalidRequest,
     NoLeader,
-    OrderRefused,
     OutcomeUnknown,
     Overloaded,
     PermissionDenied,
@@ -76,7 +76,7 @@ _REVISION_HEADERS: Final = {
 
 _ERROR_TYPES: Final = {
     "no-leader": NoLeader,
-    "order-refused": OrderRefused,
+    "order-refused": AdminRequestRefused,
     "forbidden": PermissionDenied,
     "overloaded": Overloaded,
     "storage-full": StorageFull,

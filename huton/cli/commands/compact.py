@@ -13,7 +13,7 @@ from huton.cli.client.http_client import NodeClient
 from huton.cli.options import EXIT_FAILED, EXIT_UNAVAILABLE, DurationType
 from huton.cli.output import json_option, print_json
 from huton.cli.requests import client_options
-from huton.errors import OrderRefused, OutcomeUnknown
+from huton.errors import AdminRequestRefused, OutcomeUnknown
 
 __all__ = ["compact"]
 
@@ -59,7 +59,7 @@ def compact(client: NodeClient, names: tuple[str, ...], timeout: float, as_json:
                 result |= client.compact(name, max(1, math.ceil(timeout)))
             else:
                 result["error"] = "unreachable"
-        except OrderRefused as error:
+        except AdminRequestRefused as error:
             result["error"] = str(error)
         except OutcomeUnknown as error:
             # The member may still be at work, so the next one must not begin.

@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from huton.errors import FrameError, NoRoom, RemoteError, StorageError
+from huton.errors import FrameError, NoSpace, RemoteError, StorageError
 from huton.eventloop.env import Env
 from huton.node.snapshot_stream import DISK_TIMEOUT_S, receive_chunk, receive_message, send_message
 from huton.raft.types import Index, Member, NodeId
@@ -42,7 +42,7 @@ def quarantine_state(storage: Storage, index: Index, checkpoint: Checkpoint | No
     """
     try:
         storage.quarantine(index)
-        with suppress(NoRoom):
+        with suppress(NoSpace):
             if checkpoint is not None and checkpoint_fits(checkpoint, storage.free_space()):
                 storage.checkpoint(checkpoint.changes, checkpoint.snapshot)
     except OSError as error:

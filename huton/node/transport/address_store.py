@@ -6,7 +6,7 @@ import logging
 from functools import partial
 from typing import Final, NoReturn
 
-from huton.errors import NoRoom, StorageError
+from huton.errors import NoSpace, StorageError
 from huton.eventloop.env import Env
 from huton.eventloop.wakeup import Wakeup
 from huton.node.logs.errors import ErrorLog
@@ -59,7 +59,7 @@ class AddressStore:
         """
         try:
             await self._env.offload.run_sync(partial(self._storage.save_peers, record))
-        except NoRoom:
+        except NoSpace:
             log.warning("no disk space to save the member addresses; they will be rediscovered through peers or seeds")
         except OSError as error:
             raise StorageError(f"the disk failed: {error}") from error

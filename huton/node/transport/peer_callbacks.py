@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from huton.errors import NameTaken, OutdatedCopy, RemoteError, RunsElsewhere
+from huton.errors import DuplicateMember, NameTaken, OutdatedCopy, RemoteError
 from huton.node.admin import AdminRequests
 from huton.node.bootstrap import BootstrapDriver
 from huton.node.compaction import Compactor
@@ -81,7 +81,7 @@ class NodePeerCallbacks:
         # twice, or from an outdated copy of its data directory, always stops.
         is_unbound = self.bootstrap.responder is None and not self.bootstrap.protocol.has_promised
         gives_up = isinstance(error, NameTaken) and is_unbound and not self._waits_for_name
-        if isinstance(error, RunsElsewhere | OutdatedCopy) or gives_up:
+        if isinstance(error, DuplicateMember | OutdatedCopy) or gives_up:
             self._fail(error)
 
     def on_admitted(self) -> None:

@@ -12,6 +12,7 @@ import msgspec
 
 from huton.access.policy import FULL_ACCESS, Permissions
 from huton.errors import (
+    AdminRequestRefused,
     CommandFailed,
     CompareFailed,
     InvalidRequest,
@@ -19,9 +20,9 @@ from huton.errors import (
     LockTaken,
     NoLeader,
     NotUpgraded,
-    OrderRefused,
     OutcomeUnknown,
     Overloaded,
+    OversizedValue,
     PermissionDenied,
     RequestError,
     StorageFull,
@@ -52,7 +53,8 @@ _ERROR_STATUSES: Final[tuple[tuple[type[RequestError], int, str], ...]] = (
     (LockLost, 412, "lock-lost"),
     (LockTaken, 409, "lock-taken"),
     (NotUpgraded, 409, "not-upgraded"),
-    (OrderRefused, 409, "order-refused"),
+    (AdminRequestRefused, 409, "order-refused"),
+    (OversizedValue, 400, "invalid-request"),
     (ValueTooLarge, 413, ValueTooLarge.CODE),
     (InvalidRequest, 400, "invalid-request"),
 )

@@ -15,6 +15,7 @@ from huton.errors import (
     NoLeader,
     OutcomeUnknown,
     Overloaded,
+    OversizedValue,
     PermissionDenied,
     RequestError,
     StorageFull,
@@ -58,6 +59,7 @@ _ERROR_PREFIXES: Final[tuple[tuple[type[RequestError], str], ...]] = (
     (NoLeader, "NOLEADER"),
     (OutcomeUnknown, "OUTCOMEUNKNOWN"),
     (Overloaded, "OVERLOADED"),
+    (OversizedValue, "ERR"),  # Any other ``ValueTooLarge`` gets OOM.
     (PermissionDenied, "NOPERM"),
     (StorageFull, "STORAGEFULL"),
 )

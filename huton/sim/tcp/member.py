@@ -6,7 +6,7 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
 from huton.bootstrap import BootstrapResponder, BootstrapTimeout, PeerSeen
-from huton.errors import OutdatedCopy, RemoteError, RunsElsewhere
+from huton.errors import DuplicateMember, OutdatedCopy, RemoteError
 from huton.peers import AddressBook, PeerConnection, Peers
 from huton.peers.connections import ConnectionTable
 from huton.peers.peers import DIAL_BACK_TIMEOUT_NS
@@ -359,7 +359,7 @@ class MemberProcess:
         Raises:
             Violation: the member was rejected although it has no clone.
         """
-        if not isinstance(error, RunsElsewhere | OutdatedCopy):
+        if not isinstance(error, DuplicateMember | OutdatedCopy):
             return
         copied = self._network.clone_seen_at.get(self._member.name)
         if not self._is_clone and (copied is None or copied < self._started_at - RESTART_DELAY_NS):

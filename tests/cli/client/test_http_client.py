@@ -13,7 +13,7 @@ import pytest
 
 from huton.cli.client.http_client import HttpClient, Unreachable
 from huton.config import Address
-from huton.errors import ConfigError, InvalidRequest, NoLeader, OrderRefused, OutcomeUnknown
+from huton.errors import AdminRequestRefused, ConfigError, InvalidRequest, NoLeader, OutcomeUnknown
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
@@ -129,7 +129,7 @@ def test_control_characters_in_errors_are_escaped() -> None:
         read(connection, b"\r\n\r\n")
         connection.sendall(b"HTTP/1.1 409 Conflict\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
 
-    with server(refuse) as client, pytest.raises(OrderRefused, match=r"^there is no \\x1b\[2Jc$"):
+    with server(refuse) as client, pytest.raises(AdminRequestRefused, match=r"^there is no \\x1b\[2Jc$"):
         client.remove_member("c")
 
 
