@@ -217,6 +217,7 @@ class LocalBackend(InProcessBackend):
             partial(setattr, core, "is_broker", True),
             redis_ports=core.redis_ports,
             compact_member=core.compact_member,
+            disconnect_peers=core.disconnect_all,
         )
 
     def _is_in_contact(self) -> bool:

@@ -89,6 +89,7 @@ class ServerContext:
         become_broker: makes the node keep space for the results of the jobs in Redis collections.
         redis_ports: the Redis ports of the other members.
         compact_member: has the named member compact its files, and returns their size before and after.
+        disconnect_peers: closes the TLS connections of the peer port.
     """
 
     admin: NodeAdmin
@@ -110,3 +111,4 @@ class ServerContext:
     become_broker: Callable[[], None] = lambda: None
     redis_ports: OtherRedisPorts = attrs.field(kw_only=True)
     compact_member: Callable[[str], Awaitable[tuple[int, int]]] = attrs.field(kw_only=True)
+    disconnect_peers: Callable[[], None] = lambda: None

@@ -96,7 +96,7 @@ async def _run_until_stopped(
         running = trio.CancelScope()
         await nursery.start(_handle_signals, running, reloader)
         with running:
-            await _serve(config, listen_addresses, env)
+            await _serve(config, listen_addresses, env, reloader)
         nursery.cancel_scope.cancel()
     log.info("%s stopped", "the agent" if config.autopilot else config.name)
 
@@ -131,14 +131,19 @@ async def _handle_signals(
                 os._exit(128 + number)
 
 
-async def _serve(config: Config, listen_addresses: ListenAddresses, env: Env) -> None:
+async def _serve(
+    config: Config, listen_addresses: ListenAddresses, env: Env, reloader: CertificateReloader | None
+) -> None:
     directory = SharedDirectory(config.data_dir)
     directory.claim_for_agent(shared=config.shared)
     async with open_node(attrs.evolve(config, shared=False), env=env) as node, trio.open_nursery() as nursery:
+        context = make_server_context(node)
+        if reloader is not None:
+            reloader.disconnect_peers = context.disconnect_peers
         if config.shared:
             nursery.start_soon(serve_shared_directory, node, directory)
         log.info("%s has peer address %s and data directory %s", node.name, node.address, config.data_dir)
-        exposures = await start_client_ports(nursery, make_server_context(node), env, listen_addresses)
+        exposures = await start_client_ports(nursery, context, env, listen_addresses)
         log_port_exposures([peer_port_exposure(config, bound_address(config, node.address)), *exposures])
         warn_if_insecure(listen_addresses, "--http-host")
         await _report_ready(node)

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import logging
 import ssl
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
 import attrs
 import trio
 
-from huton.base.tls import read_expiry
+from huton.base.tls import read_expiry, read_revocations
 from huton.config import Tls, load_server_tls, load_tls
 from huton.errors import ConfigError
 from huton.eventloop.env import Env
@@ -72,7 +74,9 @@ def _file_signature(path: Path | None) -> tuple[int, int, int] | None:
 class CertificateReloader:
     """Reloads the TLS contexts *peer_tls* and *client_tls* whenever their certificate *files* change.
 
-    Established connections are not affected.
+    Attributes:
+        disconnect_peers: called after a certificate was revoked, because its holder would otherwise stay connected.
+            Other changes do not affect established connections.
     """
 
     def __init__(self, env: Env, files: CertificateFiles, peer_tls: Tls, client_tls: ssl.SSLContext) -> None:
@@ -82,6 +86,8 @@ class CertificateReloader:
         self._client_tls = client_tls
         self._reload_requested = trio.Event()
         self._loaded_signatures = self._polled_signatures = files.signatures()
+        self._revocations = read_revocations(files.revoked)
+        self.disconnect_peers: Callable[[], None] = lambda: None
         self._expiry: str | None = None
         self._warned_at = 0
 
@@ -107,6 +113,8 @@ class CertificateReloader:
     async def _reload(self) -> None:
         """Reload the files. If they are invalid, keep the current certificates."""
         files = self._files
+        # Read these first, so that the next reload notices a revocation that is added meanwhile.
+        revocations = await self._env.offload.run_sync(partial(read_revocations, files.revoked))
         try:
             peer_tls, _ = await self._env.offload.run_sync(files.load)
             expiry = await self._env.offload.run_sync(files.read_expiry)
@@ -116,6 +124,10 @@ class CertificateReloader:
             return
         self._peer_tls.accept, self._peer_tls.dial = peer_tls.accept, peer_tls.dial
         self._expiry, self._warned_at = expiry, 0
+        if revocations - self._revocations:
+            self.disconnect_peers()
+            log.info("a certificate was revoked, so all members and remote clients must reconnect")
+        self._revocations = revocations
         log.info("reloaded the certificates; new connections use them")
 
     def _warn_if_expiring(self) -> None:

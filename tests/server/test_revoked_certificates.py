@@ -12,6 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
+from huton.base.tls import read_revocations
 from huton.config import Tls, load_tls
 from huton.errors import ConfigError
 from tests.base.test_tls import handshake
@@ -61,6 +62,18 @@ def test_revoked_certificate_is_rejected_in_both_directions(tmp_path: Path) -> N
     for accept, dial in ((a.accept, theirs.dial), (theirs.accept, a.dial)):
         with pytest.raises(ssl.SSLError, match="revoked"):
             handshake(accept, dial, "a")
+
+
+def test_revocations_are_read_from_each_list_in_a_file(tmp_path: Path) -> None:
+    certificates = [member(tmp_path, "a") for _ in range(9)]
+    path = tmp_path / "revoked.pem"
+    assert not read_revocations(path)
+    parts = (certificates[:1], [], certificates[1:])
+    path.write_bytes(b"".join(write_list(path, *part).read_bytes() for part in parts))
+
+    serials = {int.from_bytes(serial) for _, serial in read_revocations(path)}
+
+    assert serials == {each.serial_number for each in certificates}
 
 
 @pytest.mark.parametrize(

@@ -12,12 +12,15 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
+import attrs
 import pytest
 import trio
 import trustme
 
+from huton import sync
 from huton.cli.client.http_client import HttpClient
 from huton.config import Address, Config, load_client_tls
 from huton.errors import HutonError
@@ -25,6 +28,7 @@ from huton.node.system import system_env
 from huton.server import tls_reload
 from huton.server.tls_reload import CertificateFiles, CertificateReloader
 from tests.base.test_tls import handshake
+from tests.server.test_revoked_certificates import AUTHORITY, member, tls_of, write_list
 from tests.support.agents import free_addresses
 from tests.support.command import huton
 from tests.support.waiting import DEADLINE_S, asleep_at_least, until, wait_until
@@ -57,6 +61,8 @@ def agent(
     options = ["--data-dir", str(directory / "data")]
     if files is not None:
         options += ["--tls-cert", str(files.cert), "--tls-key", str(files.key), "--tls-ca", str(files.ca)]
+        if files.revoked is not None:
+            options += ["--revoked-certificates", str(files.revoked)]
     program = [sys.executable, "-m", "huton", *command.split(), *options]
     with (directory / "log").open("wb") as log, subprocess.Popen(program, stdin=stdin, stderr=log) as process:
         try:
@@ -82,6 +88,32 @@ def test_sighup_reloads_certificates(tmp_path: Path) -> None:
             before.status()
         process.send_signal(signal.SIGTERM)
         assert process.wait(DEADLINE_S) == 0
+
+
+@pytest.mark.slow
+def test_a_revocation_disconnects_the_certificates_holder(tmp_path: Path) -> None:
+    """A list that is only renewed closes no connection, and other clients reconnect after a revocation."""
+    earlier, gone, _ = (member(tmp_path, name) for name in ("earlier", "gone", "kept"))
+    crl, log = write_list(tmp_path / "revoked.pem", earlier), tmp_path / "log"
+    with agent(tmp_path, attrs.evolve(write(tmp_path, AUTHORITY), revoked=crl)) as (process, http):
+        peer = HttpClient(http, load_client_tls(tmp_path / "ca.crt"), timeout=DEADLINE_S).members()[0]["address"]
+        connect = partial(sync.connect, peer, tls=tls_of(tmp_path, "gone"), request_timeout=1)
+        with (
+            wait_until(connect, ignoring=HutonError) as revoked,
+            sync.connect(peer, tls=tls_of(tmp_path, "kept"), request_timeout=DEADLINE_S) as kept,
+        ):
+            write_list(crl, earlier, until=60 * DAY)
+            process.send_signal(signal.SIGHUP)
+            wait_until(lambda: "reloaded the certificates" in log.read_text())
+            wait_until(lambda: revoked.bucket("b").set("k", b"v"), ignoring=HutonError)
+            assert "was revoked" not in log.read_text()
+
+            write_list(crl, earlier, gone)
+            process.send_signal(signal.SIGHUP)
+            wait_until(lambda: "was revoked" in log.read_text())
+            with pytest.raises(HutonError):
+                revoked.bucket("b").get("k")
+            assert wait_until(lambda: kept.bucket("b").get("k"), ignoring=HutonError) == b"v"
 
 
 @pytest.mark.slow
