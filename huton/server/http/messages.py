@@ -193,7 +193,7 @@ class QueryParameters:
         text = self.pop_bytes(name)
         if text is None:
             return None
-        seconds = re.fullmatch(rb"(-?[0-9]{1,12})(?:\.([0-9]{1,9}))?", text)
+        seconds = re.fullmatch(rb"(-?[0-9]{1,12})(?:\.([0-9]{1,9})[0-9]*+)?", text)
         if seconds is None:
             raise HttpProblem(400, "bad-query", f"the parameter {name} must be a number of seconds")
         return int(seconds[1] + (seconds[2] or b"").ljust(9, b"0"))

@@ -112,3 +112,9 @@ def test_request_errors_map_to_http_statuses(error: errors.RequestError, status:
     assert response.status == status
     assert json.loads(response.body) == {"error": code, "message": "m"}
     assert (b"Retry-After" in dict(response.headers)) == (status == 503)
+
+
+def test_a_duration_may_have_all_digits_of_a_float() -> None:
+    _, query = split_target(f"/?ttl={0.1 + 0.2}".encode())
+
+    assert query.pop_duration_ns("ttl") == 300_000_000
