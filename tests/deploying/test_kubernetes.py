@@ -181,6 +181,34 @@ def test_the_manifests_are_consistent() -> None:
     assert pod["spec"]["enableServiceLinks"] is False
 
 
+def test_the_pod_meets_the_restricted_security_standard() -> None:
+    """Only known fields may appear, which rules out host access, privileges and containers without these settings."""
+    template = pod_of(manifests())
+    pod = template["spec"]
+    (container,) = pod["containers"]
+    context = pod["securityContext"]
+
+    assert set(template["metadata"]) == {"labels"}
+    assert set(pod) == {"enableServiceLinks", "securityContext", "topologySpreadConstraints", "containers", "volumes"}
+    assert set(context) == {"runAsNonRoot", "runAsUser", "runAsGroup", "fsGroup", "seccompProfile"}
+    assert context["runAsNonRoot"] is True
+    assert context["runAsUser"] > 0
+    assert context["seccompProfile"] == {"type": "RuntimeDefault"}
+    assert container["securityContext"] == {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
+    assert all(set(volume) == {"name", "secret"} for volume in pod["volumes"])
+    assert not any("hostPort" in port for port in container["ports"])
+    assert not any("host" in container[name]["httpGet"] for name in container if name.endswith("Probe"))
+
+
+def test_the_pod_requests_resources_and_can_use_its_volumes() -> None:
+    """Root owns the volumes, so the agent's user has access only through ``fsGroup``."""
+    pod = pod_of(manifests())["spec"]
+
+    assert set(pod["containers"][0]["resources"]["requests"]) == {"cpu", "memory"}
+    assert pod["securityContext"]["fsGroup"] == pod["securityContext"]["runAsGroup"]
+    assert [volume["secret"]["defaultMode"] for volume in pod["volumes"]] == [0o440]
+
+
 def test_the_image_matches_the_manifest() -> None:
     image = dict(re.findall(r"^([A-Z]+) (.*)", (ROOT / "Dockerfile").read_text(), re.MULTILINE))
     pod = pod_of(manifests())["spec"]
