@@ -27,7 +27,6 @@ def instrument(tasks: Tasks, tracer_provider: trace.TracerProvider | None = None
         with tracer.start_as_current_span(f"send {task}", kind=trace.SpanKind.PRODUCER, attributes=_describe(task)):
             propagate.inject(headers)
 
-    @tasks.around
     def extract(run: CurrentRun) -> Iterator[None]:
         attributes = _describe_try(run.task, run.id, run.attempt)
         token = context.attach(propagate.extract(run.headers))
@@ -58,6 +57,7 @@ def instrument(tasks: Tasks, tracer_provider: trace.TracerProvider | None = None
         if hasattr(provider, "force_flush"):  # Only the SDK's provider has this method.
             provider.force_flush()
 
+    tasks._connection.hooks.around.append(extract)  # It sets only context variables, which reach a step's own thread.
     tasks._connection.hooks.on_killed.append(record_killed)
     tasks._connection.hooks.before_kill.append(flush)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import threading
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -220,11 +221,12 @@ class Tasks:
 
         After the time limit, the ``yield`` raises ``TaskTimeout`` once the function has ended, unless its process is
         killed. The steps of a plain workflow run in the hook's thread. One that exceeds its own time limit keeps that
-        thread until it ends, and the try continues with a replay in another one. If a lock delays that replay by 10 s,
-        the try fails with ``TaskTimeout``.
+        thread until it ends, and the try continues with a replay in another one. If the replay needs a lock of that
+        thread, it waits for the step, or the process pool kills the step.
         """
         check_hook("around", hook, "run")
         self._connection.hooks.around.append(hook)
+        self._connection.hooks.may_set_thread_locals |= inspect.isgeneratorfunction(hook)
         return hook
 
     def on_enqueue(self, hook: F) -> F:

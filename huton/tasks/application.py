@@ -19,6 +19,7 @@ from huton.runs.store import RunStore
 from huton.tasks.attempt import Attempt
 from huton.tasks.connection import Connection
 from huton.tasks.errors import WorkerLost
+from huton.tasks.overruns import KilledStep
 from huton.tasks.runtimes import ASYNCIO, AsyncRuntime, Runtime
 from huton.tasks.supervisor import Function, Supervisor
 
@@ -34,13 +35,14 @@ Action = Literal["ack", "retry", "release", "pause", "postpone", "reject", "fail
 
 @attrs.frozen
 class Delivery:
-    """The picklable attributes of a ``Job``."""
+    """The picklable attributes of a ``Job``. With *killed_step*, its try has begun in another child."""
 
     data: bytes
     key: str | None
     token: huton.JobToken
     attempt: int
     tries: int
+    killed_step: KilledStep | None = None
 
     @classmethod
     def of(cls, job: huton.sync.Job[bytes] | huton.aio.Job[bytes] | huton.Job[bytes]) -> Delivery:
@@ -55,11 +57,13 @@ class Outcome:
         action: "reject" leaves the job dead. "fail" also deletes it, because the run has the error.
             "pause" releases it, and the worker then waits until the queue is resumed.
         delay: when to retry; by default after the queue's backoff.
+        killed_step: if set, the process pool must instead kill the child, and continue the try in another one.
     """
 
     action: Action
     reason: str = ""
     delay: float | None = None
+    killed_step: KilledStep | None = None
 
 
 @attrs.frozen

@@ -3,6 +3,9 @@
 An ``around`` hook can set state that only its own thread sees, such as a tenant's database connection. So the step
 stays in that thread, and a watchdog keeps the time. At the limit, the worker leaves the thread to the step, and
 continues the same try with a replay in another one. There, the step takes over the running call, which has timed out.
+
+The old thread keeps its locks until the step ends. If the replay needs one, it waits for that. A process pool instead
+kills the child, and continues the try in another one.
 """
 
 from __future__ import annotations
@@ -13,20 +16,22 @@ from collections.abc import Callable, Sized
 from concurrent.futures import Future
 from contextvars import copy_context
 from functools import partial
+from math import inf
 from queue import Queue
 from typing import Any, Final, TypeVar
 
 import attrs
 
+from huton.tasks.errors import TaskTimeout
 from huton.tasks.runtimes import BLOCKING, call_into, start_thread
 from huton.tasks.unwinding import Suspended
 
-__all__ = ["Overrun", "ReusedThreads", "Watchdog"]
+__all__ = ["KilledStep", "Overrun", "ReusedThreads", "Watchdog"]
 
 T = TypeVar("T")
 
-REPLAY_S: Final = 10.0
-"""How much longer than the first time a replay may take to reach the step. The old thread may hold a lock."""
+REPLAY_S: Final = 2.0
+"""A replay that takes this much longer than the first time to reach the step is probably waiting for a lock."""
 
 DRAIN_S: Final = 0.05
 
@@ -35,12 +40,28 @@ DRAIN_S: Final = 0.05
 
 @attrs.frozen
 class Overrun:
-    """The *call* of *step* has exceeded its time limit in the try *number*. A replay must reach it by *deadline*."""
+    """The *call* of *step* has exceeded its time limit in the try *number*. A replay should reach it by *deadline*."""
 
     step: str | None
     number: int
     call: Future[Any]
     deadline: float
+
+    def blocks_replay(self) -> bool:
+        return not self.call.done() and time.monotonic() >= self.deadline
+
+
+@attrs.frozen
+class KilledStep:
+    """What another process needs to take over an ``Overrun``. The try has used *spent_s* of its time limit."""
+
+    step: str | None
+    number: int
+    spent_s: float
+
+    def to_overrun(self) -> Overrun:
+        (call := Future[Any]()).set_exception(TaskTimeout("the step's process was killed"))
+        return Overrun(self.step, self.number, call, inf)
 
 
 class Watchdog:

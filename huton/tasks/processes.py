@@ -25,6 +25,8 @@ from math import inf
 from multiprocessing.connection import Pipe
 from typing import Any, Final
 
+import attrs
+
 import huton
 import huton.sync
 from huton.runs.records import describe_error
@@ -88,6 +90,12 @@ class ProcessPool:
 
     def call(self, job: huton.sync.Job[bytes]) -> Outcome:
         """Run *job* in a child. Kill the child at the time limit, if the lease ends, or if a step outlives the try."""
+        delivery = Delivery.of(job)
+        while (outcome := self._deliver(job, delivery)).killed_step is not None:
+            delivery = attrs.evolve(delivery, killed_step=outcome.killed_step)
+        return outcome
+
+    def _deliver(self, job: huton.sync.Job[bytes], delivery: Delivery) -> Outcome:
         try:
             child = self._idle_child() or self._start_child(job.check)
         except (huton.LeaseLost, huton.Closed):
@@ -96,7 +104,6 @@ class ProcessPool:
             self._application.log.error("%s", error)
             time.sleep(RESTART_DELAY_S)
             return Outcome("release")
-        delivery = Delivery.of(job)
         try:
             outcome = child.execute(delivery, job.check, self._application.connection.node())
         except (TaskError, huton.LeaseLost) as error:
@@ -109,7 +116,8 @@ class ProcessPool:
         if child.has_stray:
             self._application.log.warning("killing the process %d, in which a step still runs", child.process.pid)
             self._remove(child)
-            abandon(self._application, delivery, None)
+            if outcome.killed_step is None:
+                abandon(self._application, delivery, None)
         elif child.jobs == self._max_jobs:
             child.stop()
             child.wait_for_hooks(time.monotonic() + self._hooks_s)
@@ -271,7 +279,9 @@ def _serve(handle: int) -> None:
         except Exception as error:
             pipe.send(f"a hook has failed:\n{describe_error(error)[1].rstrip()}")
             return
-        if application.connection.hooks.around:  # A step can hang in the main thread; see ``huton.tasks.overruns``.
+        if (
+            application.connection.hooks.may_set_thread_locals
+        ):  # A step can hang in the main thread; see ``huton.tasks.overruns``.
             supervisor.threads.lend_main(partial(_run_jobs, application, supervisor, pipe))
         else:
             _run_jobs(application, supervisor, pipe)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime
 from functools import partial
-from inspect import getattr_static, isgeneratorfunction
+from inspect import getattr_static
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -127,7 +127,7 @@ class RegisteredTasks(Application):
             history = await histories.read(runtime, attempt) if is_replay else History()
             context = (AsyncContext if task.is_async else Context)(attempt, state, history, task.options.codec)
             body = partial(context._run, function)
-            if not task.is_async and any(map(isgeneratorfunction, self._hooks.around)):
+            if not task.is_async and self._hooks.may_set_thread_locals:
                 attempt.watchdog = Watchdog(context._operations)
                 body = partial(attempt.watchdog.run, body)
         return Function(wrap(self._hooks.around, attempt, body, task.is_async), task.is_async, task.options.own_loop)

@@ -26,7 +26,7 @@ from huton.runs.records import State, busy_key, evolve
 from huton.tasks.attempt import Attempt, current_attempt, leaves
 from huton.tasks.errors import TaskTimeout
 from huton.tasks.loops import Loop, Running, shared_loop, start_alone
-from huton.tasks.overruns import ReusedThreads
+from huton.tasks.overruns import Overrun, ReusedThreads
 from huton.tasks.runtimes import BLOCKING, WAIT_MIN_S, AsyncRuntime, Runtime, start_thread
 from huton.tasks.unwinding import restore_trace
 
@@ -115,7 +115,8 @@ class Supervisor:
     async def call(self, runtime: Runtime, attempt: Attempt, state: State, function: Function) -> _Ending:
         """Return the result of *function*, or its error, such as ``TaskTimeout``. Call ``dismiss`` after storing it.
 
-        If the result is an ``Overrun``, call this again for ``Attempt.successor``.
+        If the result is an ``Overrun``, call this again for ``Attempt.successor``. If it is still
+        ``attempt.overrun``, the replay could not reach the step beside its old thread.
         """
         attempt.is_killable = self._report_limit is not None
         watched, timeout = (
@@ -132,7 +133,8 @@ class Supervisor:
         try:
             if report is not None:
                 report(max(0, timeout - attempt.spent_s))
-            return await self._call(runtime, watched, function, timeout if report is None else inf)
+            call = self._call_beside_step if attempt.overrun is not None and attempt.is_active else self._call
+            return await call(runtime, watched, function, timeout if report is None else inf)
         finally:
             attempt.is_over = True
             with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in any context.
@@ -173,6 +175,23 @@ class Supervisor:
             watched.state = evolve(watched.state, lease=EXIT_S)
             self._renew(watched)
 
+    async def _call_beside_step(
+        self, runtime: Runtime, watched: _Watched, function: Function, timeout: float
+    ) -> _Ending:
+        """Like ``_call``. A replay that fails before its step may lack a lock, so repeat it once the step has ended."""
+        attempt = watched.attempt
+        deadline = time.monotonic() + timeout - attempt.spent_s
+        result, failure = await self._call(runtime, watched, function, timeout)
+        if (overrun := attempt.overrun) is None or failure is None or attempt.is_over or attempt.waits:
+            return result, failure
+        attempt.logger.warning("%s: %s Its replay has raised %r", attempt, _describe_blocked(overrun), failure)
+        while attempt.is_active and not attempt.is_killable:
+            attempt.is_timed_out, attempt.is_lost = time.monotonic() >= deadline, has_lost_lease(attempt)
+            if attempt.is_timed_out or attempt.is_lost:
+                return None, TaskTimeout(_describe_blocked(overrun))
+            await runtime.sleep(POLL_S)
+        return overrun, None
+
     async def _call(self, runtime: Runtime, watched: _Watched, function: Function, timeout: float) -> _Ending:
         attempt, watchdog = watched.attempt, watched.attempt.watchdog
         runs_to_end = not function.is_async and self.loop is None and timeout == inf
@@ -184,15 +203,19 @@ class Supervisor:
         deadline = time.monotonic() + timeout - attempt.spent_s
         running, blocked_s = self._start(watched, function, reuses_thread=runs_to_end)
         expiries = [] if watchdog is None else [watchdog.expired]
-        done, ends_at = runtime.event_of(running.future, *expiries), deadline
+        done, is_blocked = runtime.event_of(running.future, *expiries), False
         try:
             while not running.future.done() and not done.is_set():
-                deadline = ends_at if (overrun := attempt.overrun) is None else min(ends_at, overrun.deadline)
+                if (overrun := attempt.overrun) is not None and not is_blocked and overrun.blocks_replay():
+                    is_blocked = True
+                    attempt.logger.warning("%s: %s", attempt, _describe_blocked(overrun))
+                    if attempt.is_killable:
+                        return overrun, None
                 if (left := deadline + blocked_s() - time.monotonic()) <= 0:
                     attempt.is_timed_out = True
                     break
-                await runtime.wait(done, max(WAIT_MIN_S, min(left, POLL_S if runtime is BLOCKING else inf)))
-                if not (runs_to_end or running.future.done()) and has_lost_lease(attempt):
+                await runtime.wait(done, max(WAIT_MIN_S, min(left, POLL_S if runtime is BLOCKING or overrun else inf)))
+                if (overrun or not runs_to_end) and not running.future.done() and has_lost_lease(attempt):
                     attempt.is_lost = True
                     break
                 holder = watched.loop and watched.loop.holder
@@ -212,11 +235,7 @@ class Supervisor:
         if watchdog is not None and watchdog.expired.done():
             running.cancel()
             return watchdog.expired.result(), None
-        if running.future.cancelled() or _is_interrupted(attempt, running.future.exception()):
-            attempt.is_lost = True
-            return None, None
-        failure = running.future.exception()
-        return running.future.result() if failure is None else None, failure
+        return _ending_of(attempt, running.future)
 
     def _start(
         self, watched: _Watched, function: Function, *, reuses_thread: bool = False
@@ -298,6 +317,14 @@ def has_lost_lease(attempt: Attempt) -> bool:
     return False
 
 
+def _ending_of(attempt: Attempt, future: Future[Any]) -> _Ending:
+    if future.cancelled() or _is_interrupted(attempt, future.exception()):
+        attempt.is_lost = True
+        return None, None
+    failure = future.exception()
+    return future.result() if failure is None else None, failure
+
+
 def _is_interrupted(attempt: Attempt, error: BaseException | None) -> bool:
     """Return whether the worker's end has caused *error*. A function that awaits a cancelled future has failed."""
     errors = [] if error is None else leaves(error)
@@ -306,12 +333,16 @@ def _is_interrupted(attempt: Attempt, error: BaseException | None) -> bool:
     return any(isinstance(each, trio.Cancelled) for each in errors)
 
 
+def _describe_blocked(overrun: Overrun) -> str:
+    return (
+        f"the step {overrun.step!r} exceeded its time limit, and the workflow cannot continue until it has ended: "
+        "does a hook or the workflow hold a lock?"
+    )
+
+
 def _timed_out(attempt: Attempt, cancelled: Future[Any], timeout: float) -> TaskTimeout:
     if (overrun := attempt.overrun) is not None:
-        return TaskTimeout(
-            f"the step {overrun.step!r} exceeded its time limit, and the workflow cannot continue in another thread: "
-            "does a hook or the workflow hold a lock?"
-        )
+        return TaskTimeout(_describe_blocked(overrun))
     error = TaskTimeout(f"the task exceeded its time limit of {timeout:g} s")
     if cancelled.done() and not cancelled.cancelled():
         error.__cause__ = cancelled.exception()  # This shows where the function was.

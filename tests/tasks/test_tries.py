@@ -12,8 +12,9 @@ import runpy
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from contextvars import Context, ContextVar
+from importlib import import_module
 
 import pytest
 import trio
@@ -162,21 +163,67 @@ def test_a_workflow_continues_within_its_hooks_after_a_step_has_timed_out(tasks,
     assert ended == [1, 1]
 
 
-@pytest.mark.parametrize(("seconds", "message"), [(3, "time limit of 1 s"), (100, "hold a lock")])
+@pytest.mark.parametrize("worker", WORKERS)
+@pytest.mark.parametrize("holder", ["hook", "impatient hook", "workflow"])
 @simulated
-def test_a_hook_that_holds_a_lock_does_not_hide_the_timeout_of_a_step(tasks, seconds, message):
+def test_a_workflow_handles_the_timeout_of_a_step_that_keeps_a_lock(tasks, worker, holder):
+    lock, local, calls = threading.RLock(), threading.local(), []
+
+    @tasks.around
+    def serialize(_run):
+        local.schema = "acme"
+        if holder == "impatient hook":
+            if not lock.acquire(blocking=False):
+                raise BlockingIOError
+            lock.release()
+        with nullcontext() if holder == "workflow" else lock:
+            yield
+
+    @tasks.workflow(tries=1)
+    def flow(context):
+        with lock:
+            try:
+                return context.using(timeout=1).step("slow", lambda: calls.append(local.schema) or time.sleep(13))
+            except StepFailed:
+                return context.step("fallback", lambda: local.schema)
+
+    start_worker_on(tasks, worker)
+
+    assert (flow.enqueue().result(15), calls) == ("acme", ["acme"])
+
+
+@pytest.mark.parametrize("blocking", [True, False])
+@simulated
+def test_the_time_limit_of_a_try_ends_its_wait_for_such_a_lock(tasks, blocking):
     lock = threading.Lock()
 
     @tasks.around
     def serialize(_run):
-        with lock:
-            yield
+        if not lock.acquire(blocking):
+            raise BlockingIOError
+        yield
 
-    flow = tasks.workflow(lambda context: context.using(timeout=1).step("slow", time.sleep, seconds), tries=1)
+    flow = tasks.workflow(lambda context: context.using(timeout=1).step("slow", time.sleep, 99), tries=1, timeout=5)
     start_worker(tasks)
 
-    with pytest.raises(TaskFailed, match=message):
-        flow.enqueue().result(15)
+    with pytest.raises(TaskFailed, match="hold a lock"):
+        flow.enqueue().result(6)
+
+
+@simulated
+def test_tracing_causes_no_replay_after_a_step_has_timed_out(tasks):
+    pytest.importorskip("opentelemetry.trace")
+    import_module("huton.contrib.opentelemetry").instrument(tasks)
+    lock = threading.Lock()
+
+    @tasks.workflow(tries=1)
+    def flow(context):
+        with lock, pytest.raises(StepFailed):
+            context.using(timeout=1).step("slow", time.sleep, 99)
+
+    start_worker(tasks)
+
+    flow.enqueue().result(2)
 
 
 @simulated
@@ -363,6 +410,7 @@ class Exporter(export.SpanExporter):
 provider = TracerProvider()
 provider.add_span_processor(export.BatchSpanProcessor(Exporter(), schedule_delay_millis=10**7))
 instrument(tasks, provider)
+tasks.around(lambda run: (yield))
 
 def hang_once():
     time.sleep(10 * DEADLINE_S if tasks.current().attempt == 1 else 0)
@@ -396,3 +444,37 @@ def test_a_killed_child_leaves_a_span_and_its_hung_step_is_called_again(tmp_path
         tuple(line.removeprefix("process ").split(": ")[:2]) for line in (tmp_path / "spans").read_text().splitlines()
     }
     assert spans == {("hang", "TaskTimeout"), ("crash", "WorkerLost"), ("flow", "StepFailed"), ("flow", "None")}
+
+
+LOCKING_JOBS = """
+import pathlib, threading, time
+from huton.tasks import StepFailed, Tasks
+from tests.support.waiting import DEADLINE_S
+
+tasks, lock = Tasks(pathlib.Path(__file__).parent / "data", request_timeout=DEADLINE_S), threading.Lock()
+
+@tasks.around
+def serialize(run):
+    with lock:
+        yield
+
+@tasks.workflow(tries=1, lease=DEADLINE_S)
+def flow(context):
+    calls = context.step("count", tasks.node.bucket("b").increment, "calls")
+    try:
+        context.using(timeout=0.1).step("hang", time.sleep, 10 * DEADLINE_S)
+    except StepFailed:
+        return context.step("fallback", lambda: [calls, tasks.current().attempt])
+"""
+
+
+@pytest.mark.long
+@pytest.mark.real_time
+def test_another_child_continues_the_try_if_a_hung_step_keeps_a_lock(tmp_path, monkeypatch):
+    (tmp_path / "jobs.py").write_text(LOCKING_JOBS)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    jobs = runpy.run_path(str(tmp_path / "jobs.py"), run_name="jobs")
+
+    with jobs["tasks"].node, closing(Command("huton", "worker", "jobs:tasks", "--pool", "processes")) as command:
+        command.start()
+        assert jobs["flow"].enqueue().result(DEADLINE_S) == [1, 1]
