@@ -136,12 +136,23 @@ class _Handler:
 
     A later handler may call this one only because it is callable. Whether that handler would otherwise have exited, or
     relies on a graceful shutdown, cannot be seen from here. The default action would cut such a shutdown short, so this
-    handler returns.
+    handler returns. It must be callable, because uvicorn restores it with ``signal.signal`` and repeats the signal.
+
+    It compares equal to the previous handler, so a program that checks for ``SIG_DFL`` acts as it would without huton.
     """
 
     def __init__(self) -> None:
         self.previous: Final = signal.getsignal(signal.SIGTERM)
         self.is_permanent = self._is_repeated = False
+
+    def __eq__(self, other: object) -> bool:
+        return other is self or other == self.previous
+
+    def __hash__(self) -> int:
+        return id(self)  # With the hash of ``SIG_DFL``, an early Python 3.11 would return that from ``getsignal``.
+
+    def __bool__(self) -> bool:
+        return bool(self.previous)
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
         if self._is_repeated:

@@ -111,6 +111,20 @@ def test_call_from_a_later_handler_returns_and_explains_why(tmp_path, monkeypatc
     wait_until(lambda: "install that handler before you open the node" in caplog.text)
 
 
+def test_program_that_looks_for_the_default_action_finds_it(tmp_path):
+    """Such a program installs its own handler, or exits from it, as it would without huton's."""
+    (backups := tmp_path / "backups").mkdir()
+    before = signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    try:
+        with huton.sync.open(tmp_path / "data", shared=False, restore=backups, backup_dir=backups):
+            found = signal.getsignal(signal.SIGTERM)
+    finally:
+        signal.signal(signal.SIGTERM, before)
+
+    assert (found == signal.SIG_DFL, found == signal.SIG_IGN, bool(found)) == (True, False, False)
+    assert callable(found), "uvicorn restores this handler, and then repeats the signal"
+
+
 THREAD_PROGRAM = f"""
 import signal, sys, huton, huton.api.sigterm, huton.tasks
 from concurrent.futures import ThreadPoolExecutor
