@@ -6,10 +6,12 @@ import multiprocessing
 import os
 import platform
 import socket
+import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -207,6 +209,31 @@ def test_a_restarted_program_sees_that_its_old_process_id_is_stale() -> None:
         cluster.sleep(0.1)
         cluster.kill("n1", back_after=0.1)
         cluster.finished()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these files")
+def test_proc_has_each_running_program() -> None:
+    pids = []
+
+    def main() -> bytes:
+        pids.append(os.getpid())
+        time.sleep(1)
+        old, own = (Path(f"/proc/{pid}") for pid in pids)
+        assert (old.exists(), own.exists()) == (False, True)
+        assert own / "status" in own.iterdir()
+        assert list(own.glob("fd/*"))
+        assert (own / "cwd").resolve() == Path.cwd()
+        assert os.access(path=bytes(own), mode=os.R_OK)
+        assert os.stat in os.supports_follow_symlinks
+        with open(f"/proc/{os.getpid()}/statm") as file:  # noqa: PTH123  # the built-in function is under test
+            assert file.read()
+        return (own / "cmdline").read_bytes()
+
+    with open_cluster(nodes=1) as cluster:
+        program = cluster.start_main(main)
+        cluster.sleep(0.1)
+        cluster.kill("n1", back_after=0.1)
+        assert program.wait() == {"n1": Path("/proc/self/cmdline").read_bytes()}
 
 
 def test_a_program_can_check_a_child_process_of_the_test() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import platform
+import re
 import socket
 import sys
 import tempfile
@@ -16,9 +17,9 @@ from multiprocessing.process import BaseProcess
 from typing import Any, Final
 
 from huton.system.forks import real_pid
-from huton.testing.runtime.cooperative_thread import ProcessIdentity, unsimulated
+from huton.testing.runtime.cooperative_thread import CooperativeThread, ProcessIdentity, unsimulated
 
-__all__ = ["IDENTITY_FUNCTIONS", "IDENTITY_METHODS", "SIMULATED_PIDS"]
+__all__ = ["IDENTITY_FUNCTIONS", "IDENTITY_METHODS", "PROC_FUNCTIONS", "SIMULATED_PIDS"]
 
 SIMULATED_PIDS: Final = range(5_000_000, 6_000_000)
 """These are above Linux's highest process id, so that none of them names another process."""
@@ -28,6 +29,8 @@ PID_POSITIONS: Final = {
     **dict.fromkeys(("getpriority", "setpriority"), 1),
 }
 """The position of the process id among the arguments of these functions of ``os``."""
+
+PROC_PATH: Final = re.compile(r"/proc/([0-9]{7})(/.*)?")
 
 
 def _to_real_pid(pid: int | None) -> int:
@@ -49,6 +52,25 @@ def _call_with_real_pid(
     position: int, real: Callable[..., Any], identity: ProcessIdentity, /, *args: Any, **kwargs: Any
 ) -> Any:
     return real(*[_to_real_pid(arg) if index == position else arg for index, arg in enumerate(args)], **kwargs)
+
+
+def _to_real_path(path: object, identity: ProcessIdentity) -> object:
+    """If *path* is in the directory of a running program in ``/proc``, return the same path for the real process."""
+    if not isinstance(path, str | bytes | os.PathLike) or not (match := PROC_PATH.fullmatch(os.fsdecode(path))):
+        return path
+    if not identity.is_alive(int(match[1])):
+        return path
+    real = f"/proc/{real_pid()}{match[2] or ''}"
+    return os.fsencode(real) if isinstance(path, bytes) else real
+
+
+def _call_with_real_path(real: Callable[..., Any], thread: CooperativeThread, /, *args: Any, **kwargs: Any) -> Any:
+    if (identity := thread.identity) is not None:
+        if args:
+            args = (_to_real_path(args[0], identity), *args[1:])
+        for name in kwargs.keys() & {"file", "path"}:
+            kwargs[name] = _to_real_path(kwargs[name], identity)
+    return real(*args, **kwargs)
 
 
 def _os_uname(real: Callable[[], Any], identity: ProcessIdentity) -> Any:
@@ -83,6 +105,13 @@ IDENTITY_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
 
 if sys.platform != "win32":
     IDENTITY_FUNCTIONS[os.uname] = _os_uname
+
+PROC_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {}
+"""The functions with which a program reads ``/proc/PID``. Their replacements take the caller's thread first."""
+
+if sys.platform == "linux":
+    _readers: list[Any] = [open, os.open, os.stat, os.lstat, os.access, os.listdir, os.scandir, os.readlink]
+    PROC_FUNCTIONS.update({real: partial(_call_with_real_path, real) for real in _readers})
 
 IDENTITY_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     # These methods assert that their caller is the parent process.

@@ -29,7 +29,7 @@ from huton.bridge.trio_thread import TrioLoop
 from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated, current, unsimulated
 from huton.testing.runtime.file_locks import FILE_LOCK_FUNCTIONS
 from huton.testing.runtime.futures import watch_submission
-from huton.testing.runtime.identity import IDENTITY_FUNCTIONS, IDENTITY_METHODS
+from huton.testing.runtime.identity import IDENTITY_FUNCTIONS, IDENTITY_METHODS, PROC_FUNCTIONS
 from huton.testing.runtime.loops import VirtualTimeLoop, run_nested_trio, trio_scheduler_rng
 from huton.testing.runtime.private_modules import PrivateLoader
 from huton.testing.runtime.socket_patches import SOCKET_FUNCTIONS, new_socket
@@ -121,6 +121,14 @@ class _Replacement:
         module = "random" if self.real in _RANDOM_FUNCTIONS else self.real.__module__
         return pkgutil.resolve_name, (f"{module}:{self.real.__name__}",)
 
+    # Libraries look functions up in sets such as ``os.supports_dir_fd``.
+
+    def __eq__(self, other: object) -> bool:
+        return other is self or other is self.real
+
+    def __hash__(self) -> int:
+        return hash(self.real)
+
     # Since Python 3.13, ``threading.Lock`` is a class, which programs use in ``isinstance`` and in annotations.
 
     def __instancecheck__(self, instance: object) -> bool:
@@ -201,6 +209,7 @@ _VIRTUAL_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     signal.signal: _set_signal_handler,
     **THREAD_FUNCTIONS,
     **FILE_LOCK_FUNCTIONS,
+    **PROC_FUNCTIONS,
     **{real: partial(_use_network, real) for real in SOCKET_FUNCTIONS},
     **{real: partial(_use_identity, real) for real in IDENTITY_FUNCTIONS},
     trio.run: partial(run_nested_trio, trio.run),
