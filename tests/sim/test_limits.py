@@ -60,8 +60,6 @@ NOT_LOWERED: Final = {
     "SAMPLE_BYTES_MAX",
     # This limit only shortens the list of a queue's limits.
     "LIMITS_MAX",
-    # Clients purge a larger queue with ``DeleteJobs``. tests/tasks/test_limits.py lowers this limit.
-    "PURGE_JOBS_MAX",
     # Only real processes read the state directly. tests/rpc/test_mapped_reader.py exceeds this limit.
     "DIRECT_RECORDS_MAX",
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import Counter
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import pairwise
 from unittest import mock
 from uuid import UUID
@@ -175,7 +175,7 @@ def test_a_purge_keeps_cool_downs_and_the_slots_of_waiting_workflows(tasks):
     tasks.work(burst=True)
     purged = other.enqueue_many([()] * 5)
 
-    with mock.patch("huton.kv.queues.state.PURGE_JOBS_MAX", 2, create=True):
+    with mock.patch("huton.backend.runs.changes.PURGE_JOBS_MAX", 2):
         assert tasks.node.queue("tasks/default").purge() == 5
 
     runs = [flow.enqueue(), call.enqueue()]
@@ -184,14 +184,17 @@ def test_a_purge_keeps_cool_downs_and_the_slots_of_waiting_workflows(tasks):
     assert {run.info().status for run in purged} == {"failed"}
 
 
+@pytest.mark.parametrize("is_old_client", [False, True])
 @simulated
-def test_a_large_purge_keeps_the_runs_that_it_admits(tasks):
+def test_a_large_purge_keeps_the_runs_that_it_admits(tasks, is_old_client):
+    """A client of huton 0.5 sends one command, however many jobs there are."""
     work = tasks.task(lambda key: None, limit=1, limit_by="key")
     runs = [work.enqueue(key) for key in "abcde" * 3]
 
     with (
-        mock.patch("huton.kv.queues.state.PURGE_JOBS_MAX", 2),
+        mock.patch("huton.backend.runs.changes.PURGE_JOBS_MAX", 2),
         mock.patch("huton.kv.queues.limit_reads.PAGE_JOBS", 3),
+        mock.patch("huton.backend.runs.changes._needs_batches", return_value=False) if is_old_client else nullcontext(),
     ):
         assert tasks.node.queue("tasks/default").purge() == 5
 

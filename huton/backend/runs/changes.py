@@ -21,7 +21,6 @@ from huton.eventloop.slices import TaskRunner
 from huton.kv.commands import COMMAND_DECODER, check_bucket_name, check_key, encode_command
 from huton.kv.machine import KeyValue
 from huton.kv.queries import HoldersQuery, LimitsQuery, Query, QueueCountsQuery, ReadContext, UnblockedJobsQuery
-from huton.kv.queues import state as queue_state
 from huton.kv.queues.commands import ChangeLimits, DeleteJobs, JobSettings, PurgeQueue, PutJobs
 from huton.kv.queues.fields import BATCH_JOBS_MAX
 from huton.kv.queues.limit_changes import LIMITS_SINCE, LimitChange
@@ -46,6 +45,9 @@ DAMAGE_ERRORS: Final = (
 )
 """What ``RunStore`` raises for a record whose fields have unexpected types or values."""
 
+PURGE_JOBS_MAX: int = 10_000
+"""While a queue's limits are in use, ``PurgeQueue`` deletes its jobs one by one. A larger purge uses batches."""
+
 TRIES: Final = 20
 """How often a change is tried before its ``Conflict`` with the runs' workers is raised."""
 
@@ -67,11 +69,11 @@ async def purge_queue(backend: TransactionBackend, name: bytes, now: float) -> i
 
 
 async def _needs_batches(backend: TransactionBackend, name: bytes) -> bool:
-    """Return whether one ``PurgeQueue`` might leave unblocked jobs in the queue *name*."""
+    """Return whether one ``PurgeQueue`` for the queue *name* might delay other writes for too long."""
     if not await _has_limits(backend, name):
         return False
     counts = await backend.query(QueueCountsQuery(name))
-    return counts.ready + counts.delayed + counts.leased + counts.dead - counts.blocked > queue_state.PURGE_JOBS_MAX
+    return counts.ready + counts.delayed + counts.leased + counts.dead - counts.blocked > PURGE_JOBS_MAX
 
 
 async def _purge_in_batches(backend: TransactionBackend, name: bytes) -> int:

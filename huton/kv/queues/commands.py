@@ -539,7 +539,7 @@ def _delete(context: ApplyContext, queue: QueueState, ids: tuple[int, ...]) -> i
 class PurgeQueue(QueueCommand, frozen=True, tag=61):
     """Delete a queue with all its jobs in constant time, unless its limits are in use. Its marks remain.
 
-    A queue whose limits are in use keeps them, with the blocked jobs, and loses up to ``PURGE_JOBS_MAX`` other jobs.
+    A queue whose limits are in use keeps them, with the blocked jobs, and deletes the others one by one.
     """
 
     def execute(self, context: ApplyContext, state: StateWriter) -> DeleteResult:

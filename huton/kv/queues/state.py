@@ -137,8 +137,6 @@ _LIMITED_BAND: Final = 0xFFFF
 PUT_DUE_JOBS_MAX: int = 16
 """A put for a holder first ends this many such delays. If more are due, its job waits behind them."""
 
-PURGE_JOBS_MAX: int = 10_000
-"""While a queue's limits are in use, a purge deletes its jobs one by one, and this many at most."""
 
 _READY_KEY: Final = Struct(">HQQ")
 _TIMED_KEY: Final = Struct(">QQ")
@@ -553,7 +551,7 @@ class QueueState:
         """Apply a ``PurgeQueue``, and return the number of deleted jobs. ``Sweep`` commands reclaim the space."""
         if self.has_limits and self.gate.is_in_use():
             keys = chain.from_iterable(self.index(each).keys() for each in (DEAD, DELAYED, LEASED, READY))
-            batch = list(islice(keys, PURGE_JOBS_MAX))
+            batch = list(paced(keys))
             for key in paced(batch):
                 self.delete(self.detach(self.get_indexed(key)))
             self.save(context)
