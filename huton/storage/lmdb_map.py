@@ -24,7 +24,7 @@ from typing import Any, Final, Self
 import lmdb
 
 from huton.system.files import free_disk_bytes
-from huton.system.forks import real_pid, register_at_fork
+from huton.system.forks import hold_during_forks, real_pid
 from huton.system.mappings import MAP_EXTENDS_FILE, can_map, free_address_space
 
 __all__ = ["GrowingMap", "ReadOnlyMap", "initial_map_bytes", "trim_file"]
@@ -191,7 +191,7 @@ class ReadOnlyMap(GrowingMap):
     """
 
     _fork_lock: Final = RLock()
-    register_at_fork(before=_fork_lock.acquire, after_in_parent=_fork_lock.release, after_in_child=_fork_lock.release)
+    hold_during_forks(_fork_lock)
 
     def __init__(self, environment: lmdb.Environment, file: Path, bytes_max: int) -> None:
         super().__init__(environment, file, bytes_max, margin=0)

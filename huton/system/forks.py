@@ -6,10 +6,12 @@ import mmap
 import os
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from threading import RLock
 from typing import Final, Protocol
 
-__all__ = ["ProcessLocalInt", "process_local_int", "real_pid", "register_at_fork"]
+__all__ = ["ProcessLocalInt", "hold_during_forks", "process_local_int", "real_pid", "register_at_fork"]
 
 MADV_WIPEONFORK: Final = 18
 """The ``madvise`` flag that zeroes a page in forked children (Linux 4.14+). Python does not define it."""
@@ -22,6 +24,16 @@ def register_at_fork(**hooks: Callable[[], object]) -> None:
     """Call ``os.register_at_fork``, if the system can fork."""
     if sys.platform != "win32":
         os.register_at_fork(**hooks)
+
+
+def hold_during_forks(lock: RLock) -> None:
+    """Make each fork wait until no other thread holds *lock*."""
+
+    def release() -> None:
+        with suppress(RuntimeError):  # With ``py-call-osafterfork``, uWSGI runs only the child's hooks.
+            lock.release()
+
+    register_at_fork(before=lock.acquire, after_in_parent=release, after_in_child=release)
 
 
 class ProcessLocalInt(Protocol):

@@ -62,7 +62,9 @@ class _Importer:
 
     def import_soon(self, *modules: str) -> None:
         """Import *modules* in the background after ``QUIET_S``, so that a later upgrade cannot affect this program."""
-        if not (self._scheduled or self._imported.issuperset(modules)):
+        if "uwsgi" in sys.modules:  # With ``py-call-osafterfork``, a fork would not wait for a background import.
+            self.import_late(*modules)
+        elif not (self._scheduled or self._imported.issuperset(modules)):
             self._scheduled = modules
             self._file_sizes = _loaded_file_sizes() | self._file_sizes
             with suppress(RuntimeError):  # The interpreter is exiting, or cannot start more threads.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -109,3 +110,27 @@ def test_fork_without_python_hooks_is_detected(fork: Callable[[], int]) -> None:
     fork_safety.check_fork()
     with forked_child(check, fork):
         fork_safety.check_fork()
+
+
+CHILD_HOOKS_ONLY = """
+import os, sys, types, concurrent.futures.thread, logging
+
+sys.modules["uwsgi"] = types.ModuleType("uwsgi")
+register = os.register_at_fork
+os.register_at_fork = lambda after_in_child=int, **_: register(after_in_child=after_in_child)
+from huton.system.imports import import_soon
+
+import_soon("huton.backend.remote.file_server", "huton.storage.lmdb_map")
+assert "huton.storage.lmdb_map" in sys.modules, "a fork could interrupt the import"
+if os.fork():
+    os.wait()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+def test_fork_may_run_only_the_hooks_of_the_child() -> None:
+    """uWSGI forks this way with ``py-call-osafterfork``."""
+    result = subprocess.run([sys.executable, "-c", CHILD_HOOKS_ONLY], capture_output=True, timeout=DEADLINE_S)
+
+    assert (result.returncode, result.stderr) == (0, b"")

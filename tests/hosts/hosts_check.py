@@ -123,6 +123,11 @@ def check_results(site, *, runs_exit_handlers=True):
         pytest.param(f"{GUNICORN} --preload", id="gunicorn-preload"),
         pytest.param(f"{UWSGI} --lazy-apps", id="uwsgi-lazy-apps"),
         pytest.param(f"{UWSGI} --py-call-uwsgi-fork-hooks", id="uwsgi-fork-hooks"),
+        pytest.param(
+            f"{UWSGI} --py-call-osafterfork",
+            id="uwsgi-osafterfork",
+            marks=pytest.mark.skipif(sys.version_info >= (3, 13), reason="this option crashes Python"),
+        ),
     ],
 )
 def test_web_server(site, command):

@@ -29,7 +29,7 @@ from huton.node.read_only import ReadOnlyNode, load_read_only_node
 from huton.node.system import stream_from_socket, system_env
 from huton.storage.borrowing import is_wanted
 from huton.storage.markers import DirectoryIdentity
-from huton.system.forks import register_at_fork
+from huton.system.forks import hold_during_forks
 from huton.system.hosted_trio import run_trio
 
 __all__ = ["FileServer"]
@@ -44,7 +44,7 @@ CONFIRM_DELAY_S_MAX: Final = 0.01
 _opening: Final = threading.RLock()
 """Held while a server opens its files. A fork waits for that, because its child could not close them."""
 
-register_at_fork(before=_opening.acquire, after_in_parent=_opening.release, after_in_child=_opening.release)
+hold_during_forks(_opening)
 
 
 class _Backend(LocalBackend):
