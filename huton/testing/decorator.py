@@ -20,7 +20,7 @@ from huton.testing.search.failure_report import explain_failure
 from huton.testing.search.progress import SearchProgress, progress_of_examples
 from huton.testing.search.rerun import write_outcome
 from huton.testing.search.seed_search import FailedRun, SeedSearch
-from huton.testing.search.under_hypothesis import disable_deadline, hypothesis_context, is_searching, use_context
+from huton.testing.search.under_hypothesis import hypothesis_context, is_searching, set_default_settings, use_context
 
 __all__ = ["simulate"]
 
@@ -152,7 +152,7 @@ def simulate(
 
         run.__signature__ = visible  # type: ignore[attr-defined]  # valid on functions
         del run.__dict__["__wrapped__"]
-        disable_deadline(run)
+        set_default_settings(run)
         return run
 
     return decorate if test is None else decorate(test)

@@ -72,6 +72,22 @@ def test_hypothesis_deadline_is_off_by_default() -> None:
     assert test._hypothesis_internal_use_settings.deadline is None
 
 
+@pytest.mark.slow
+def test_hypothesis_reports_a_minimal_failure_without_varying_it() -> None:
+    """Its explain phase would simulate at least 100 more examples for each argument."""
+    numbers = []
+
+    @given(number=st.integers())
+    @once
+    def fails(cluster, number) -> None:
+        numbers.append(number)
+        raise LookupError
+
+    with pytest.raises(LookupError):
+        fails()
+    assert len(set(numbers)) < 50
+
+
 def generator(cluster):
     yield
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-__all__ = ["disable_deadline", "hypothesis_context", "is_searching", "use_context"]
+__all__ = ["hypothesis_context", "is_searching", "set_default_settings", "use_context"]
 
 
 def _context_variable() -> Any:
@@ -32,7 +32,11 @@ def is_searching() -> bool:
     return not getattr(hypothesis_context(), "is_final", True)
 
 
-def disable_deadline(test: Callable[..., object]) -> None:
-    """Turn off Hypothesis's default deadline of 200 ms for *test*. The test's own ``@settings`` take precedence."""
-    if (settings := getattr(sys.modules.get("hypothesis"), "settings", None)) is not None:
-        vars(test).setdefault("_hypothesis_internal_use_settings", settings(deadline=None))
+def set_default_settings(test: Callable[..., object]) -> None:
+    """Turn off Hypothesis's deadline and its explain phase for *test*. The test's own ``@settings`` take precedence.
+
+    That phase runs hundreds of variations of a failing example, which would delay the report by minutes.
+    """
+    if (hypothesis := sys.modules.get("hypothesis")) is not None:
+        phases = [phase for phase in hypothesis.settings().phases if phase is not hypothesis.Phase.explain]
+        vars(test).setdefault("_hypothesis_internal_use_settings", hypothesis.settings(deadline=None, phases=phases))
