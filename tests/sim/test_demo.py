@@ -25,6 +25,16 @@ def test_demo_finds_shrinks_and_draws_the_bug(tmp_path: Path, capfd: pytest.Capt
     assert "lacks committed entry" in (tmp_path / "bug.html").read_text(encoding="utf-8")
 
 
+@pytest.mark.slow
+def test_plant_keeps_the_copy(tmp_path: Path) -> None:
+    """docs/start/simulator.md runs the other commands in such a copy."""
+    result = CliRunner().invoke(main, ["demo", "--plant", str(tmp_path / "lab")])
+
+    assert result.exit_code == 0
+    for file, source in mutants.mutated_sources(MUTANT).items():
+        assert (tmp_path / "lab" / file).read_text(encoding="utf-8") == source
+
+
 def test_demo_bug_fits_the_code() -> None:
     """Both edits still match."""
     assert len(mutants.mutated_sources(MUTANT)) == 2
@@ -59,6 +69,8 @@ def test_show_draws_the_run_of_a_seed(tmp_path: Path, monkeypatch: pytest.Monkey
         (["show", __file__, "--seed=1"], "--seed does not work with FILE"),
         (["show", __file__, "-n3"], "--nodes does not work with FILE"),
         (["demo", "--to=missing/bug.html"], "the directory missing does not exist"),
+        (["demo", "--plant", str(Path(__file__).parent)], "cannot create the directory"),
+        (["demo", "--plant=lab", "--first=3"], "does not work with --to or --first"),
     ],
 )
 def test_usage_error(arguments: list[str], message: str) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 from typing import Final
 
 import click
+from click.core import ParameterSource
 
 from huton.sim.campaign import CampaignConfig, reduce_gc_frequency
 from huton.sim.cli.arguments import EPILOG, EXIT_MISSED
@@ -43,6 +45,8 @@ MUTANT: Final = Mutant(
     edits=(BUG, SKIP_VOTE_CHECK),
 )
 
+DESCRIPTION: Final = f"  {MUTANT.about}\n  - {BUG.old}\n  + {BUG.new}"
+
 RUNS: Final = CampaignConfig(profiles=("elections",), nodes=3, duration_ns=5 * SECOND)
 
 SEEDS_MAX: Final = 200
@@ -60,19 +64,44 @@ SHRINK_BUDGET_S: Final = 10
     help="Write the page to this file.",
 )
 @click.option("--first", type=click.IntRange(0), default=0, show_default=True, help="The first seed to try.")
-def demo(*, page: Path, first: int) -> None:
+@click.option(
+    "--plant",
+    "destination",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Only write the copy with the bug to this new directory, where you can search for the bug yourself.",
+)
+def demo(*, page: Path, first: int, destination: Path | None) -> None:
     """Plant a classic Raft bug, then find, shrink and draw it.
 
     The bug goes into a temporary copy of huton. The exit code is 0 if the simulator finds it.
     """
+    if destination is not None:
+        context = click.get_current_context()
+        if ParameterSource.COMMANDLINE in map(context.get_parameter_source, ("page", "first")):
+            raise click.UsageError("--plant runs no search, so it does not work with --to or --first")
+        _plant_bug(destination)
+        return
     if not page.parent.is_dir():
         raise click.UsageError(f"{page}: the directory {page.parent} does not exist")
-    click.echo(f"1. Plant a bug in a temporary copy of {BUG.module}\n  {MUTANT.about}\n  - {BUG.old}\n  + {BUG.new}")
+    click.echo(f"1. Plant a bug in a temporary copy of {BUG.module}\n{DESCRIPTION}")
     with mutated_package(MUTANT) as directory:
         path = os.pathsep.join(filter(None, (str(directory), os.environ.get("PYTHONPATH"))))
         # With -P, a checkout in the current directory does not hide the copy.
         command = [sys.executable, "-P", "-m", __name__, str(page.absolute()), str(first)]
         sys.exit(subprocess.run(command, env={**os.environ, "PYTHONPATH": path}, check=False).returncode)
+
+
+def _plant_bug(destination: Path) -> None:
+    """Create the directory *destination*, with a copy of the package that has the bug."""
+    try:
+        destination.mkdir(parents=True)
+    except OSError as error:
+        raise click.UsageError(f"--plant: cannot create the directory {destination}: {error.strerror}") from None
+    with mutated_package(MUTANT) as directory:
+        shutil.copytree(directory / "huton", destination / "huton")
+    file = destination.joinpath(*BUG.module.split(".")).with_suffix(".py")
+    click.echo(f"Planted a bug in {file}\n{DESCRIPTION}")
+    click.echo(f"In the directory {destination}, `python -m huton.sim` runs this copy.")
 
 
 @click.command()
