@@ -13,7 +13,7 @@ from pygments.lexers.special import TextLexer
 from sphinx.application import Sphinx
 
 SECTIONS = {
-    "start": "embed tasks cluster ../../examples/README",
+    "start": "trio simulator embed tasks cluster ../../examples/README",
     "guide": "programs data cache locks events tasks queues django redis testing guarantees",
     "operate": "cluster deploy security backup monitor shell upgrade",
     "reference": "cli redis http metrics limits performance glossary ../../CHANGELOG ../README",

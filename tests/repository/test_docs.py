@@ -6,7 +6,8 @@ checked:
 - ``sh``: commands that must succeed. After a block that starts or kills agents, the test waits until the running agents
   are ready.
 - ``console``: commands after ``$``, each followed by its complete output.
-- ``python``: a program that must exit with code 0.
+- ``python``: a program that must exit with code 0. After the line ``<!-- file: NAME -->``, it is saved for later blocks
+  instead.
 - ``py``: an excerpt from the last file that the preceding line names.
 - ``text`` after a line that ends in "prints:": the standard output of the preceding block. ``…`` matches any text
   within a line, or any number of lines if it stands alone.
@@ -61,7 +62,7 @@ QUEUE_SEARCH: Final = ("docs/start/tasks.md", "$ python -m pytest -q test_shop.p
 
 AGENT: Final = "huton agent --name one --data-dir data/one --bind 127.0.0.1:0 --bootstrap --log-level warning &"
 
-PORTS: Final = ("7420", "7421", "7422", "7430", "7431", "7432", "7440", "7441", "7442", "8080")
+PORTS: Final = ("7420", "7421", "7422", "7430", "7431", "7432", "7440", "7441", "7442", "8080", "8081", "8082", "8083")
 """The ports used in the pages, which the tests replace with free ones. The first three are an agent's defaults."""
 
 TOOLS: Final = ("redis-cli", "curl")
@@ -86,6 +87,10 @@ class Block:
     @property
     def is_skipped(self) -> bool:
         return any(comment.startswith("not run: ") for comment in self.comments)
+
+    @property
+    def file_name(self) -> str | None:
+        return next((each.removeprefix("file: ") for each in self.comments if each.startswith("file: ")), None)
 
     @property
     def key(self) -> tuple[str, str]:
@@ -171,6 +176,7 @@ class Shell:
             **{name: f"127.0.0.1:{self._ports[port]}" for name, port in defaults.items()},
             "PATH": f"{self._files}{os.pathsep}{inherited['PATH']}",
             **long_timeout_variables(ROOT),
+            "PYTEST_PLUGINS": "tests.support.few_examples",
             "CURL_HOME": str(self._files),
             # In its default temporary directory, pytest first removes old runs, which can take a minute.
             "PYTEST_DEBUG_TEMPROOT": str(self._files),
@@ -264,7 +270,7 @@ def wait_for_survivors(shell: Shell) -> None:
             client.get("0", b"ready?")
         return True
 
-    for port in PORTS[2::3]:
+    for port in ("7422", "7432", "7442"):
         client = HttpClient(parse_address(f"127.0.0.1:{shell.localize(port)}"), timeout=DEADLINE_S)
         wait_until(partial(serves, client), f"the agent on port {port}", ignoring=HutonError)
 
@@ -273,6 +279,10 @@ def run_block(shell: Shell, block: Block, output: Block | None) -> None:
     """Run *block*, and compare what it prints with *output*, if that is given."""
     if block.language == "console":
         run_session(shell, block)
+        return
+    if block.file_name is not None:
+        assert f"`{block.file_name}`" in block.lead, f"{block}: the preceding line does not name the file"
+        (shell.home / block.file_name).write_text(shell.localize(block.text) + "\n")
         return
     if block.language == "python":
         program = shell.home / "program.py"
@@ -305,7 +315,7 @@ def run_session(shell: Shell, block: Block) -> None:
 
 def check_command(shell: Shell, block: Block, command: str, expected: str) -> bool:
     out, err, _ = shell.run(command)
-    err = re.sub(r"\n.* seeds passed, about \d+ s left", "", err)  # Only a slow machine reports its progress.
+    err = re.sub(r"\n.* (?:seeds|runs) passed.*", "", err)  # Only a slow machine reports its progress.
     assert pattern_of(expected).fullmatch((out + err).strip()), f"{block}: $ {command}\nprinted\n{out}{err}"
     return True
 
@@ -464,7 +474,7 @@ def test_the_index_links_to_every_page() -> None:
     assert {page.removeprefix("docs/") for page in PAGES} - {"README.md"} <= named
 
 
-WORDS_MAX: Final = {"start": 2_700, "guide": 21_500, "operate": 12_700, "reference": 12_150}
+WORDS_MAX: Final = {"start": 3_650, "guide": 21_500, "operate": 12_700, "reference": 12_150}
 """The budget of each folder of user pages, without the generated pages."""
 
 
