@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import closing, suppress
 from contextvars import ContextVar
 from functools import partial
@@ -50,7 +50,13 @@ class Run(Generic[R_co]):
     """
 
     def __init__(
-        self, connection: Connection, id: object, load: Callable[[State], R_co], *, by_key: bool = False
+        self,
+        connection: Connection,
+        id: object,
+        load: Callable[[State], R_co],
+        *,
+        plain_tasks: Collection[str] = (),
+        by_key: bool = False,
     ) -> None:
         if not isinstance(id, str) or not RUN_ID.fullmatch(id):
             raise UnknownRun(f"expected a run's id of 32 hexadecimal digits, got {id!r:.50}")
@@ -58,6 +64,7 @@ class Run(Generic[R_co]):
         self._by_key = by_key
         self._connection: Final = connection
         self._load: Final = load
+        self._plain_tasks: Final = plain_tasks  # The names of the tasks that have the codec "plain-json".
 
     def __repr__(self) -> str:
         return f"<huton run {self.id}>"
@@ -92,6 +99,8 @@ class Run(Generic[R_co]):
 
     def send(self, event: str, value: object = None) -> bool:
         """Send the workflow an event, which is kept until it calls ``Context.event`` with that name.
+
+        If this process declares the workflow with ``codec="plain-json"``, that codec also applies to *value*.
 
         Returns:
             False if the run has finished, has this event already, or has stopped waiting for it.
@@ -175,12 +184,21 @@ class Run(Generic[R_co]):
 
     async def _send(self, runtime: Runtime, event: str, value: object) -> bool:
         name = check_name("event", event)
-        data, patch = Exact.split(dump(f"the event {name!r}", value, type(value), mode="json"))
-        step = Step(kind="event", name=name, at=time.time(), value=data, exact=patch)
         await self._find(runtime)
+        encode = partial(dump, f"the event {name!r}", value, type(value))
+        # An event is never pickled, because its sender need not know the workflow's codec.
+        data, patch = Exact.split(encode("plain-json") if await self._is_plain(runtime) else encode(mode="json"))
+        step = Step(kind="event", name=name, at=time.time(), value=data, exact=patch)
         if (is_saved := await self._connection.transact(runtime, lambda store: store.deliver(self.id, step))) is None:
             raise self._unknown()
         return is_saved
+
+    async def _is_plain(self, runtime: Runtime) -> bool:
+        if not self._plain_tasks:
+            return False
+        bucket = (await self._connection.node_for(runtime)).bucket(self._connection.bucket)
+        state = self._decode(await runtime.call(bucket.get, keys_of(self.id)[1]))
+        return state.name in self._plain_tasks
 
     async def _result(self, runtime: Runtime, timeout: Seconds | None) -> R_co:
         deadline = inf if timeout is None else time.monotonic() + to_seconds("timeout", timeout)

@@ -559,6 +559,31 @@ def test_arguments_steps_children_events_and_results_arrive_the_same(tasks):
     assert json.dumps(run.info().args) == json.dumps([run.info().result])
 
 
+@pytest.mark.parametrize(("codec", "expected"), [("plain-json", ""), ("json", "secret"), ("pickle", "secret")])
+@simulated
+def test_the_events_of_a_plain_workflow_store_no_excluded_field(tasks, codec, expected):
+    import pydantic
+
+    class Login(pydantic.BaseModel):
+        day: date = pydantic.Field(alias="Day")
+        password: str = pydantic.Field("", exclude=True)
+
+    @tasks.workflow(codec=codec)
+    def flow(context):
+        logins = [context.event("one", Login), *context.event("list", list[Login])]
+        assert context.event("bytes", list[bytes]) == [b"\xff"]
+        return [[each.day.day, each.password] for each in logins]
+
+    tasks.task(lambda: None, name="other", codec="plain-json")
+    run, login = flow.enqueue(), Login(Day=DAY, password="secret")
+    run.send("one", login)
+    run.send("bytes", [b"\xff"])
+    tasks.run(run.id).send("list", [login])
+    start_worker(tasks)
+
+    assert run.result() == [[DAY.day, expected]] * 2
+
+
 def wrapping(call):
     return lambda function: functools.wraps(function)(lambda *args, **kwargs: call(function, *args, **kwargs))
 
