@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import re
 import ssl
-from base64 import b64decode
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -15,7 +12,7 @@ import attrs
 from huton.base.public import public
 from huton.errors import ConfigError
 
-__all__ = ["Tls", "load_client_tls", "load_server_tls", "load_tls", "read_expiry", "read_revocations"]
+__all__ = ["Tls", "load_client_tls", "load_server_tls", "load_tls", "read_expiry"]
 
 NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not define."""
@@ -163,43 +160,6 @@ _CRL_ERRORS: Final = {
     23: "the CRL revokes this node's own certificate",
 }
 """Messages for OpenSSL's CRL verification errors, by error number (X509_V_ERR_...)."""
-
-_DER_INTEGER: Final = 0x02
-_DER_SEQUENCE: Final = 0x30
-
-
-def read_revocations(revoked: Path | None) -> set[tuple[bytes, bytes]]:
-    """Return the encoded issuer and serial number of each certificate that the CRLs in the file *revoked* list.
-
-    The ssl module does not expose these. Only ``load_tls`` reports an invalid file.
-
-    Source: RFC 5280 §5.1.
-    """
-    found: set[tuple[bytes, bytes]] = set()
-    with suppress(OSError, ValueError):
-        text = b"" if revoked is None else revoked.read_bytes()
-        for encoded in re.findall(rb"-----BEGIN X509 CRL-----([^-]*)", text):
-            (crl,) = _der_values(b64decode(encoded), _DER_SEQUENCE)
-            signed, _algorithm = _der_values(crl, _DER_SEQUENCE)
-            _algorithm, issuer, *entries = _der_values(signed, _DER_SEQUENCE)
-            for entry in _der_values(b"".join(entries), _DER_SEQUENCE):
-                (serial,) = _der_values(entry, _DER_INTEGER)
-                found.add((issuer, serial))
-    return found
-
-
-def _der_values(data: bytes, wanted_tag: int) -> Iterator[bytes]:
-    """Yield the contents of the consecutive DER elements in *data* that have *wanted_tag*."""
-    end = 0
-    while end < len(data):
-        start = end + 2
-        tag, length = data[end:start]
-        if length > 0x80:  # The low bits give the size of the actual length.
-            start += length - 0x80
-            length = int.from_bytes(data[end + 2 : start])
-        end = start + length
-        if tag == wanted_tag:
-            yield data[start:end]
 
 
 def _load_crl(context: ssl.SSLContext, revoked: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import ssl
 from collections.abc import Callable
 from functools import partial
@@ -12,7 +13,7 @@ from typing import Final, NoReturn
 import attrs
 import trio
 
-from huton.base.tls import read_expiry, read_revocations
+from huton.base.tls import read_expiry
 from huton.config import Tls, load_server_tls, load_tls
 from huton.errors import ConfigError
 from huton.eventloop.env import Env
@@ -69,6 +70,25 @@ def _file_signature(path: Path | None) -> tuple[int, int, int] | None:
     except OSError:
         return None
     return found and (found.st_mtime_ns, found.st_ino, found.st_size)
+
+
+def read_revocations(path: Path | None) -> set[object]:
+    """Return a value for each certificate that the CRLs in *path* list. Only ``load_tls`` reports an invalid file.
+
+    The ssl module does not expose the entries. Without the package cryptography, each CRL counts as one revocation.
+    """
+    try:
+        blocks = re.findall(rb"-----BEGIN X509 CRL-----[^-]*-----END X509 CRL-----", path.read_bytes()) if path else []
+    except OSError:
+        return set()
+    if not blocks:
+        return set()
+    try:
+        from cryptography.x509 import load_pem_x509_crl
+
+        return {(crl.issuer, entry.serial_number) for crl in map(load_pem_x509_crl, blocks) for entry in crl}
+    except Exception:  # cryptography is missing, or stricter than OpenSSL.
+        return set(blocks)
 
 
 class CertificateReloader:

@@ -279,9 +279,8 @@ def _serve(handle: int) -> None:
         except Exception as error:
             pipe.send(f"a hook has failed:\n{describe_error(error)[1].rstrip()}")
             return
-        if (
-            application.connection.hooks.may_set_thread_locals
-        ):  # A step can hang in the main thread; see ``huton.tasks.overruns``.
+        if application.connection.hooks.may_set_thread_locals:
+            # A step can hang in the main thread; see ``huton.tasks.overruns``.
             supervisor.threads.lend_main(partial(_run_jobs, application, supervisor, pipe))
         else:
             _run_jobs(application, supervisor, pipe)

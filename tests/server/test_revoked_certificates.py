@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -12,9 +13,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from huton.base.tls import read_revocations
 from huton.config import Tls, load_tls
 from huton.errors import ConfigError
+from huton.server.tls_reload import read_revocations
 from tests.base.test_tls import handshake
 
 AUTHORITY = trustme.CA()
@@ -71,9 +72,17 @@ def test_revocations_are_read_from_each_list_in_a_file(tmp_path: Path) -> None:
     parts = (certificates[:1], [], certificates[1:])
     path.write_bytes(b"".join(write_list(path, *part).read_bytes() for part in parts))
 
-    serials = {int.from_bytes(serial) for _, serial in read_revocations(path)}
+    serials = {serial for _, serial in read_revocations(path)}
 
     assert serials == {each.serial_number for each in certificates}
+
+
+def test_without_cryptography_a_changed_list_counts_as_a_revocation(tmp_path, monkeypatch):
+    before, after = write_list(tmp_path / "before.pem"), write_list(tmp_path / "after.pem", member(tmp_path, "a"))
+    monkeypatch.setitem(sys.modules, "cryptography.x509", None)
+
+    assert read_revocations(after) - read_revocations(before)
+    assert read_revocations(after) == read_revocations(after)
 
 
 @pytest.mark.parametrize(
