@@ -8,9 +8,11 @@ first step that has not begun. In an async workflow it does so by cancelling the
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from math import inf
 from types import TracebackType
 from typing import Final, NoReturn
 
@@ -27,7 +29,18 @@ from huton.tasks.journal import Journal, wait_name
 from huton.tasks.runtimes import TRIO, current_runtime
 from huton.tasks.unwinding import Suspended
 
-__all__ = ["Block", "Blocks", "Expired", "Timeout", "calling", "enclosing", "first_due", "stepping", "timers_of"]
+__all__ = [
+    "Block",
+    "Blocks",
+    "Expired",
+    "Timeout",
+    "calling",
+    "enclosing",
+    "first_due",
+    "stepping",
+    "time_left",
+    "timers_of",
+]
 
 IN_TIME: Final = "in time"
 
@@ -86,6 +99,12 @@ def first_due(blocks: Iterable[Block], order: Order | None = None) -> Block | No
 def timers_of(blocks: Iterable[Block]) -> Waits:
     """Return the timers of *blocks* that have yet to fire."""
     return {("event", timeout_name(each.name)): each.deadline for each in blocks if each.is_active and not each.expiry}
+
+
+def time_left(blocks: Iterable[Block]) -> float:
+    """Return the seconds until one of *blocks* lets no step begin."""
+    binding = (each for each in blocks if each.is_active and each.landmarks is None)
+    return min((0 if each.expiry else each.deadline - time.time() for each in binding), default=inf)
 
 
 @contextmanager

@@ -64,11 +64,13 @@ class Frontier:
         self._ahead: Final = {call: None for call, state in self._earlier.items() if state in (ENDED, CANCELLED)}
         self._latest: Final = {journal.get(f"{self._key}/last"), *saved} - {None}  # Those of them that ended last.
         self._added: Final[set[str]] = set()  # Only while they are in progress.
+        self._reached_stops: Final[set[str]] = set()  # No added step can keep the replay from these any more.
         self._last: str | None = None
 
     def has_passed(self, step: str) -> bool:
         """Return whether an earlier replay has gone beyond the place of the new *step*."""
-        return bool(self._ahead) and step not in self._earlier and self not in _passed.get()
+        is_behind = not self._ahead.keys() <= self._reached_stops
+        return is_behind and step not in self._earlier and self not in _passed.get()
 
     def held_up_wait(self) -> str | None:
         """Return a wait that has ended before, if an added call keeps this replay from reaching it."""
@@ -80,6 +82,8 @@ class Frontier:
         state = self._earlier.get(call, BEGUN)
         if self.has_passed(call) or (self._ahead and state == POLLING):
             self._added.add(call)
+        if call in self._stops and not self._has_failed(call):
+            self._reached_stops.add(call)
         self._record(call, BEGUN if state == POLLING else state)
 
     def end(self, call: str, error: BaseException | None) -> None:
@@ -97,7 +101,7 @@ class Frontier:
             self._added.discard(call)
             if is_at_frontier and not self._added:
                 self._ahead.clear()
-        if error is None and self._ahead and call in self._stops and not self._has_failed(call):
+        if error is None and self._ahead and call in self._reached_stops:
             _passed.set(_passed.get() | {self})
         has_ended = not isinstance(error, Exception | Suspended)  # A failed step gets another try.
         self._last = call if has_ended else self._last

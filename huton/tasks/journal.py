@@ -8,6 +8,7 @@ change. So a replay notes such facts, and they are saved before its next step be
     block/NAME           how a block of ``Context.timeout`` ended; see ``huton.tasks.blocks``
     frontier/NAME/N      the N-th call or caught error in that block, and its state; see ``huton.tasks.frontiers``
     frontier/NAME/last   the one of those that has ended last
+    last_try/STEP        the ``Order`` at which the deadline of a block ended the tries of a step
     point/PLACE          the native timeouts that were running at a point; see ``huton.tasks.timeouts``
     expiry/NAME          what the expiry of one of those did
     polling/STEP         the deadline of a native timeout around a step that polls; see ``huton.tasks.unfollowed``

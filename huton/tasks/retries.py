@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
+from math import inf
 from typing import Any, Final
 
 import attrs
@@ -29,7 +30,7 @@ from huton.tasks.overruns import Overrun, Watchdog
 from huton.tasks.runtimes import ASYNCIO, BLOCKING, WAIT_MIN_S, current_runtime, start_thread
 from huton.tasks.supervisor import POLL_S, has_lost_lease
 
-__all__ = ["StepTries", "backoff_delay", "fraction", "may_retry", "requested_retry", "unwrapped"]
+__all__ = ["DeadlinePassed", "StepTries", "backoff_delay", "fraction", "may_retry", "requested_retry", "unwrapped"]
 
 JITTER: Final = 0.25
 """A delay is longer than its backoff by up to this share."""
@@ -74,15 +75,24 @@ def may_retry(error: BaseException, retry_if: RetryIf | None, attempt: Attempt) 
         return True
 
 
+class DeadlinePassed(Exception):
+    """A step gets no further try, because a block of ``Context.timeout`` around it is due. No workflow sees this."""
+
+
 @attrs.frozen
 class StepTries:
-    """The arguments of ``Context.using``. Without *tries*, a failed step is left to the tries of its workflow."""
+    """The arguments of ``Context.using``. Without *tries*, a failed step is left to the tries of its workflow.
+
+    Attributes:
+        time_left: returns for how many more seconds another try may begin.
+    """
 
     attempt: Attempt
     tries: int | None
     backoff: list[float]
     timeout: float | None
     retry_if: RetryIf | None
+    time_left: Callable[[], float] = attrs.field(default=lambda: inf)
 
     @classmethod
     def parse(
@@ -123,12 +133,32 @@ class StepTries:
                     and self._may_repeat(number - called_in)
                 ):
                     raise
-                deadline = time.monotonic() + self._delay(error, number)
-                while (left := deadline - time.monotonic()) > 0 and not self._is_over():
-                    time.sleep(max(WAIT_MIN_S, min(left, POLL_S)))
+                self._back_off(self._delay(error, number), running)
                 if self._is_over():
                     raise
             number += 1
+
+    def _back_off(self, delay: float, running: Future[Any]) -> None:
+        end = time.monotonic() + delay
+        while not self._is_over():
+            # A try that only waits for the *running* call begins nothing.
+            limit = inf if self.timeout and _may_succeed(running) else self._check_deadline()
+            if (left := end - time.monotonic()) <= 0:
+                return
+            time.sleep(max(WAIT_MIN_S, min(left, limit, POLL_S)))
+
+    async def _back_off_async(self, delay: float) -> None:
+        while (limit := max(WAIT_MIN_S, self._check_deadline())) < delay:
+            await current_runtime().sleep(limit)
+            delay -= limit
+        await current_runtime().sleep(delay)
+        self._check_deadline()
+
+    def _check_deadline(self) -> float:
+        """Return ``time_left``, or raise ``DeadlinePassed``."""
+        if (left := self.time_left()) <= 0:
+            raise DeadlinePassed
+        return left
 
     def _take_overrun(self) -> Overrun | None:
         """Return the call that this step has begun before the workflow moved to this thread, if any."""
@@ -164,7 +194,7 @@ class StepTries:
             try:
                 return await self._limit(function() if first is None else first)
             except Exception as error:
-                await current_runtime().sleep(self._delay(error, number))
+                await self._back_off_async(self._delay(error, number))
             first, number = None, number + 1
 
     async def _limit(self, awaitable: Awaitable[Any]) -> Any:

@@ -27,7 +27,7 @@ from huton.backend.simulation_hook import report_try
 from huton.runs.records import Call, Exact, State, Step, StepKind, describe_error, keys_of
 from huton.runs.store import CANCELLED_ERROR, RunStore, Waits
 from huton.tasks.attempt import Attempt, report_error, running_step
-from huton.tasks.blocks import Block, Blocks, Timeout, calling, enclosing, first_due, stepping, timers_of
+from huton.tasks.blocks import Block, Blocks, Timeout, calling, enclosing, first_due, stepping, time_left, timers_of
 from huton.tasks.branches import Branches
 from huton.tasks.endings import Ending
 from huton.tasks.enqueues import Enqueues, arguments_to_keep
@@ -35,7 +35,7 @@ from huton.tasks.errors import EventTimeout, StepFailed, TaskCancelled, TaskFail
 from huton.tasks.history import LAST, History, Order, order_of
 from huton.tasks.journal import Journal
 from huton.tasks.options import DURATION_MAX_S, Seconds, check_name, to_seconds
-from huton.tasks.retries import StepTries, requested_retry
+from huton.tasks.retries import DeadlinePassed, StepTries, requested_retry
 from huton.tasks.runtimes import BLOCKING, Runtime, complete, current_runtime
 from huton.tasks.task import Task, derive_id
 from huton.tasks.unwinding import Suspended, unwind
@@ -166,13 +166,20 @@ class BaseContext:
         attempt, branches, blocks = self._attempt, self._branches_for(runtime), enclosing.get()
         is_reaction = name in self._used  # A call of ``enqueue`` leaves a failed step its tries.
         with calling(attempt, blocks, f"{kind}/{name}") if blocks else nullcontext():
-            if (found := self._history.find(kind, name)) is None:
-                has_begun = attempt.overrun is not None and attempt.overrun.step == name
+            found = self._history.find(kind, name)
+            has_begun = attempt.overrun is not None and attempt.overrun.step == name
+            if blocks and branches is not None:
+                await self._await_last_try(branches, name, blocks)
+            while found is None:  # After ``DeadlinePassed``, the block expires as if the step had not begun.
                 exempt = tuple(each for each in blocks if has_begun or each.frontier.has_passed(f"{kind}/{name}"))
                 with stepping(exempt):
                     await self._admit(runtime, kind, name, tuple(each for each in blocks if each not in exempt))
-                with stepping(blocks):
+                with stepping(blocks), suppress(DeadlinePassed):
                     return await self._perform(runtime, kind, name, operation, may_cancel)
+                has_begun = False
+                if branches is not None:
+                    self._journal.put(f"last_try/{name}", list(branches.next_order()))
+                    await self._await_last_try(branches, name, blocks)
             (order, step), reacts_to = found, len(attempt.raised) if is_reaction else 0
             if branches is not None and step.error == list(STEP_CANCELLED):
                 await branches.turn(order, within=blocks)  # ``_step`` lets a timeout expire for that.
@@ -182,6 +189,12 @@ class BaseContext:
                 branches.reach(step)
             attempt.handled = max(attempt.handled, reacts_to)
             return step
+
+    async def _await_last_try(self, branches: Branches, name: str, blocks: tuple[Block, ...]) -> None:
+        """If a deadline has ended the tries of the step *name*, delay the expiry of *blocks* as long as they did."""
+        if (order := self._journal.get(f"last_try/{name}")) is not None:
+            with stepping(blocks):
+                await branches.turn(Order(*order), is_step=True)
 
     async def _admit(self, runtime: Runtime, kind: StepKind, name: str, blocks: tuple[Block, ...]) -> None:
         """Return once a new step may begin: after the saved outcomes, and unless one of *blocks* has expired."""
@@ -347,6 +360,9 @@ class BaseContext:
         function = partial(target, *args, **kwargs)
         attempt, kind, is_awaiting = self._attempt, result_type(function), False
         returned: list[object] = []
+        if tries is not None:
+            blocks = [each for each in enclosing.get() if not each.frontier.has_passed(f"step/{name}")]
+            tries = attrs.evolve(tries, time_left=partial(time_left, blocks))
 
         async def save(runtime: Runtime, value: object) -> Step:
             report_try(attempt.id, name, None)
@@ -574,6 +590,8 @@ class _Inside:
         self._outer = running_step.set(self._name)
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, DeadlinePassed):
+            error = None  # The step has not failed.
         if error is not None:
             report_error(error)
         with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in any context.

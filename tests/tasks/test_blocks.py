@@ -501,8 +501,9 @@ def test_a_branch_begins_no_late_step_while_another_catches_up(tasks, style):
 
 @pytest.mark.parametrize("style", ["asyncio", "trio"])
 @pytest.mark.parametrize("call", ["step", "event"])
+@pytest.mark.parametrize("is_nested", [False, True])
 @simulated
-def test_branches_that_a_failed_try_has_ended_begin_no_late_step(tasks, style, call):
+def test_branches_that_a_failed_try_has_ended_begin_no_late_step(tasks, style, call, is_nested):
     effects = []
 
     def poll():
@@ -510,7 +511,8 @@ def test_branches_that_a_failed_try_has_ended_begin_no_late_step(tasks, style, c
 
     async def flow(context):
         async def branch(name):
-            await (context.step(name, time.sleep, 0.5) if call == "step" else context.event(name))
+            first = partial(context.step, name, time.sleep, 0.5) if call == "step" else partial(context.event, name)
+            await (concurrently(first) if is_nested else first())
             await context.step(f"after {name}", effects.append, name)
 
         with suppress(TimeoutError), context.timeout("order", 2):
@@ -568,3 +570,111 @@ def test_concurrent_steps_share_a_commit_of_the_journal(tasks, style, monkeypatc
 
     assert run.result(0) is None
     assert 0 < len(saves) < 5
+
+
+@pytest.mark.parametrize(
+    ("style", "is_async"), [("plain", False), ("asyncio", False), ("asyncio", True), ("trio", True)]
+)
+@pytest.mark.parametrize(("backoff", "timeout", "tries"), [(0.7, None, 2), (30, 5, 1)])
+@simulated
+def test_a_timeout_ends_the_tries_of_a_step(tasks, style, *, is_async, backoff, timeout, tries):
+    calls, amount = [], "declined"
+
+    def charge():
+        calls.append(None)
+        return int(amount)
+
+    async def acharge():
+        return charge()
+
+    async def flow(context):
+        steps = context.using(tries=4, backoff=backoff, timeout=timeout)
+        with context.timeout("order", 1.5), suppress(StepFailed):
+            return await resolved(steps.step("charge", acharge if is_async else charge))
+
+    run, began = declare(tasks, style, flow).enqueue(), time.monotonic()
+    work(tasks, style)
+
+    assert len(calls) == tries
+    assert time.monotonic() - began < 3
+    assert "TimeoutError: the timeout 'order' has expired" in run.info().errors[-1]
+    amount = "5"
+    assert run.retry()
+    work(tasks, style)
+    assert run.result(0) == 5
+
+
+@pytest.mark.parametrize("style", ["asyncio", "trio"])
+@simulated
+def test_a_try_that_fails_after_the_deadline_delays_the_expiry_in_every_replay(tasks, style):
+    seen = []
+
+    def charge():
+        time.sleep(1.5)
+        run.send("late")
+        time.sleep(1)
+        raise ConnectionError
+
+    async def flow(context):
+        async def pay():
+            with suppress(TimeoutError), context.timeout("order", 1):
+                await context.using(tries=2, backoff=0).step("charge", charge)
+            seen.append("expired")
+
+        async def listen():
+            await context.event("late")
+            seen.append("late")
+
+        await concurrently(pay, listen)
+        await context.sleep("before the step", 0)
+        await context.step("release", int)
+        await context.sleep("after the step", 0)
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+
+    assert (run.result(0), seen) == (None, ["late", "expired"] * 3)
+
+
+@simulated
+def test_a_step_that_is_added_to_an_overdue_block_keeps_its_tries(tasks):
+    names, answers = [], ["busy", "1"]
+
+    @tasks.workflow
+    def flow(context):
+        is_paid = False
+        with suppress(TimeoutError), context.timeout("order", 1):
+            for name in names:
+                context.using(tries=2, backoff=0.1).step(name, lambda: int(answers.pop(0)))
+            is_paid = context.event("paid")
+            context.event("packed")
+        return is_paid
+
+    (run := flow.enqueue()).send("paid", True)
+    work(tasks, "plain")
+    names.append("audit")
+    work(tasks, "plain", 1.5)
+
+    assert (run.result(0), answers) == (True, [])
+
+
+@pytest.mark.parametrize("is_awaited", [False, True])
+@simulated
+def test_as_with_asyncio_a_timeout_cancels_only_the_tasks_that_its_block_awaits(tasks, is_awaited):
+    async def scenario(block, sleep):
+        with suppress(TimeoutError):
+            async with block:
+                task = asyncio.create_task(sleep("task", 1))
+                await (task if is_awaited else sleep("block", 60))
+        await asyncio.wait([task])
+        return task.cancelled()
+
+    async def native():
+        return await scenario(asyncio.timeout(0.5), lambda _, seconds: asyncio.sleep(seconds))
+
+    @tasks.workflow
+    async def flow(context):
+        return await scenario(context.timeout("order", 0.5), context.sleep)
+
+    start_worker(tasks)
+    assert flow.enqueue().result(5) == asyncio.run(native()) == is_awaited
