@@ -103,6 +103,7 @@ class Branches:
         self._changed = self._runtime.event()
         self._steps = 0
         self._replayed_steps = 0
+        self._watchers = 0
         self._saving: Final[list[Order]] = []
         self._journal_commits: Final[dict[Any, None]] = {}
         self._parked: Final[dict[Any, Waits]] = {}  # With the waits that have not ended.
@@ -145,6 +146,10 @@ class Branches:
                     if not changed.is_set():
                         await self._advance()
                     continue
+                if self._watchers and not self.was_alone:
+                    await self._settle()
+                if self._watchers and self._steps and not changed.is_set() and not attempt.is_over:
+                    self._watch_timeouts()
                 await runtime.wait(changed, UNWIND_S if attempt.waits else inf)
                 if not changed.is_set():
                     if awaits_future(self._coroutine):
@@ -199,6 +204,27 @@ class Branches:
             self._replayed_steps -= 1
             self._changed.set()
 
+    @contextmanager
+    def holding(self) -> Iterator[None]:
+        """Like ``working``, and hold back all outcomes, because the caller has yet to learn its turn."""
+        self._saving.insert(0, first := Order(-inf, STEP))
+        try:
+            with self.working():
+                yield
+        finally:
+            self._saving.remove(first)
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Record a native timeout that expires during the block, whose step is saved regardless."""
+        self._watchers += 1
+        try:
+            yield
+        finally:
+            self._watchers -= 1
+            self._timeouts.note_expiries()
+            self._changed.set()
+
     async def step(self, operation: Callable[[], Awaitable[T]], may_cancel: Callable[[], bool]) -> T:
         """Run *operation*. If the caller is cancelled, it continues, unless *may_cancel* says otherwise then."""
         running, done = Running(), self._runtime.event()
@@ -212,6 +238,8 @@ class Branches:
 
         self._spawn(run)
         self._steps += 1
+        if self._watchers:
+            self._changed.set()
         try:
             await done.wait()
         except BaseException:
@@ -341,8 +369,8 @@ class Branches:
         waits = {wait: deadline for each in self._parked.values() for wait, deadline in each.items()}
         waits.update(self._blocks.timers())
         if self._steps:
-            if waits and self._steps <= WATCHED_STEPS_MAX and not self._replayed_steps:
-                self._timeouts.watch(self._coroutines(), self._saving[0] if self._saving else self.next_order())
+            if waits or self._watchers:
+                self._watch_timeouts()
             await self._watch(waits)
             return
         coroutines = self._coroutines()
@@ -464,6 +492,11 @@ class Branches:
             del self._parked[event := min(steps, key=self._parked_steps.__getitem__)]
             event.set()
         return bool(steps)
+
+    def _watch_timeouts(self) -> None:
+        self._timeouts.note_expiries()
+        if self._steps <= WATCHED_STEPS_MAX and not self._replayed_steps:
+            self._timeouts.watch(self._coroutines(), self._saving[0] if self._saving else self.next_order())
 
     async def _watch(self, waits: Waits) -> None:
         """Wait for a change while steps are running. Meanwhile, a wait can end too."""

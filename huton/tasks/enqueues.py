@@ -2,25 +2,39 @@
 
 Such a call is saved under a digest of its arguments. That changes if their classes gain or lose a field. So a call
 without a saved digest is compared with what the saved arguments are today.
+
+A timeout or another branch can interrupt a call before it is saved. The journal lists such calls, because a replay
+makes them again, and they would look like saved ones whose arguments have changed.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
+import trio
+
 from huton.errors import InvalidRequest
-from huton.runs.records import Call, Step, derive_id, evolve
-from huton.tasks.history import History
+from huton.runs.records import Call, Step, derive_id, evolve, is_timeout
+from huton.tasks.attempt import Attempt
+from huton.tasks.blocks import Blocks, Expired, enclosing, first_due
+from huton.tasks.branches import Branches
+from huton.tasks.endings import Ending
+from huton.tasks.history import History, Order
+from huton.tasks.journal import Journal
 from huton.tasks.task import Task
 
 __all__ = ["Enqueues", "arguments_to_keep"]
 
 KEPT_CHARACTERS_MAX: Final = 64 << 10
 """Larger arguments are not copied to the step. They can be compared only until the enqueued run expires."""
+
+LISTED_CHARACTERS_MAX: Final = 4 << 10
+"""Larger arguments are not copied to the journal, whose entries share a record."""
 
 SKIPPED_MAX: Final = 10
 """With how many skipped calls a new one is compared, in case they were moved and not removed."""
@@ -31,8 +45,19 @@ SKIPPED_MAX: Final = 10
 class Enqueues:
     """The calls of one replay."""
 
-    def __init__(self, history: History) -> None:
+    def __init__(self, attempt: Attempt, history: History, journal: Journal, blocks: Blocks) -> None:
+        self._attempt: Final = attempt
         self._history: Final = history
+        self._journal: Final = journal
+        self._blocks: Final = blocks
+        self._interrupted: Final[dict[str, dict[str, Any]]] = {}  # The arguments of unrepeated calls, by task and name.
+        self._listed: Final[dict[str, int]] = {}  # The numbers of the journal's entries, by name.
+        while entry := journal.get(f"enqueue/{len(self._listed)}"):
+            task, name, arguments = entry
+            self._listed[name] = len(self._listed)
+            if ("transact", name) not in history.records:
+                self._interrupted.setdefault(task, {})[name] = arguments
+        self._expected: Final[dict[str, list[str]]] = {}  # For a new call, the saved ones that it may stand for.
         self._counts: Final = Counter[str]()
         self._unrepeated: Final = {task: names.copy() for task, names in history.enqueued.items()}
         self._passed = 0  # The latest revision at which a wait of this replay has ended.
@@ -49,40 +74,88 @@ class Enqueues:
             self._passed = max(self._passed, record[0])
 
     async def name(self, task: Task[..., Any], call: Call, read: Callable[[str], Awaitable[Call | None]]) -> str:
-        """Return the name of the step for *call*. *read* returns the call of the run with an id.
+        """Return the name of the step for *call*. *read* returns the call of the run with an id."""
+        self._counts[stem := f"enqueue {task.name} {_digest_of(call)[:16]}"] += 1
+        name = f"{stem} {self._counts[stem]}"
+        unrepeated, interrupted = self._unrepeated.get(task.name, {}), self._interrupted.get(task.name, {})
+        if name not in unrepeated and name not in interrupted:
+            oldest_first = sorted(unrepeated, key=unrepeated.__getitem__)
+            skipped = [each for each in oldest_first if unrepeated[each] < self._passed]
+            expected = oldest_first[len(skipped) :]
+            for other in (*expected, *interrupted, *skipped[:SKIPPED_MAX]):
+                if found := self._history.find("transact", other):
+                    earlier = evolve(call, **found[1].exact) if found[1].exact else await read(found[1].value)
+                else:
+                    earlier = evolve(call, **interrupted[other]) if interrupted.get(other) else None
+                is_free = other in unrepeated or other in interrupted  # Another branch can take it during a read.
+                if earlier is not None and is_free and _is_repeated(task, earlier, call):
+                    name = _first_equal(other, interrupted)
+                    break
+            else:
+                self._expected[name] = expected
+        unrepeated.pop(name, None)
+        interrupted.pop(name, None)
+        return name
+
+    async def check(self, task: str, name: str, branches: Branches | None) -> None:
+        """Return if the call *name* may continue. One that a timeout has interrupted must be interrupted again.
 
         Raises:
             InvalidRequest: the call is new, although the replay has yet to repeat or skip an earlier one of *task*.
         """
-        self._counts[stem := f"enqueue {task.name} {_digest_of(call)[:16]}"] += 1
-        name, unrepeated = f"{stem} {self._counts[stem]}", self._unrepeated.get(task.name, {})
-        if name in unrepeated or not unrepeated:
-            unrepeated.pop(name, None)
-            return name
-        oldest_first = sorted(unrepeated, key=unrepeated.__getitem__)
-        skipped = [each for each in oldest_first if unrepeated[each] < self._passed]
-        expected = oldest_first[len(skipped) :]
-        for saved in (*expected, *skipped[:SKIPPED_MAX]):
-            found = self._history.find("transact", saved)
-            assert found is not None
-            earlier = evolve(call, **found[1].exact) if found[1].exact else await read(found[1].value)
-            if earlier is not None and saved in unrepeated and _is_repeated(task, earlier, call):
-                del unrepeated[saved]
-                return saved
-        if not expected:
-            return name
-        raise InvalidRequest(
-            f"the workflow has enqueued {task.name} before, with other arguments than in this replay: "
-            "use context.start, or compute the arguments in a step"
-        )
+        ending, blocks = self._ending(name), enclosing.get()
+        if ending.was_interrupted:
+            if branches is not None:
+                await branches.wait(ending, None, {}, blocks)
+            elif block := first_due(blocks):
+                self._blocks.unwind(block)
+            ending.expect(None)
+        for saved in sorted(self._expected.pop(name, ()), key=self._order_of):
+            if branches is not None and saved in self._unrepeated[task]:
+                # Until that turn, another branch can repeat the saved call, or cancel this one.
+                await branches.turn(self._order_of(saved), within=blocks, is_step=True)
+            if saved in self._unrepeated[task]:
+                problem = f"the workflow has enqueued {task} before, with other arguments than in this replay"
+                advice = "use context.start, or compute the arguments in a step"
+                raise self._attempt.final(InvalidRequest(f"{problem}: {advice}"))
+
+    @contextmanager
+    def recording(self, task: Task[..., Any], call: Call, name: str) -> Iterator[None]:
+        """Surround the call *name*, and note in the journal if it is interrupted."""
+        journal, before = self._journal, self._journal.latest
+        try:
+            yield
+        except (asyncio.CancelledError, trio.Cancelled, Expired):
+            if not self._attempt.is_over and ("transact", name) not in self._history.records:
+                number = self._listed.setdefault(name, len(self._listed))
+                journal.put(
+                    f"enqueue/{number}", [task.name, name, arguments_to_keep(task, call, LISTED_CHARACTERS_MAX)]
+                )
+                if (cause := journal.latest) is not None and cause is not before and is_timeout(cause.name):
+                    self._ending(name).interrupted()
+            raise
+
+    def _ending(self, name: str) -> Ending:
+        return Ending(self._attempt, self._journal, "enqueue", name, 1)
+
+    def _order_of(self, saved: str) -> Order:
+        found = self._history.find("transact", saved)
+        assert found is not None
+        return found[0]
 
 
-def arguments_to_keep(task: Task[..., Any], call: Call) -> dict[str, Any] | None:
+def arguments_to_keep(task: Task[..., Any], call: Call, limit: int = KEPT_CHARACTERS_MAX) -> dict[str, Any] | None:
     """Return the arguments of *call* for ``Step.exact``, unless they have no fields, or are too large."""
     kept = {"args": call.args, "kwargs": call.kwargs, "exact": call.exact}
     is_nested = any(isinstance(each, list | tuple | dict) for each in (*call.args, *call.kwargs.values()))
     has_fields = is_nested or task.options.codec == "pickle"
-    return kept if has_fields and len(json.dumps(kept)) <= KEPT_CHARACTERS_MAX else None
+    return kept if has_fields and len(json.dumps(kept)) <= limit else None
+
+
+def _first_equal(name: str, others: Collection[str]) -> str:
+    """Return the earliest call among *name* and those of *others* that have the same digest."""
+    equal = [each for each in (name, *others) if each.rpartition(" ")[0] == name.rpartition(" ")[0]]
+    return min(equal, key=lambda each: int(each.rpartition(" ")[2]))
 
 
 def _is_repeated(task: Task[..., Any], earlier: Call, call: Call) -> bool:

@@ -9,6 +9,7 @@ change. So a replay notes such facts, and they are saved before its next step be
     frontier/NAME/N      the N-th call or caught error in that block, and its state; see ``huton.tasks.frontiers``
     frontier/NAME/last   the one of those that has ended last
     last_try/STEP        the ``Order`` at which the deadline of a block ended the tries of a step
+    enqueue/N            the task, name and arguments of an interrupted call; see ``huton.tasks.enqueues``
     point/PLACE          the native timeouts that were running at a point; see ``huton.tasks.timeouts``
     expiry/NAME          what the expiry of one of those did
     polling/STEP         the deadline of a native timeout around a step that polls; see ``huton.tasks.unfollowed``

@@ -81,9 +81,9 @@ class BaseContext:
         self._awaited: Final[set[str]] = set()
         self._children: Final[dict[str, str]] = {}
         self._repeats: Final = Counter[str]()  # The calls of ``result`` after the first, by child.
-        self._enqueues: Final = Enqueues(history)
         self._journal: Final = Journal(attempt.id, history.find)
         self._blocks: Final = Blocks(attempt, history, self._journal, self._timers)
+        self._enqueues: Final = Enqueues(attempt, history, self._journal, self._blocks)
         self._block_names: Final[set[str]] = set()
         self._began: Final[dict[str, float]] = {}
         self._operations: Final[list[None]] = []
@@ -161,11 +161,15 @@ class BaseContext:
         name: str,
         operation: Callable[[], Awaitable[Step]],
         may_cancel: Callable[[], bool] = lambda: False,
+        *,
+        check: Callable[[], Awaitable[None]] | None = None,
     ) -> Step:
-        """Return the saved step, or the one that *operation* saves. See ``Branches.step`` for *may_cancel*."""
+        """After *check*, return the saved step, or the one that *operation* saves. See also ``Branches.step``."""
         attempt, branches, blocks = self._attempt, self._branches_for(runtime), enclosing.get()
         is_reaction = name in self._used  # A call of ``enqueue`` leaves a failed step its tries.
         with calling(attempt, blocks, f"{kind}/{name}") if blocks else nullcontext():
+            if check is not None:
+                await check()
             found = self._history.find(kind, name)
             has_begun = attempt.overrun is not None and attempt.overrun.step == name
             if blocks and branches is not None:
@@ -447,11 +451,8 @@ class BaseContext:
             if step.kind == "event":  # An expired timeout also ends a wait.
                 self._enqueues.pass_wait(step)
         branches = self._branches_for(runtime)
-        try:
-            with nullcontext() if branches is None else branches.working():
-                name = await self._enqueues.name(task, call, read)
-        except huton.InvalidRequest as error:
-            raise self._final(error) from None
+        with nullcontext() if branches is None else branches.holding():
+            name = await self._enqueues.name(task, call, read)
         run_id = derive_id(self.id, self._enqueued_at, "enqueue", name)
 
         async def operation() -> Step:
@@ -460,7 +461,9 @@ class BaseContext:
             value = Exact.join(added_id, arguments_to_keep(task, call))
             return await self._save(runtime, "transact", name, lambda _: value)
 
-        saved_id: str = (await self._once(runtime, "transact", name, operation)).value
+        check = partial(self._enqueues.check, task.name, name, branches)
+        with self._enqueues.recording(task, call, name), nullcontext() if branches is None else branches.watching():
+            saved_id: str = (await self._once(runtime, "transact", name, operation, check=check)).value
         self._attempt.enqueued.add(saved_id)
         return saved_id
 

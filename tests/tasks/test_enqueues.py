@@ -1,0 +1,214 @@
+"""A call of ``enqueue`` that a timeout or another branch has interrupted ends the same way in each replay."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from dataclasses import make_dataclass
+
+import pytest
+import trio
+
+from huton.tasks import Task, TaskFailed, Tasks
+from huton.tasks.journal import Journal
+from huton.tasks.replay import Replayer
+from huton.tasks.runtimes import ASYNCIO, TRIO, complete, current_runtime
+from tests.tasks import random_deployments
+from tests.tasks.random_workflows import resolved
+from tests.tasks.simulated import simulated
+from tests.tasks.test_blocks import work
+from tests.tasks.test_timeouts import with_fail_after, with_timeout, with_wait_for
+
+pytestmark = pytest.mark.slow
+
+
+async def named(context, body):
+    with suppress(TimeoutError), context.timeout("limit", 1):
+        await body()
+
+
+async def native(_context, body):
+    await (with_fail_after if current_runtime() is TRIO else with_timeout)(1, body)
+
+
+async def wait_for(_context, body):
+    await with_wait_for(1, body)
+
+
+async def sibling(context, body):
+    if current_runtime() is TRIO:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(body)
+            await context.sleep("limit", 1)
+            nursery.cancel_scope.cancel()
+    else:
+        async with asyncio.TaskGroup() as group:
+            task = group.create_task(body())
+            await context.sleep("limit", 1)
+            task.cancel()
+
+
+async def unlimited(_context, body):
+    await body()
+
+
+NATIVE = [("asyncio", native), ("awork", native), ("trio", native), ("asyncio", wait_for)]
+NAMED = [("plain", named), ("asyncio", named), ("trio", named)]
+SIBLINGS = [("asyncio", sibling), ("trio", sibling)]
+
+
+def shop(style, limit, mails, *, fields=(), last="closed", waits=True):
+    tasks, kind = Tasks("unused"), make_dataclass("Mail", [("subject", str), *fields])
+
+    def send(mail):
+        mails.append(mail.subject)
+
+    send.__annotations__["mail"] = kind
+    task = tasks.task(send)
+    enqueue = task.enqueue if style == "plain" else task.aenqueue
+
+    async def order(context):
+        async def ship():
+            if waits:
+                await resolved(context.event("paid"))
+            for subject in ("packed", "shipped"):
+                await resolved(enqueue(kind(subject)))
+
+        await limit(context, ship)
+        if last:
+            await resolved(enqueue(kind(last)))
+        await resolved(context.event("archived"))
+
+    tasks.workflow((lambda context: complete(order(context))) if style == "plain" else order, name="order", tries=1)
+    return tasks
+
+
+def skip_shipping(tasks, style):
+    """Return a run that was paid in time, but has reached its limit before a worker could react."""
+    run = tasks.registered["order"].enqueue()
+    work(tasks, style)
+    run.send("paid")
+    time.sleep(1.2)
+    tasks.node.transact(lambda it: random_deployments.wake(tasks._connection.store(it), run.id))
+    work(tasks, style)
+    return run
+
+
+def verdict(tasks, style, run):
+    return Replayer(tasks, TRIO if style == "trio" else ASYNCIO, 60).check(run.id).verdict
+
+
+def finish(tasks, style, run):
+    assert verdict(tasks, style, run) == "same"
+    run.send("archived")
+    work(tasks, style)
+    assert run.result(0) is None
+
+
+@pytest.mark.parametrize(("style", "limit"), [*NATIVE, *NAMED, *SIBLINGS])
+@simulated
+def test_a_skipped_call_is_skipped_again(_tasks, style, limit):
+    tasks = shop(style, limit, mails := [])
+    finish(tasks, style, skip_shipping(tasks, style))
+
+    assert mails == ["closed"]
+
+
+@pytest.mark.parametrize("last", ["closed", "packed", None])
+@pytest.mark.parametrize(("style", "limit"), [("plain", named), ("trio", named), ("asyncio", native)])
+@simulated
+def test_a_skipped_call_may_gain_fields(_tasks, style, limit, last):
+    run = skip_shipping(shop(style, limit, mails := [], last=last), style)
+    finish(shop(style, limit, mails, last=last, fields=[("note", str, "")]), style, run)
+
+    assert mails == ([last] if last else [])
+
+
+@pytest.mark.parametrize(("style", "limit"), [("asyncio", native), ("trio", sibling)])
+@simulated
+def test_a_run_without_a_journal_skips_the_call_again(_tasks, style, limit):
+    tasks = shop(style, limit, mails := [])
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Journal, "save", lambda _self, _store, state: state)  # As in version 0.5.
+        run = skip_shipping(tasks, style)
+    finish(tasks, style, run)
+
+    assert mails == ["closed"]
+
+
+@pytest.mark.parametrize(("style", "limit"), [*NAMED, ("asyncio", native)])
+@simulated
+def test_removing_the_timeout_of_a_skipped_call_stops_the_run(_tasks, style, limit):
+    run = skip_shipping(tasks := shop(style, limit, mails := []), style)
+    edited = shop(style, unlimited, mails)
+    assert verdict(edited, style, run) == "broken"
+    run.send("archived")
+    work(edited, style)
+    assert "ReplayMismatch" in run.info().errors[-1]
+    work(tasks, style, 10)
+
+    assert (run.result(0), mails) == (None, ["closed"])
+
+
+@pytest.mark.parametrize(("style", "limit"), [*NATIVE, *NAMED[1:], *SIBLINGS])
+@simulated
+def test_a_slow_call_is_interrupted_again(_tasks, style, limit, monkeypatch):
+    tasks, add, delays = shop(style, limit, mails := [], waits=False), Task._add, [2]
+
+    async def add_slowly(task, runtime, *args, **kwargs):
+        await runtime.sleep(delays.pop() if delays else 0)
+        return await add(task, runtime, *args, **kwargs)
+
+    run = tasks.registered["order"].enqueue()
+    monkeypatch.setattr(Task, "_add", add_slowly)
+    work(tasks, style)
+    finish(tasks, style, run)
+
+    assert sorted(mails) == ["closed", "packed"]
+
+
+@pytest.mark.parametrize(("style", "limit"), [("asyncio", native), ("trio", named), ("asyncio", sibling)])
+@simulated
+def test_a_later_cancellation_does_not_hide_changing_arguments(tasks, style, limit):
+    send = tasks.task(lambda _at: None, name="send")
+
+    @tasks.workflow
+    async def order(context):
+        async def remind():
+            await send.aenqueue(time.time())
+            await context.event("paid")
+
+        await limit(context, remind)
+
+    run = order.enqueue()
+    work(tasks, style)
+    work(tasks, style, 1.2)
+
+    with pytest.raises(TaskFailed, match="with other arguments"):
+        run.result(0)
+
+
+@simulated
+def test_the_next_try_makes_a_call_that_a_failure_has_cancelled(tasks):
+    mails, divisors = [], [1, 0]
+    send = tasks.task(lambda subject: mails.append(subject), name="send")
+
+    @tasks.workflow(backoff=0)
+    async def order(_context):
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(send.aenqueue("packed"))
+                await asyncio.sleep(0)
+                return 1 / divisors.pop()
+        finally:
+            await send.aenqueue("closed")
+
+    run = order.enqueue()
+    work(tasks, "asyncio", 1)
+
+    assert (run.result(0), sorted(mails)) == (1, ["closed", "packed"])
+
+
+def test_a_timeout_that_expires_together_with_a_sleep():
+    assert random_deployments.check_seed(14391837).total() == random_deployments.ROUNDS
