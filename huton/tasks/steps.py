@@ -36,7 +36,7 @@ from huton.tasks.history import LAST, History, Order, order_of
 from huton.tasks.journal import Journal
 from huton.tasks.options import DURATION_MAX_S, Seconds, check_name, to_seconds
 from huton.tasks.retries import DeadlinePassed, StepTries, requested_retry
-from huton.tasks.runtimes import BLOCKING, Runtime, complete, current_runtime
+from huton.tasks.runtimes import BLOCKING, TRIO, Runtime, complete, current_runtime
 from huton.tasks.task import Task, derive_id
 from huton.tasks.unwinding import Suspended, unwind
 from huton.tasks.values import dump_result, load, loader, result_type
@@ -464,6 +464,8 @@ class BaseContext:
         check = partial(self._enqueues.check, task.name, name, branches)
         with self._enqueues.recording(task, call, name), nullcontext() if branches is None else branches.watching():
             saved_id: str = (await self._once(runtime, "transact", name, operation, check=check)).value
+            if runtime is TRIO:  # Otherwise the call could return although an expiry is recorded before it.
+                await trio.lowlevel.checkpoint_if_cancelled()
         self._attempt.enqueued.add(saved_id)
         return saved_id
 

@@ -210,5 +210,23 @@ def test_the_next_try_makes_a_call_that_a_failure_has_cancelled(tasks):
     assert (run.result(0), sorted(mails)) == (1, ["closed", "packed"])
 
 
+@simulated
+def test_a_call_in_a_cancelled_scope_returns_in_no_replay(tasks):
+    send = tasks.task(lambda: None, name="send")
+
+    @tasks.workflow
+    async def order(context):
+        with trio.CancelScope() as scope:
+            scope.cancel()
+            await send.aenqueue()
+        await context.sleep("pause", 1)
+        return scope.cancelled_caught
+
+    run = order.enqueue()
+    work(tasks, "trio", 1.2)
+
+    assert run.result(0)
+
+
 def test_a_timeout_that_expires_together_with_a_sleep():
     assert random_deployments.check_seed(14391837).total() == random_deployments.ROUNDS
