@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 
@@ -33,6 +35,19 @@ def test_plant_keeps_the_copy(tmp_path: Path) -> None:
     assert result.exit_code == 0
     for file, source in mutants.mutated_sources(MUTANT).items():
         assert (tmp_path / "lab" / file).read_text(encoding="utf-8") == source
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(pytest.version_tuple[:2] < (8, 4), reason="pytest imports plugins before it applies pythonpath")
+def test_pytest_imports_the_planted_copy(tmp_path: Path) -> None:
+    """Like the command ``pytest``, ``python -P`` does not search the current directory."""
+    CliRunner().invoke(main, ["demo", "--plant", str(lab := tmp_path / "lab")])
+    (lab / "small").mkdir()
+    (lab / "small/test_bug.py").write_text(
+        "import huton, os\ndef test_copy(): assert os.path.samefile(huton.__path__[0], 'huton')\n"
+    )
+
+    subprocess.run([sys.executable, "-P", "-m", "pytest", "small/test_bug.py"], cwd=lab, check=True)
 
 
 def test_demo_bug_fits_the_code() -> None:

@@ -99,6 +99,8 @@ def _plant_bug(destination: Path) -> None:
         raise click.UsageError(f"--plant: cannot create the directory {destination}: {error.strerror}") from None
     with mutated_package(MUTANT) as directory:
         shutil.copytree(directory / "huton", destination / "huton")
+    # Without this, the command ``pytest`` would test the installed package. It takes effect from pytest 8.4.
+    (destination / "pytest.ini").write_text("[pytest]\npythonpath = .\n", encoding="utf-8")
     file = destination.joinpath(*BUG.module.split(".")).with_suffix(".py")
     click.echo(f"Planted a bug in {file}\n{DESCRIPTION}")
     click.echo(f"In the directory {destination}, `python -m huton.sim` runs this copy.")

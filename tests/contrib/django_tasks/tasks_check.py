@@ -468,6 +468,10 @@ def test_on_commit_enqueues_only_after_a_commit(shop):
         ({"OPTIONS": {"retry_on": int}}, "E001 OPTIONS: retry_on"),
         ({"OPTIONS": {"retry_if": [callable]}}, "E001 OPTIONS: retry_if"),
         ({"OPTIONS": {"retry_if": asyncio.sleep}}, "E001 OPTIONS: retry_if"),
+        ({"OPTIONS": {"retry_if": lambda: True}}, "E001 OPTIONS: retry_if: the predicate must take one argument"),
+        ({"OPTIONS": {"retry_if": isinstance}}, "E001 OPTIONS: retry_if: the predicate must take one argument"),
+        ({"OPTIONS": {"retry_if": max}}, ""),  # It has no signature.
+        ({"OPTIONS": {"timeouts": {}}}, "E001 OPTIONS: 'timeouts' is not an option; did you mean 'time_limits'"),
         ({"OPTIONS": {"timeout": 1, "time_limit": 2}}, "E001 OPTIONS: time_limit is another name for timeout"),
         ({"OPTIONS": {"retry_on": ["os.Missing"]}}, "E001 OPTIONS: retry_on: cannot import"),
         ({"OPTIONS": {"time_limit": 0}}, "E001 OPTIONS: time_limit"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
-from inspect import iscoroutinefunction
+from inspect import iscoroutinefunction, signature
 from typing import Any, Final, TypeGuard
 
 import attrs
@@ -117,6 +117,8 @@ def parse_task_options(params: Mapping[str, object]) -> TaskOptions:
         ImproperlyConfigured: a setting is invalid.
     """
     given = {**DEFAULTS, **options_of(params)}
+    if "timeouts" in given:  # The closest spelling, ``timeout``, takes no dict.
+        raise ImproperlyConfigured("OPTIONS: 'timeouts' is not an option; did you mean 'time_limits'?")
     retention, retry_if, timeout = (_name_used(params, name) for name in ("retention", "retry_if", "timeout"))
     tries = given["tries"]
     if type(tries) is not int or not 1 <= tries <= TASK_TRIES_MAX:
@@ -221,6 +223,8 @@ def _parse_retry_if(name: str, value: object) -> Callable[[BaseException], objec
         if isinstance(found, type) and issubclass(found, BaseException):
             classes.append(found)
         elif item is value and _is_predicate(found):
+            if not _takes_one_argument(found):
+                raise ImproperlyConfigured(f"OPTIONS: {name}: the predicate must take one argument, the exception")
             return found
         else:
             expected = "exception classes or one plain predicate, or their dotted paths"
@@ -230,3 +234,13 @@ def _parse_retry_if(name: str, value: object) -> Callable[[BaseException], objec
 
 def _is_predicate(value: object) -> TypeGuard[Callable[[BaseException], object]]:
     return callable(value) and not isinstance(value, type) and not iscoroutinefunction(value)
+
+
+def _takes_one_argument(function: Callable[..., object]) -> bool:
+    try:
+        signature(function, follow_wrapped=False).bind(None)  # A decorator may supply further arguments.
+    except TypeError:
+        return False
+    except ValueError:  # Some built-in functions have no signature.
+        pass
+    return True
