@@ -58,6 +58,7 @@ class Enqueues:
             if ("transact", name) not in history.records:
                 self._interrupted.setdefault(task, {})[name] = arguments
         self._expected: Final[dict[str, list[str]]] = {}  # For a new call, the saved ones that it may stand for.
+        self._rejected: Final[list[str]] = []  # The repeated calls whose error is saved.
         self._counts: Final = Counter[str]()
         self._unrepeated: Final = {task: names.copy() for task, names in history.enqueued.items()}
         self._passed = 0  # The latest revision at which a wait of this replay has ended.
@@ -66,7 +67,8 @@ class Enqueues:
     def repeated(self) -> list[str]:
         """The names of the saved calls that this replay has made again."""
         saved = self._history.enqueued
-        return [name for task, left in self._unrepeated.items() for name in saved[task] if name not in left]
+        added = [name for task, left in self._unrepeated.items() for name in saved[task] if name not in left]
+        return added + self._rejected
 
     def pass_wait(self, outcome: Step) -> None:
         """Note that a wait has ended with *outcome*. The replay has skipped older calls that it has not repeated."""
@@ -78,7 +80,9 @@ class Enqueues:
         self._counts[stem := f"enqueue {task.name} {_digest_of(call)[:16]}"] += 1
         name = f"{stem} {self._counts[stem]}"
         unrepeated, interrupted = self._unrepeated.get(task.name, {}), self._interrupted.get(task.name, {})
-        if name not in unrepeated and name not in interrupted:
+        if ("rejected", name) in self._history.records:
+            self._rejected.append(name)
+        elif name not in unrepeated and name not in interrupted:
             oldest_first = sorted(unrepeated, key=unrepeated.__getitem__)
             skipped = [each for each in oldest_first if unrepeated[each] < self._passed]
             expected = oldest_first[len(skipped) :]

@@ -5,8 +5,10 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from functools import reduce
+from typing import Final
 
-from huton.errors import HutonError, InvalidRequest, OversizedValue
+from huton.errors import CommandFailed, HutonError, InvalidRequest, OversizedValue
+from huton.runs.records import Step, shorten
 from huton.tasks.options import Seconds, to_seconds
 
 __all__ = [
@@ -21,9 +23,14 @@ __all__ = [
     "TaskTimeout",
     "UnknownRun",
     "WorkerLost",
+    "describe_rejection",
     "raised_cause",
     "replayed_failure",
+    "replayed_rejection",
 ]
+
+MESSAGE_CHARACTERS: Final = 500
+"""The stored length of the message of a rejected call."""
 
 
 class TaskError(HutonError):
@@ -122,15 +129,44 @@ def replayed_failure(subject: str, error_type: str, traceback: str) -> StepFaile
     """Return the error of a step whose failure is saved. A test of its cause's class gives the original answer."""
     failure = StepFailed(subject, error_type, traceback)
     failure._is_replayed = True
+    if error_type == _path(InvalidRequest) and traceback.rpartition("\nhuton.errors.")[2].startswith("OversizedValue:"):
+        error_type = _path(OversizedValue)  # Both have the same ``stable_name``.
+    if (cause := _blank_error(error_type)) is not None:
+        failure.__cause__ = cause
+    return failure
+
+
+def describe_rejection(error: Exception) -> dict[str, object]:
+    """Return the value of a "rejected" step, whose call has raised *error*."""
+    message = ""
+    with suppress(Exception):  # ``__str__`` may be the application's code.
+        message = shorten(str(error), MESSAGE_CHARACTERS)
+    classes = [_path(each) for each in type(error).__mro__ if issubclass(each, Exception)]
+    return {"message": message, "classes": classes, "code": error.code if isinstance(error, CommandFailed) else None}
+
+
+def replayed_rejection(step: Step) -> Exception:
+    """Return the error of a "rejected" *step*. If this worker cannot create its class, use the nearest base class."""
+    error = next(each for each in map(_blank_error, step.value["classes"]) if each is not None)
+    error.args = (step.value["message"],)
+    if isinstance(error, CommandFailed):
+        error.code = step.value["code"]
+    return error
+
+
+def _path(kind: type) -> str:
+    return f"{kind.__module__}.{kind.__qualname__}"
+
+
+def _blank_error(error_type: str) -> Exception | None:
+    """Return an instance of the imported class with the dotted path *error_type*, without arguments or attributes."""
     path = error_type.split(".")
-    for length in range(1, len(path)):
+    for length in reversed(range(1, len(path))):
         with suppress(Exception):  # The module is another one, or the constructor needs arguments.
             kind: object = reduce(getattr, path[length:], sys.modules[".".join(path[:length])])
-            if kind is InvalidRequest and traceback.rpartition("\nhuton.errors.")[2].startswith("OversizedValue:"):
-                kind = OversizedValue  # Both have the same ``stable_name``.
             if isinstance(kind, type) and issubclass(kind, Exception):
-                failure.__cause__ = kind.__new__(kind)
-    return failure
+                return kind.__new__(kind)
+    return None
 
 
 def raised_cause(error: BaseException) -> BaseException | None:

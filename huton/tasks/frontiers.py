@@ -56,7 +56,7 @@ class Frontier:
         journal.truncate(self._key, len(self._earlier))
         self._numbers: Final = {call: number for number, call in enumerate(self._earlier)}
         begun = [call for call, state in self._earlier.items() if state == BEGUN]
-        saved = [call for call in begun if call.partition("/")[::2] in history.records]
+        saved = [call for call in begun if _record_of(call, history) is not None]
         self._stops: Final = {call for call, state in self._earlier.items() if state in (BEGUN, CANCELLED)}
         self._history: Final = history
         self._unrecorded: Final = dict.fromkeys(saved, ENDED)  # A step is saved before the journal learns of its end.
@@ -116,7 +116,7 @@ class Frontier:
 
     def _has_failed(self, call: str) -> bool:
         """Return whether *call* is a step with a saved failure, which means that the workflow has continued."""
-        record = self._history.records.get(call.partition("/")[::2])
+        record = _record_of(call, self._history)
         return record is not None and Step.decode(record[1]).error is not None
 
     def _record(self, call: str, state: str) -> None:
@@ -131,3 +131,8 @@ class Frontier:
     def _put(self, call: str, state: str) -> None:
         number = self._numbers.setdefault(call, len(self._numbers))
         self._journal.put(f"{self._key}/{number}", [call, state], self._errors.get(call))
+
+
+def _record_of(call: str, history: History) -> tuple[int, bytes] | None:
+    kind, _, name = call.partition("/")
+    return history.records.get((kind, name)) or history.records.get(("rejected", name))

@@ -131,6 +131,10 @@ class History:
             self._decoded[key] = found
         return found
 
+    def outcome(self, kind: StepKind, name: str) -> tuple[Order, Step] | None:
+        """Like ``find``, but also find the error of a call that was rejected."""
+        return self.find(kind, name) or self.find("rejected", name)
+
     def first(self, waits: Iterable[tuple[StepKind, str]]) -> tuple[Order, Step] | tuple[None, None]:
         """Return the one of *waits* that has ended first."""
         first = None

@@ -170,7 +170,7 @@ def _unreached(context: Context | AsyncContext, state: State, history: History) 
     attempt, names = context._attempt, []
     reached = {*context._used, *context._enqueues.repeated, *(name for _, name in attempt.waits)}
     for kind, name in history.records:
-        if kind in ("step", "transact", "start", "sleep") and name not in reached:
+        if kind in ("step", "transact", "start", "sleep", "rejected") and name not in reached:
             found = history.find("sleep", name)
             names += [] if found and is_journal(found[1]) else [name]
     if (awaited := _awaited(state)) is not None and awaited not in reached:

@@ -31,7 +31,15 @@ from huton.tasks.blocks import Block, Blocks, Timeout, calling, enclosing, first
 from huton.tasks.branches import Branches
 from huton.tasks.endings import Ending
 from huton.tasks.enqueues import Enqueues, arguments_to_keep
-from huton.tasks.errors import EventTimeout, StepFailed, TaskCancelled, TaskFailed, replayed_failure
+from huton.tasks.errors import (
+    EventTimeout,
+    StepFailed,
+    TaskCancelled,
+    TaskFailed,
+    describe_rejection,
+    replayed_failure,
+    replayed_rejection,
+)
 from huton.tasks.history import LAST, History, Order, order_of
 from huton.tasks.journal import Journal
 from huton.tasks.options import DURATION_MAX_S, Seconds, check_name, to_seconds
@@ -170,7 +178,7 @@ class BaseContext:
         with calling(attempt, blocks, f"{kind}/{name}") if blocks else nullcontext():
             if check is not None:
                 await check()
-            found = self._history.find(kind, name)
+            found = self._history.outcome(kind, name)
             has_begun = attempt.overrun is not None and attempt.overrun.step == name
             if blocks and branches is not None:
                 await self._await_last_try(branches, name, blocks)
@@ -192,6 +200,8 @@ class BaseContext:
                     await branches.turn(order, is_step=True)
                 branches.reach(step)
             attempt.handled = max(attempt.handled, reacts_to)
+            if step.kind == "rejected":
+                raise self._final(replayed_rejection(step), step)
             return step
 
     async def _await_last_try(self, branches: Branches, name: str, blocks: tuple[Block, ...]) -> None:
@@ -251,7 +261,7 @@ class BaseContext:
             for step in failures:
                 store.save_step(self.id, step)
 
-        async def run() -> tuple[Step, StepFailed | None]:
+        async def run() -> tuple[Step, Exception | None]:
             self._operations.append(None)
             try:
                 needed = journal.changes
@@ -271,6 +281,11 @@ class BaseContext:
                     attempt.refuse(refusal)
                     raise Suspended from None
                 return self._failure(runtime, kind, name, [error.error_type, error.traceback]), error
+            except DeadlinePassed:
+                raise
+            except Exception as error:  # A workflow can catch these too. Version 0.5 ignores this kind of record.
+                rejection = self._failure(runtime, "rejected", name, describe_error(error))
+                return attrs.evolve(rejection, value=describe_rejection(error), duration=None), error
             finally:
                 self._operations.pop()
 
@@ -408,7 +423,7 @@ class BaseContext:
         try:
             step = await self._once(runtime, "step", name, operation, lambda: is_awaiting and is_deliberate())
         except (asyncio.CancelledError, trio.Cancelled):
-            if is_deliberate() and not attempt.is_over and self._history.find("step", name) is None:
+            if is_deliberate() and not attempt.is_over and self._history.outcome("step", name) is None:
                 attempt.failures.append(self._failure(runtime, "step", name, list(STEP_CANCELLED)))
             raise
         if step.error == list(STEP_CANCELLED) and (branches := self._branches_for(runtime)) is not None:
