@@ -251,9 +251,12 @@ class BaseContext:
         """Run the *operation* of a new step."""
         attempt, branches, journal = self._attempt, self._branches_for(runtime), self._journal
         is_reaction = name in self._used
-        failures = list(attempt.failures) if is_reaction else []
+        failures = list(attempt.failures)
         if is_reaction:
             attempt.handled = len(attempt.raised)
+        elif failures:  # A call of ``enqueue`` saves only those that need no further try.
+            invalid = [step for error, step in attempt.raised if isinstance(error, huton.InvalidRequest)]
+            failures = [step for step in failures if step in invalid]
 
         def save_path(store: RunStore) -> None:
             """Save what has led the workflow here, such as errors that it has caught. A replay must do the same."""

@@ -35,13 +35,14 @@ def resume(tasks, run):
 def test_a_value_that_cannot_be_stored(small, method, value):
     values, seen = ["fits", value], []
     child = small.task(name="child")(lambda it: None)
+    expected = StepFailed if method == "transact" else huton.InvalidRequest
 
     @small.workflow
     def flow(context):
         try:
             arguments = (child, values.pop()) if method == "start" else (lambda *_: values.pop(),)
             getattr(context, method)("export", *arguments)
-        except StepFailed if method == "transact" else huton.InvalidRequest as error:
+        except expected as error:
             seen.append((type(error), str(error).splitlines()[-1], getattr(error, "code", None)))
             context.step("refund", int)
         context.event("go")
@@ -79,7 +80,8 @@ def test_an_oversized_error_is_shortened(small, source):
 @simulated
 def test_the_error_of_a_hook_is_saved_only_if_caught(tasks, method, is_caught):
     errors, calls, seen = [ConnectionError("no tracer")], [], []
-    child = tasks.task(name="child")(lambda it: calls.append(it))  # noqa: PLW0108
+    child = tasks.task(name="child")(lambda it: calls.append(it))
+    expected = ConnectionError if is_caught else ()
 
     @tasks.on_enqueue
     def trace(name, headers):
@@ -90,7 +92,7 @@ def test_the_error_of_a_hook_is_saved_only_if_caught(tasks, method, is_caught):
     def flow(context):
         try:
             context.start("a", child, "ship") if method == "start" else child.enqueue("ship")
-        except ConnectionError if is_caught else () as error:
+        except expected as error:
             seen.append(str(error))
             child.enqueue("refund")
         context.sleep("pause", 5)
@@ -111,6 +113,7 @@ def test_an_async_workflow_within_a_timeout(tasks, worker):
         with suppress(TimeoutError), context.timeout("limit", 5):
             with suppress(huton.InvalidRequest):
                 return await context.step("export", values.pop)
+            await context.sleep("short", 1)
             await context.event("never")
         await context.sleep("pause", 1)
         return "refunded"
@@ -161,3 +164,20 @@ def test_retry_repeats_the_step_that_has_failed_the_run(tasks, is_saved):
     run.retry()
 
     assert run.result() == "fits"
+
+
+@simulated
+def test_an_enqueue_in_the_handler_saves_the_error(tasks):
+    values, divisors = ["fits", object()], [1, 0]
+    refund = tasks.task(name="refund")(lambda: None)
+
+    @tasks.workflow(backoff=0)
+    def flow(context):
+        with suppress(huton.InvalidRequest):
+            return context.step("export", values.pop)
+        refund.enqueue()
+        return 1 // divisors.pop()
+
+    start_worker(tasks)
+
+    assert flow.enqueue().result() == 1
