@@ -30,6 +30,7 @@ def resume(tasks, run):
     return run.result()
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize("method", ["step", "transact", "start"])
 @pytest.mark.parametrize("value", ["x" * LIMIT, object()], ids=["oversized", "unencodable"])
 def test_a_value_that_cannot_be_stored(small, method, value):
@@ -52,6 +53,7 @@ def test_a_value_that_cannot_be_stored(small, method, value):
     assert seen == [seen[0]] * 2
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize("source", ["step", "child"])
 def test_an_oversized_error_is_shortened(small, source):
     calls = []
