@@ -226,11 +226,12 @@ def stop_on_exit(agents: Sequence[AgentProcess]) -> Iterator[None]:
     try:
         yield
     finally:
-        running = [agent for agent in agents if agent.running]
-        for agent in running:
-            agent.signal(signal.SIGTERM)
-        for agent in running:
-            agent.wait()
+        for agent in agents:
+            if agent.running:
+                agent.signal(signal.SIGTERM)
+        for agent in agents:
+            if agent.running or agent.exit_code is not None:  # An agent that has failed still has an open pipe.
+                agent.wait()
 
 
 def wait_for(condition: Callable[[], bool], timeout: float, *, interval: float = 0.02) -> bool:
