@@ -32,7 +32,7 @@ CHANGES = (
     ("RateLimit", "kv.coordination.rate_limits:Hit.execute", "cost > capacity or ", ""),
     ("Queue", "kv.queues.backup:_to_backup", "job.at > now", "job.at >= now + 2"),
     ("Queue", "kv.queues.audit:_Audit._check_job", " or not 0 <= job.attempts <= job.tries", ""),
-    ("Queue", "kv.queues.backup:QueueRecordCheck.accepts", "job.at <= 0", "job.at < 0"),
+    ("Queue", "kv.queues.backup:QueueRecordCheck._accepts_jobs", "job.at <= 0", "job.at < 0"),
     ("Worker", "backend.leases.job_ledger:Isolation.offer", " and self._is_idle(ledger)", ""),
     ("Shipper", "archive.shipper:Shipper._is_due", "since >= factor", "since > factor"),
 )
@@ -48,11 +48,19 @@ def test_each_kind_has_a_change() -> None:
     assert {kind for kind, *_ in CHANGES} == set(KINDS)
 
 
+def find_function(path: str) -> Any:
+    module, name = path.split(":")
+    return reduce(getattr, name.split("."), import_module(f"huton.{module}"))
+
+
+def test_each_change_fits_the_code() -> None:
+    assert [path for _, path, old, _ in CHANGES if old not in getsource(find_function(path))] == []
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(("kind", "path", "old", "new"), CHANGES)
 def test_a_change_is_caught(kind: str, path: str, old: str, new: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    module, name = path.split(":")
-    function: Any = reduce(getattr, name.split("."), import_module(f"huton.{module}"))
+    function = find_function(path)
     namespace = dict(function.__globals__)
     exec(dedent(getsource(function)).replace(old, new), namespace)  # compiles the changed function
     monkeypatch.setattr(function, "__code__", namespace[function.__name__].__code__)
