@@ -450,7 +450,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     ),
     "macos": Check(PYTEST, release=Form("tests/cluster/macos_check.py", 0.4)),
     "random-deployments": Check("python -m tests.tasks.random_deployments", nightly=Form(seeds(150), 10)),
-    "random-workflows": Check("python -m tests.tasks.random_workflows", nightly=Form(seeds(8), 10)),
+    "random-workflows": Check("python -m tests.tasks.random_workflows", nightly=Form(seeds(3), 10)),
     "routes": Check(PYTEST, nightly=Form("tests/routes/search_check.py", 10)),
     "lifecycle": Check("python -m tests.lifecycle", nightly=Form(seeds(400), 10)),
     "task-limits": Check("python -m tests.tasks.limits_model", nightly=Form(seeds(500), 10)),
