@@ -63,7 +63,6 @@ def test_a_shared_node_waits_for_its_address_and_follows_a_change(
 
 
 @pytest.mark.long
-@pytest.mark.timeout(1800)
 def test_a_fleet_is_replaced_ten_times_and_scales_to_nine(tmp_path: Path) -> None:
     print(fleet.run(tmp_path, rounds=10, peak=9, grow=False))
 

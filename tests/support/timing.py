@@ -1,7 +1,7 @@
 """A pytest plugin for the marker ``timing``: such tests are few, run alone, and are the only ones that nox retries.
 
 If a run may be retried, the plugin writes the ids of the failed tests to the file that the environment variable
-``PYTEST_RETRY_FILE`` names.
+``PYTEST_RETRY_FILE`` names. It also raises the timeout of the tests marked ``long``.
 """
 
 from __future__ import annotations
@@ -14,6 +14,9 @@ import pytest
 
 from huton.errors import NoLeader, OutcomeUnknown
 
+LONG_TIMEOUT_S = 1800
+"""A long test can need three minutes of CPU time, and shares its core with other workers and their nodes."""
+
 TIMING_TESTS_MAX = 100
 
 # Removed from the environment, so that pytest runs inside of tests do not write the file.
@@ -22,6 +25,9 @@ RETRY_FILE = os.environ.pop("PYTEST_RETRY_FILE", None)
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    for item in items:
+        if item.get_closest_marker("long") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
     timing = [item for item in items if item.get_closest_marker("timing")]
     if len(timing) > TIMING_TESTS_MAX:
         raise pytest.UsageError(f"expected at most {TIMING_TESTS_MAX} timing tests, got {len(timing)}")
