@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import tarfile
 from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -107,6 +109,7 @@ class Deployment:
         deadlines: when the TTL and the delay that were written with a key end.
         highest: the last number of each kind that was issued.
         moments: times at which the state was safe, each with that state.
+        gaps: the start and end of each period whose writes only a full backup has, because their segments failed.
         retired: former machines that have no write that the backups lack.
         exempt, protected: the objects that retention need not delete, and those that it must not.
     """
@@ -128,7 +131,7 @@ class Deployment:
             "backup_log_interval": setup.log_interval,
         }
         self.machine, self.states, self.key_count = Machine(self.world), [State()], 0
-        self.deadlines, self.highest, self.moments, self.retired = {}, {}, [], []
+        self.deadlines, self.highest, self.moments, self.retired, self.gaps = {}, {}, [], [], []
         self.exempt, self.protected = set(), set()
         self.has_had_failures = False
 
@@ -346,13 +349,20 @@ class Deployment:
             await self.wait()
             await self.check()
         if self.random.random() < 0.5:
+            before = self.world.objects().keys()
             if await self.machine.stop() is None:
                 self.mark_safe()
+            if any(name.endswith(".backup") for name in self.world.objects().keys() - before):
+                self.gaps.append((self.end_of_archive(), self.world.time()))
             await self.lose_disk()
         else:
             self.machine.repair()
             await self.wait_for_backup()
             await eventually(has_no_error, "the error ends with its cause")
+
+    def end_of_archive(self):
+        times = re.findall(r"-([^-]+Z)\.(?:segment|base)", " ".join(self.world.objects()))
+        return max((datetime.fromisoformat(each).timestamp() for each in times), default=0)
 
     @step(1)
     async def start_with_failing_storage(self):
@@ -575,7 +585,8 @@ class Deployment:
         if self.moments:
             moment, expected = self.random.choice(self.moments)
             machine, state = await self.restore("", "--at", f"{moment:.3f}")
-            if isinstance(state, State) or self.world.time() - moment < KEEP * self.setup.interval:
+            is_kept = self.world.time() - moment < KEEP * self.setup.interval
+            if isinstance(state, State) or (is_kept and not any(start < moment < end for start, end in self.gaps)):
                 assert state == expected, f"a moment restores: {moment:.3f} has {state}, expected {expected}"
                 return machine, state
         return None

@@ -41,6 +41,19 @@ def test_history_keeps_each_promise(steps, log_interval):
     check_history(Setup(log_interval=log_interval, interval=4), steps)
 
 
+def test_a_moment_between_the_last_segment_and_a_final_backup_is_refused():
+    """Nothing records when the backup's writes were made, so a restore could silently lack some."""
+
+    @Setup(storage="basic-s3", seed=3187).run
+    async def _(deployment):
+        await deployment.take(
+            "overlap_with_idle_predecessor:80 crash_and_keep_disk:19 overlap_with_reader:49 fail_storage:90 "
+            "fail_storage:70 wait_for_backup:7 restore_moment:91"
+        )
+        start, end = deployment.gaps[-1]
+        assert "The last good time is" in (await deployment.restore("", "--at", f"{(start + end) / 2:.3f}"))[1]
+
+
 def test_write_of_a_stopping_node_fails_unless_it_is_shipped():
     @Setup().run
     async def _(deployment):
