@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import reduce
 from typing import Final
 
-from huton.errors import CommandFailed, HutonError, InvalidRequest, OversizedValue
+from huton.errors import HutonError, InvalidRequest, OversizedValue
 from huton.runs.records import Step, shorten
 from huton.tasks.options import Seconds, to_seconds
 
@@ -136,22 +136,14 @@ def replayed_failure(subject: str, error_type: str, traceback: str) -> StepFaile
     return failure
 
 
-def describe_rejection(error: Exception) -> dict[str, object]:
+def describe_rejection(error: InvalidRequest) -> dict[str, object]:
     """Return the value of a "rejected" step, whose call has raised *error*."""
-    message = ""
-    with suppress(Exception):  # ``__str__`` may be the application's code.
-        message = shorten(str(error), MESSAGE_CHARACTERS)
-    classes = [_path(each) for each in type(error).__mro__ if issubclass(each, Exception)]
-    return {"message": message, "classes": classes, "code": error.code if isinstance(error, CommandFailed) else None}
+    return {"message": shorten(str(error), MESSAGE_CHARACTERS), "oversized": isinstance(error, OversizedValue)}
 
 
-def replayed_rejection(step: Step) -> Exception:
-    """Return the error of a "rejected" *step*. If this worker cannot create its class, use the nearest base class."""
-    error = next(each for each in map(_blank_error, step.value["classes"]) if each is not None)
-    error.args = (step.value["message"],)
-    if isinstance(error, CommandFailed):
-        error.code = step.value["code"]
-    return error
+def replayed_rejection(step: Step) -> InvalidRequest:
+    """Return the error of a "rejected" *step*."""
+    return (OversizedValue if step.value["oversized"] else InvalidRequest)(step.value["message"])
 
 
 def _path(kind: type) -> str:

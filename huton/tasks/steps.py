@@ -251,12 +251,9 @@ class BaseContext:
         """Run the *operation* of a new step."""
         attempt, branches, journal = self._attempt, self._branches_for(runtime), self._journal
         is_reaction = name in self._used
-        failures = list(attempt.failures)
+        failures = list(attempt.failures) if is_reaction else []
         if is_reaction:
             attempt.handled = len(attempt.raised)
-        elif failures:  # A call of ``enqueue`` saves only those that need no further try.
-            invalid = [step for error, step in attempt.raised if isinstance(error, huton.InvalidRequest)]
-            failures = [step for step in failures if step in invalid]
 
         def save_path(store: RunStore) -> None:
             """Save what has led the workflow here, such as errors that it has caught. A replay must do the same."""
@@ -284,9 +281,7 @@ class BaseContext:
                     attempt.refuse(refusal)
                     raise Suspended from None
                 return self._failure(runtime, kind, name, [error.error_type, error.traceback]), error
-            except DeadlinePassed:
-                raise
-            except Exception as error:  # A workflow can catch these too. Version 0.5 ignores this kind of record.
+            except huton.InvalidRequest as error:  # Version 0.5 ignores this kind of record.
                 rejection = self._failure(runtime, "rejected", name, describe_error(error))
                 return attrs.evolve(rejection, value=describe_rejection(error), duration=None), error
             finally:

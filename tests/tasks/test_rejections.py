@@ -1,4 +1,4 @@
-"""An error that a workflow has caught is the same in every replay, even if no step's function has raised it."""
+"""An ``InvalidRequest`` that a workflow has caught from a call of its context is the same in every replay."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 import huton
-from huton.tasks import StepFailed, TaskFailed, Tasks
+from huton.tasks import Fail, StepFailed, TaskFailed, Tasks
 from tests.tasks.simulated import WORKERS, simulated, start_worker, start_worker_on
 
 LIMIT = 4000
@@ -78,12 +78,10 @@ def test_an_oversized_error_is_shortened(small, source):
 
 
 @pytest.mark.parametrize("method", ["start", "enqueue"])
-@pytest.mark.parametrize("is_caught", [True, False])
 @simulated
-def test_the_error_of_a_hook_is_saved_only_if_caught(tasks, method, is_caught):
-    errors, calls, seen = [ConnectionError("no tracer")], [], []
+def test_the_error_of_a_hook_gets_another_try(tasks, method):
+    errors, calls = [ConnectionError("no tracer")], []
     child = tasks.task(name="child")(lambda it: calls.append(it))
-    expected = ConnectionError if is_caught else ()
 
     @tasks.on_enqueue
     def trace(name, headers):
@@ -94,15 +92,14 @@ def test_the_error_of_a_hook_is_saved_only_if_caught(tasks, method, is_caught):
     def flow(context):
         try:
             context.start("a", child, "ship") if method == "start" else child.enqueue("ship")
-        except expected as error:
-            seen.append(str(error))
-            child.enqueue("refund")
+        finally:
+            context.step("clean up", int)
         context.sleep("pause", 5)
 
     start_worker(tasks)
     flow.enqueue().result()
 
-    assert (calls, seen) == ((["refund"], ["no tracer"] * 2) if is_caught else (["ship"], []))
+    assert calls == ["ship"]
 
 
 @pytest.mark.parametrize("worker", WORKERS)
@@ -169,17 +166,21 @@ def test_retry_repeats_the_step_that_has_failed_the_run(tasks, is_saved):
 
 
 @simulated
-def test_an_enqueue_in_the_handler_saves_the_error(tasks):
-    values, divisors = ["fits", object()], [1, 0]
-    refund = tasks.task(name="refund")(lambda: None)
+def test_retry_repeats_the_step_after_an_enqueued_alert(tasks):
+    values = ["fits", object()]
+    alert = tasks.task(name="alert")(lambda: None)
 
-    @tasks.workflow(backoff=0)
+    @tasks.workflow
     def flow(context):
         with suppress(huton.InvalidRequest):
             return context.step("export", values.pop)
-        refund.enqueue()
-        return 1 // divisors.pop()
+        alert.enqueue()
+        raise Fail("no export")
 
     start_worker(tasks)
+    run = flow.enqueue()
+    with pytest.raises(TaskFailed, match="no export"):
+        run.result()
+    run.retry()
 
-    assert flow.enqueue().result() == 1
+    assert run.result() == "fits"
