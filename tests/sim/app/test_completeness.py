@@ -16,6 +16,7 @@ from huton.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command
 from huton.kv.conditions import Condition
 from huton.kv.queries import Query
 from huton.kv.redis.command_table import TABLE
+from huton.kv.timeline import BeginTimeline
 from huton.server.redis.command_table import listed_commands
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.mix import ROTATIONS
@@ -93,14 +94,15 @@ def test_default_mix_uses_every_command_condition_and_query(monkeypatch: pytest.
     queries = Query.__subclasses__()
     unused: set[type] = {*COMMAND_SINCE, *get_args(Condition), *queries}
 
-    def spy_on(kind: Any) -> None:
-        evaluate = kind.evaluate
-        monkeypatch.setattr(kind, "evaluate", lambda *args: unused.discard(kind) or evaluate(*args))  # type: ignore[func-returns-value]
+    def spy_on(kind: Any, name: str) -> None:
+        method = getattr(kind, name)
+        monkeypatch.setattr(kind, name, lambda *args: unused.discard(kind) or method(*args))  # type: ignore[func-returns-value]
 
     for query in queries:
-        spy_on(query)
+        spy_on(query, "evaluate")
+    spy_on(BeginTimeline, "execute")  # Restored instances apply it, so the cluster's log lacks it.
     # The seeds do not depend on the shares of the mix, which change with each new profile.
-    profiles = ("all-features", "apps", "jobs", "limiters", "pops")
+    profiles = ("all-features", "apps", "archives", "jobs", "limiters", "pops")
     assert set(profiles) <= {profile for rotation in ROTATIONS for profile in rotation.profiles}
     for seed, profile in product(range(10), profiles):
         if not unused:
