@@ -143,9 +143,11 @@ class StepTries:
         while not self._is_over():
             # A try that only waits for the *running* call begins nothing.
             limit = inf if self.timeout and _may_succeed(running) else self._check_deadline()
-            if (left := end - time.monotonic()) <= 0:
+            if (now := time.monotonic()) >= end:
                 return
-            time.sleep(max(WAIT_MIN_S, min(left, limit, POLL_S)))
+            deadline = min(end, now + limit)  # The fixture ``huton_tasks`` skips to this time.
+            left = deadline - now
+            time.sleep(max(WAIT_MIN_S, min(left, POLL_S)))
 
     async def _back_off_async(self, delay: float) -> None:
         while (limit := max(WAIT_MIN_S, self._check_deadline())) < delay:

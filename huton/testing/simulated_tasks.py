@@ -62,7 +62,7 @@ MONITOR: Final = "Supervisor._monitor"
 POLLS: Final = (MONITOR, "upkeep.<locals>.check_regularly", "_stop_thread", "_wait_in_thread", "_join")
 """The clock skips the timers of these functions of a worker."""
 
-POLLS_WITH_DEADLINE: Final = (Supervisor._call.__code__, StepTries.call.__code__)
+POLLS_WITH_DEADLINE: Final = (Supervisor._call.__code__, StepTries._back_off.__code__)
 """These poll until their variable ``deadline``, which is ``left`` seconds away."""
 
 
