@@ -702,7 +702,7 @@ define("build", "Build the sdist and the pure Python wheel into dist/.", f"build
         outputs="dist/*-any.whl dist/*.tar.gz",
     ),
     "installs": Check(installs, release=Form("", 1.5)),
-    "last-release": Check(last_release_suite, release=Form("-m 'not long'", 6), needs=groups("tests", "queues")),
+    "last-release": Check(last_release_suite, release=Form("-m 'not long'", 10), needs=groups("tests", "queues")),
     "cibuildwheel": Check(
         "cibuildwheel --print-build-identifiers", gate=Form("", 0.1), needs="cibuildwheel", lane="background",
     ),

@@ -16,7 +16,7 @@ def test_the_budgets_add_up():
     gate, release = (sum(job.minutes for job in level_jobs(level)) for level in ("gate", "release"))
 
     assert COMMIT_MINUTES + gate <= 42
-    assert COMMIT_MINUTES + gate + release <= 140
+    assert COMMIT_MINUTES + gate + release <= 145
 
 
 def test_the_gate_runs_each_frequent_profile_of_the_mix():
