@@ -350,7 +350,8 @@ def _plan_moment(survey: Survey, time_ms: int) -> RestorePlan:
     if not plan.timeline:
         is_pruned |= any(run[0].time_ms > time_ms for each in survey.old_archives.values() for run in each.ranges)
     last = min([each for each in backups if each.revision == backups[0].revision], default=None)
-    if is_pruned or (last is not None and last.written_s > time_ms // 1000):
+    had_started = current is None or current.started_ms <= time_ms
+    if is_pruned or (had_started and last is not None and last.written_s > time_ms // 1000):
         raise _uncovered(survey, time_ms)
     earlier = [each for each in backups if each.written_s < time_ms // 1000 and archive_name(each.cluster) == plan.name]
     return RestorePlan(earlier[0].name, plan.timeline) if earlier else plan

@@ -284,7 +284,8 @@ class Deployment:
     @step(5)
     async def replace(self):
         await self.stop()
-        self.retired.append(self.machine)
+        if self.machine.has_started or not self.machine.disk.exists():  # An older release's disk counts as written.
+            self.retired.append(self.machine)
         await trio.sleep(self.random.choice([0, 0, 7, TTL_S]))
         await self.lose_disk()
 

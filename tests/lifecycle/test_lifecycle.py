@@ -54,6 +54,24 @@ def test_a_moment_between_the_last_segment_and_a_final_backup_is_refused():
         assert "The last good time is" in (await deployment.restore("", "--at", f"{(start + end) / 2:.3f}"))[1]
 
 
+def test_a_successors_unshipped_writes_do_not_hide_an_earlier_moment():
+    check_history(
+        Setup(storage="basic-s3", origin="0.4.0", seed=4100),
+        "crash_without_lag:98 wait:73 run_scripts:28 crash_early:51 roll_back:87",
+    )
+
+
+def test_a_replaced_disk_of_an_older_release_counts_as_written():
+    """It does not record whether an application or huton itself has taken its revisions since the last backup."""
+
+    @Setup(origin="0.5.0", seed=1).run
+    async def _(deployment):
+        deployment.retired.append(deployment.machine)
+        await deployment.take("replace write stop reopen_retired_disk:48")
+        with pytest.raises(huton.ConfigError, match="backups of 2 clusters"):
+            await deployment.start_another()
+
+
 def test_write_of_a_stopping_node_fails_unless_it_is_shipped():
     @Setup().run
     async def _(deployment):

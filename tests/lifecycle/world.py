@@ -123,7 +123,7 @@ class Machine:
         world.machines.append(self)
         self.world, self.name = world, f"m{len(world.machines)}"
         self.disk, self.address = world.root / self.name, f"127.0.0.1:{10_000 + len(world.machines)}"
-        self.node, self.requests = None, Counter()
+        self.node, self.requests, self.has_started = None, Counter(), False
         self.repair()
 
     def repair(self):
@@ -150,6 +150,7 @@ class Machine:
 
         self._stopping, self._stopped, self._failure = trio.Event(), trio.Event(), None
         await self.world.nursery.start(run)
+        self.has_started = True
 
     async def stop(self):
         """Close the node, and return the error that this raises, if any."""

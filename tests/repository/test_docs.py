@@ -474,7 +474,7 @@ def test_the_index_links_to_every_page() -> None:
     assert {page.removeprefix("docs/") for page in PAGES} - {"README.md"} <= named
 
 
-WORDS_MAX: Final = {"start": 3_650, "guide": 21_500, "operate": 12_700, "reference": 12_150}
+WORDS_MAX: Final = {"start": 3_650, "guide": 21_450, "operate": 12_750, "reference": 12_150}
 """The budget of each folder of user pages, without the generated pages."""
 
 
