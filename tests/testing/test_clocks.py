@@ -172,7 +172,7 @@ def test_temporary_files_do_not_change_a_run() -> None:
 
 def test_program_can_measure_its_process() -> None:
     """psutil accepts a simulated process id."""
-    psutil, pids = pytest.importorskip("psutil"), []
+    psutil, pids = pytest.importorskip("psutil", exc_type=ImportError), []
 
     with open_cluster(nodes=1) as cluster:
         cluster.start_main(lambda: pids.extend([psutil.Process().pid, psutil.Process(os.getpid()).pid]))
@@ -194,7 +194,7 @@ def test_system_calls_accept_a_simulated_process_id(name: str) -> None:
 
 
 def test_a_restarted_program_sees_that_its_old_process_id_is_stale() -> None:
-    psutil, pids = pytest.importorskip("psutil"), []
+    psutil, pids = pytest.importorskip("psutil", exc_type=ImportError), []
 
     def main() -> None:
         pids.append(os.getpid())
