@@ -16,6 +16,7 @@ from typing import Final
 
 from huton.kv.backup import BackupRecord, iter_backup_records, restored_records
 from huton.kv.machine import KeyValueMachine
+from huton.kv.timeline import raise_job_ids
 from huton.raft.types import (
     DATA_VERSION,
     Configuration,
@@ -70,7 +71,7 @@ def initial_state_records(records: Iterable[BackupRecord], revision: int) -> Ite
         revision: the last known revision of the old cluster.
     """
     yield revision_record(revision + REVISION_BUMP)
-    yield from restored_records(records, DATA_VERSION)
+    yield from raise_job_ids(restored_records(records, DATA_VERSION), revision + REVISION_BUMP)
 
 
 def next_cluster_info(previous: ClusterInfo, me: Member, randbytes: Callable[[int], bytes]) -> ClusterInfo:

@@ -10,13 +10,14 @@ from typing import Final
 
 import msgspec
 
-from huton.bootstrap.force_new_cluster import initial_state_records
+from huton.bootstrap.force_new_cluster import REVISION_BUMP
 from huton.bootstrap.salvage import repair_state
 from huton.kv.backup import iter_backup_records
 from huton.kv.backup_records import SizeLimitRecord
 from huton.kv.queues.backup import JobsRecord, QueueBackupRecord
 from huton.kv.record_families import audit_state
 from huton.kv.size_limit import limited_buckets
+from huton.replica.revisions import revision_record
 from huton.statemachine import StateReader
 from huton.storage.memory import MemoryState
 
@@ -40,7 +41,7 @@ def damage_records(state: MemoryState, deleted: Mapping[bytes, bytes], below: Ca
     """Try each kind of damage on a random record of *state*. *deleted* has records that *state* once had."""
     for problem in audit_state(state):
         raise AssertionError(f"after a trial, {problem}")
-    records, data = dict([*initial_state_records((), 0), *state.scan(b"", None)]), _user_data(state)
+    records, data = dict([revision_record(REVISION_BUMP), *state.scan(b"", None)]), _user_data(state)
     # No audit is responsible for the records that only wait for a sweep.
     garbage = tuple([key[1:] if key[:1] == b"g" else b"c" + key[1:9] for key in records if key[:1] in b"gh"])
     candidates: dict[tuple[bytes, str], list[tuple[bytes, bytes | None]]] = {}

@@ -40,7 +40,7 @@ UNKNOWN_ADDRESS: Final = "localhost:0"
 def open_salvaged_directories(paths: Sequence[Path], map_size_bytes: int) -> list[SalvagedDirectory]:
     """Open several data directories of one cluster, and return them with the most up-to-date log first.
 
-    Logs are compared by their last term, and then by their last index.
+    Logs are compared by their last term, and then by their last index. Among equal logs, an intact directory is first.
 
     Raises:
         StorageError: a directory is in use or unrecoverable, or the directories belong to different clusters.
@@ -63,7 +63,9 @@ def open_salvaged_directories(paths: Sequence[Path], map_size_bytes: int) -> lis
     except BaseException:
         close_all(found)
         raise
-    return sorted(found, key=lambda salvaged: (salvaged.last.term, salvaged.last.index), reverse=True)
+    return sorted(
+        found, key=lambda each: (each.last.term, each.last.index, not each.losses, not is_disputed(each)), reverse=True
+    )
 
 
 def _repair(salvaged: SalvagedDirectory) -> None:

@@ -94,6 +94,8 @@ class DisasterRecovery(Check):
                 may change it.
             since: keys that expire by this time count as expired. Defaults to *cluster_time*.
         """
+        key, _ = revision_record(0)
+        first = int.from_bytes(records[key], "big")
         replay = self.world.checks.find(SnapshotEqualsReplay)
         if replay is not None:
             state = dict(replay.replay.state_at(index))
@@ -106,6 +108,7 @@ class DisasterRecovery(Check):
             if receipts[0] != receipts[1] and not tail:
                 raise self.violation(f"{member.name} had the receipts {receipts[0]}, but the new cluster {receipts[1]}")
             queues = without_admissions(stored_queues(MemoryState(state)).restored(cluster_time))
+            queues.last_id = max(queues.last_id, first)  # The old cluster may have had jobs that this member missed.
             found_queues = without_admissions(stored_queues(MemoryState(records)))
             for difference in () if any(tail) else differences(found_queues, queues):
                 raise self.violation(f"in the cluster started from {member.name}'s data at index {index}, {difference}")
@@ -115,11 +118,7 @@ class DisasterRecovery(Check):
                     raise self.violation(
                         f"{member.name} had {had} for {bucket_key} at index {index}, but the new cluster has {has}"
                     )
-        key, _ = revision_record(0)
-        first, last = (
-            int.from_bytes(records[key], "big"),
-            self.run_state.commands[-1][1] if self.run_state.commands else 0,
-        )
+        last = self.run_state.commands[-1][1] if self.run_state.commands else 0
         if first < last + REVISION_GAP_MIN:
             raise self.violation(
                 f"the new cluster starts at revision {first}, too close to the old cluster's last revision {last}"

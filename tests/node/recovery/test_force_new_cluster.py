@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 from pathlib import Path
 from random import SystemRandom
 from types import SimpleNamespace
@@ -91,6 +92,8 @@ async def test_forced_cluster_keeps_the_members_data(tmp_path: Path) -> None:
         with pytest.raises(CompareFailed):
             await node.bucket("c").compare_and_set(b"k", b"", expected_revision=last + 1)
         assert await node.bucket("c").compare_and_set(b"k", b"new", expected_revision=last) > (1 << 40) + last
+        # The lost members may have had jobs, although this one had none.
+        assert await node.queue("q").put(b"job") > (1 << 40) + last
 
         for name in ("n1", "n3"):
             with pytest.RaisesGroup(OutdatedCopy, flatten_subgroups=True, allow_unwrapped=True) as told:
@@ -104,6 +107,20 @@ async def test_forced_cluster_keeps_the_members_data(tmp_path: Path) -> None:
                 await other.wait_ready()
             assert local_contents(other) == before
             assert await other.bucket("c").get(b"k") == b"newer"
+
+
+@pytest.mark.parametrize("marker", ["differs-at-1", "disputed"])
+async def test_intact_directory_wins_among_equal_logs(tmp_path: Path, marker: str) -> None:
+    intact, suspect = tmp_path / "intact", tmp_path / "suspect"
+    async with open_node(single_node_config(intact)) as node:
+        await node.wait_ready()
+    shutil.copytree(intact, suspect)
+    (next(suspect.glob("state.*")) / marker).touch()
+
+    for paths in ([intact, suspect], [suspect, intact]):
+        salvaged = open_salvaged_directories(paths, MAP_SIZE_BYTES)
+        close_all(salvaged)
+        assert salvaged[0].directory.path == intact
 
 
 @pytest.mark.slow
