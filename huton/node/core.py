@@ -60,7 +60,7 @@ from huton.statemachine import StateReader
 from huton.storage.directory import PREVIOUS_DIRECTORY
 from huton.storage.interface import FreeSpace, LiveState, Storage
 from huton.storage.quarantine import QUARANTINE_DIRECTORY
-from huton.wire import Frame, FrameReader, ProcessId
+from huton.wire import DurableState, Frame, FrameReader, ProcessId
 
 if TYPE_CHECKING:
     from huton.archive.shipper import Shipper
@@ -521,7 +521,7 @@ class NodeCore:
         if self._storage.quarantined_at is not None:
             log.error("%s; the old state will move to %s", QUARANTINED, self.config.data_dir / QUARANTINE_DIRECTORY)
             self._set_refusal(QUARANTINED)
-            self._member_nursery.start_soon(self._repair_state)
+            self._start_repair()
             return
         try:
             await verify_state(self.env, self._storage)
@@ -530,12 +530,20 @@ class NodeCore:
                 raise  # There is no peer to repair from.
             log.error("%s. This member will serve again after it has fetched the state from another member", error)
             self._set_refusal(f"this member's state is corrupt and is being fetched from another member: {error}")
-            self._member_nursery.start_soon(self._repair_state)
+            self._start_repair()
         else:
             await self._start_replica()
 
+    def _start_repair(self) -> None:
+        # A peer checks only the first handshake of a process for an outdated copy, so that one must describe the log.
+        bounds = self._storage.log_bounds
+        term, vote = bounds.hard_state.term, bounds.hard_state.voted_for
+        self._peer_callbacks.state_before_repair = DurableState(term, vote, bounds.last_index)
+        self._member_nursery.start_soon(self._repair_state)
+
     async def _repair_state(self) -> None:
         """Replace this node's state with a copy fetched from another member, then start the replica."""
+        await self._peer_callbacks.startup_check_passed.wait()
         peers = self._bootstrap.protocol.peers
         await repair_from_peers(self.env, self._storage, peers, self.transport.connect, self.peers.protocol_version)
         if self.driver is None:

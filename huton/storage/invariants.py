@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from huton.errors import CorruptRecord, SafetyViolation, WrongIdentity
 from huton.raft.configurations import decode_configuration
 from huton.raft.effects import Persist
-from huton.raft.fast_struct import fast_struct
 from huton.raft.log import LogSizes
 from huton.raft.types import (
     Configuration,
@@ -22,10 +21,9 @@ from huton.raft.types import (
     TermRun,
 )
 from huton.raft.validation import NUMBER_BITS
-from huton.storage.interface import ClusterInfo
+from huton.storage.interface import ClusterInfo, LogBounds
 
 __all__ = [
-    "LogBounds",
     "LogScan",
     "check_batch",
     "check_checkpoint",
@@ -36,21 +34,6 @@ __all__ = [
 ]
 
 CLUSTER_ID_BYTES = 16
-
-
-@fast_struct
-class LogBounds:
-    """The first and last position of a log, with its hard state.
-
-    Attributes:
-        hard_state: the latest term and vote.
-        base: the snapshot metadata that precedes the first entry.
-        last_index: the index of the last entry, or ``base.index`` if the log is empty.
-    """
-
-    hard_state: HardState
-    base: Snapshot
-    last_index: Index
 
 
 def check_batch(batch: Sequence[Persist], log: LogBounds, applied: Index) -> LogBounds:

@@ -8,8 +8,7 @@ import lmdb
 
 from huton.errors import CorruptRecord, WrongIdentity
 from huton.storage import layout
-from huton.storage.interface import ClusterInfo, Identity
-from huton.storage.invariants import LogBounds
+from huton.storage.interface import ClusterInfo, Identity, LogBounds
 from huton.storage.lmdb_env import LmdbEnvironment
 from huton.storage.lmdb_log import require_record
 

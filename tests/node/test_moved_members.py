@@ -63,12 +63,15 @@ async def test_copy_of_running_member_stops_and_keeps_its_data(tmp_path: Path, m
 
 
 @pytest.mark.slow
-async def test_outdated_copy_is_refused_without_take_over(tmp_path: Path) -> None:
+@pytest.mark.parametrize("needs_repair", [False, True])
+async def test_outdated_copy_is_refused_without_take_over(tmp_path: Path, needs_repair: bool) -> None:
     """The other members remember acknowledged entries that the copy lacks."""
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         await cluster.stop("n3")
         shutil.copytree(tmp_path / "n3", tmp_path / "copy")
+        if needs_repair:
+            (next(cluster.directory.glob("copy/state.*")) / "differs-at-1").touch()
         await cluster.start("n3")
         await cluster.ready()
         bucket = cluster.node("n1").bucket("b")
@@ -78,12 +81,14 @@ async def test_outdated_copy_is_refused_without_take_over(tmp_path: Path) -> Non
         cluster.configs["n3"] = attrs.evolve(cluster.configs["n3"], data_dir=tmp_path / "copy")
 
         with pytest.raises(OutdatedCopy, match="is an old copy"):
-            async with open_node(cluster.configs["n3"]):
-                await trio.sleep_forever()
+            async with open_node(cluster.configs["n3"]) as copy:
+                await copy.wait_ready()
+        assert not (tmp_path / "copy" / "quarantine").exists()
 
         cluster.configs["n3"] = attrs.evolve(cluster.configs["n3"], take_over=True)
         await cluster.start("n3")
         await until(lambda: cluster.node("n1").members()[2].reachable, "the copy to be accepted")
+        await cluster.ready()
         await until(lambda: cluster.node("n3").bucket("b").get_local(b"k"), "the copy to catch up")
 
 

@@ -17,8 +17,8 @@ from huton.replica import Checkpoint
 from huton.replica.comparison.scan import SCAN_ENTRY
 from huton.replica.disk_queue import DiskQueue, checkpoint_fits, free_space_after
 from huton.storage.checkpoint_batch import CheckpointBatch
-from huton.storage.interface import FreeSpace
-from huton.storage.invariants import LogBounds, check_batch
+from huton.storage.interface import FreeSpace, LogBounds
+from huton.storage.invariants import check_batch
 
 FREE_SPACE = FreeSpace(log=1 << 30, state=1 << 30, state_used=0, disk=1 << 31, reserve=2_000_000, page=4096)
 NO_FREE_SPACE = attrs.evolve(FREE_SPACE, log=-1, state=-1, disk=0)

@@ -35,6 +35,7 @@ class NodePeerCallbacks:
         bootstrap: the bootstrap driver. Set after construction, because it depends on the peer layer.
         handshake_policy: decides which peers may connect. Also set after construction.
         startup_check_passed: set once no reachable peer objects to this node.
+        state_before_repair: what a member tells its peers about its log while a repair delays its replica.
     """
 
     def __init__(
@@ -43,6 +44,7 @@ class NodePeerCallbacks:
         self.bootstrap: BootstrapDriver
         self.handshake_policy: HandshakePolicy
         self.startup_check_passed: Final = trio.Event()
+        self.state_before_repair: DurableState | None = None
         self._event_log = event_log
         self._redis_ports = redis_ports
         self._fail = fail
@@ -105,7 +107,7 @@ class NodePeerCallbacks:
 
     def durable_state(self) -> DurableState | None:
         if self._driver is None:
-            return None
+            return self.state_before_repair
         status = self._driver.replica.status()
         return DurableState(status.term, status.voted_for, status.last_index)
 
