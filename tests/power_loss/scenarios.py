@@ -15,7 +15,6 @@ from click.testing import CliRunner
 import huton.sync
 from huton.cli import main
 from huton.config import Config
-from huton.kv.backup import BackupReader
 from huton.kv.keyspace import scan
 from huton.node import compaction
 from huton.node.recovery.rejoin import required_cluster_id, set_data_aside
@@ -178,8 +177,7 @@ class Backup(Scenario):
 
     def check(self, image, acknowledged):
         for backup in image.glob("*.backup"):
-            with backup.open("rb") as file:
-                BackupReader(file).check()
+            command("backup", "--verify", backup)
         shutil.rmtree(restored := self.elsewhere / "restored", ignore_errors=True)
         command("restore", image, "--data-dir", restored, unless=None if acknowledged else "no backup")
         assert read_all(restored) in self.states[acknowledged : acknowledged + 2], "wrong data"
