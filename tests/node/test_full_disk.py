@@ -30,6 +30,9 @@ MIB = 1 << 20
 VALUE = bytes(range(256)) * 40
 QUOTA: dict[str, Any] = {"checkpoint_bytes": 200_000, "log_entries_kept": 10, "log_bytes_kept": 0}
 
+NO_SPACE = (StorageFull, OutcomeUnknown)
+"""A write has an unknown outcome if a full disk refuses its retry, because the first attempt may be in a log."""
+
 
 def quota_config(directory: Path, **settings: Any) -> Config:
     return single_node_config(directory, **(QUOTA | settings))
@@ -86,7 +89,7 @@ async def test_leader_with_full_quota_steps_down(tmp_path: Path) -> None:
         await cluster.ready()
         bucket = cluster.node(small).bucket("b")
         for number in range(400):
-            await until(partial(bucket.set, b"%06d" % number, VALUE), "a leader with space", ignoring=StorageFull)
+            await until(partial(bucket.set, b"%06d" % number, VALUE), "a leader with space", ignoring=NO_SPACE)
 
         healthy = next(node for node in cluster.nodes.values() if node.name != small)
 
@@ -133,7 +136,7 @@ async def fill_quickly(node: Node, ttl: float | None = None) -> int:
 
 
 async def write_when_space_is_free(node: Node) -> int:
-    return await until(lambda: node.bucket("b").set(b"one more", VALUE), "free space", ignoring=StorageFull)
+    return await until(lambda: node.bucket("b").set(b"one more", VALUE), "free space", ignoring=NO_SPACE)
 
 
 @pytest.mark.slow
@@ -244,7 +247,7 @@ async def test_free_space_is_counted_in_pages(tmp_path: Path) -> None:
         await node.wait_ready()
         await node.bucket("b").set(b"k", b"v")
         page = 4 * MIB
-        with trio.fail_after(DEADLINE_S), pytest.raises((StorageFull, OutcomeUnknown)):
+        with trio.fail_after(DEADLINE_S), pytest.raises(NO_SPACE):
             while True:
                 await node.bucket("b").set(b"k", b"more")
 
@@ -276,7 +279,7 @@ async def test_node_recovers_when_another_program_frees_disk_space(small_disk: P
         ballast.write_bytes(bytes(os.statvfs(small_disk).f_bavail * 4096 - 4 * MIB))
 
         # The outcome is unknown for entries appended before the leader noticed: they may be on other disks.
-        with trio.fail_after(DEADLINE_S), pytest.raises((StorageFull, OutcomeUnknown)):
+        with trio.fail_after(DEADLINE_S), pytest.raises(NO_SPACE):
             while True:
                 await bucket.set(b"k", VALUE)
         assert await bucket.get(b"k") in (b"v", VALUE)
@@ -284,5 +287,5 @@ async def test_node_recovers_when_another_program_frees_disk_space(small_disk: P
             await bucket.set(b"k", b"more")
 
         ballast.unlink()
-        await until(lambda: bucket.set(b"k", b"written"), "free space", ignoring=StorageFull)
+        await until(lambda: bucket.set(b"k", b"written"), "free space", ignoring=NO_SPACE)
         assert await bucket.get(b"k") == b"written"
