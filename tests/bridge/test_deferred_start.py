@@ -23,10 +23,11 @@ import huton.sync
 from huton.bridge import deferred_start
 from huton.cli import main
 from huton.rpc.shared_directory import LOG_FILE, SharedDirectory
-from huton.storage.mapped.closed import CLOSED_FILE
+from huton.storage.mapped.closed import CLOSED_FILE, load_closed_state
 from tests.support.closed_directories import write_and_close
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.workers.server import node_processes
 
 pytestmark = [pytest.mark.real_time, pytest.mark.skipif(sys.platform == "win32", reason="always starts a node")]
 
@@ -170,8 +171,20 @@ def test_the_first_writes_start_one_node_which_every_reader_then_uses(path: Path
     other.close()
     del node, bucket
     gc.collect()
-    wait_until((path / CLOSED_FILE).exists)
+    wait_until(lambda: not node_processes(path))
     assert (path / LOG_FILE).read_text().count("opened") == 1
+
+
+@pytest.mark.slow
+def test_the_node_process_leaves_a_closed_state(path: Path) -> None:
+    def write() -> bool:
+        with huton.sync.open(path) as node:
+            node.bucket("b").set("k", b"2")
+        wait_until(lambda: not node_processes(path))
+        return (path / CLOSED_FILE).exists()
+
+    wait_until(write, "a stop without a stall")
+    assert load_closed_state(path).try_get(b"b", b"k") == b"2"
 
 
 @pytest.mark.slow
