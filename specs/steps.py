@@ -91,7 +91,7 @@ class SpecTrace:
     @property
     def terms(self) -> int:
         """The highest term of any core, at least 1."""
-        return max(1, *(record.after.term for record in self.records))
+        return max([1, *(record.after.term for record in self.records)])
 
 
 def make_trace(

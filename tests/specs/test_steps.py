@@ -6,9 +6,10 @@ import re
 
 import pytest
 
+from huton.raft.types import Configuration
 from huton.sim.recorder import SoleCommit
 from huton.sim.schedule import SECOND
-from specs.steps import SpecTrace
+from specs.steps import SpecTrace, make_trace
 from specs.tlc import SPECS_DIR
 from specs.traces import record_trace, uncovered_lines
 from tests.sim.worlds import calm_schedule, with_faults
@@ -78,3 +79,9 @@ def test_uncovered_lines_are_reported() -> None:
     assert any("Becomes(n, Observed(server[n], t))" in line for line in lines)
     assert not any(line.partition(": ")[2].startswith("\\*") for line in lines)
     assert "Retired(s)" in source
+
+
+def test_a_run_that_fails_before_any_member_starts_has_an_empty_trace() -> None:
+    trace = make_trace("empty", [], (), Configuration(()), "state-machine-safety")
+
+    assert (trace.steps, trace.terms) == ((), 1)
