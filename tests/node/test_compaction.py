@@ -169,7 +169,7 @@ async def test_a_full_disk_compacts_within_its_reserve(tmp_path, monkeypatch):
 
 async def test_a_disk_without_any_space_is_not_written(tmp_path, monkeypatch):
     """A write to the log would fail, and that stops the node."""
-    # A node logs any stall that exceeds its election timeout. It would then notice the full disk, and trim its log.
+    # After a stall beyond its election timeout, the node would append an entry, notice the full disk and trim its log.
     async with huton.open_node(single_node_config(tmp_path, election_timeout=60)) as node:
         await fill_and_delete(node, 1)
         core = node._backend.core
