@@ -96,6 +96,8 @@ def traces(
         schedule = fresh_schedule(seed) if mix else draw_schedule(seed, profile=profile, duration_ns=seconds * SECOND)
         if not (mix and schedule.profile in REAL_NODE_PROFILES):  # They record no steps of the core.
             recorded.append(record_trace(f"seed {seed}", schedule, records))
+    if empty := [trace.name for trace in recorded if not trace.records and trace.failure is None]:
+        raise click.ClickException(f"these runs recorded no steps of the core: {', '.join(empty)}")
     outcomes = []
     rejected = 0
     failed = [trace for trace in recorded if trace.failure is not None]

@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 
 import pytest
+from click.testing import CliRunner
 
 from huton.raft.types import Configuration
 from huton.sim.recorder import SoleCommit
 from huton.sim.schedule import SECOND
+from specs.__main__ import main
 from specs.steps import SpecTrace, make_trace
 from specs.tlc import SPECS_DIR
 from specs.traces import record_trace, uncovered_lines
@@ -85,3 +87,12 @@ def test_a_run_that_fails_before_any_member_starts_has_an_empty_trace() -> None:
     trace = make_trace("empty", [], (), Configuration(()), "state-machine-safety")
 
     assert (trace.steps, trace.terms) == ((), 1)
+
+
+def test_a_successful_run_without_steps_fails_the_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("specs.__main__.record_trace", lambda name, *_: make_trace(name, [], (), Configuration(())))
+
+    result = CliRunner().invoke(main, ["traces", "--seeds", "1"])
+
+    assert result.exit_code == 1
+    assert "recorded no steps of the core: seed 1" in result.stderr
