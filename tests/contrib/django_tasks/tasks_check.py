@@ -705,6 +705,7 @@ def test_a_paused_worker_cannot_overwrite_the_result(shop, start):
     result, paused = shop.wait_for_file.using(backend="brief").enqueue("paused"), start("--backend", "brief")
     until(result, "RUNNING")
     paused.send_signal(signal.SIGSTOP)
+    os.waitpid(paused.pid, os.WUNTRACED)  # The task's thread runs on until the main thread receives the signal.
     (settings.BASE_DIR / "paused").touch()
     wait_until(lambda: run(result).is_finished)
 
