@@ -14,7 +14,7 @@ import trio
 
 import huton
 from tests.support.waiting import DEADLINE_S, wait_until
-from tests.workers.server import node_processes
+from tests.workers.server import node_processes, wait_for_node_exit
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
@@ -80,7 +80,7 @@ def test_waiting_calls_and_both_processes_end(tmp_path: Path) -> None:
             for call in waiting:
                 with reports_loss(huton.HutonError):
                     call.result(DEADLINE_S)
-        wait_until(lambda: not node_processes(tmp_path))
+        wait_for_node_exit(moved)
     with open_directory(moved, shared=False) as node:
         assert node.bucket("b").get("k") == b"1"
 

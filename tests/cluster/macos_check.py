@@ -108,7 +108,7 @@ def test_a_worker_a_process_pool_and_the_command_line(run_like_macos: Callable[.
 
 def test_the_workflows_tests_need_no_proc(run_like_macos: Callable[..., str], tmp_path: Path) -> None:
     """The macOS job runs ``nox``. This runs its tests in each module that names ``/proc`` or a helper that reads it."""
-    reads_proc = re.compile(r"/proc\b|node_processes|kill_node|open_files|LossySyncOs")
+    reads_proc = re.compile(r"/proc\b|node_processes|wait_for_node_exit|kill_node|open_files|LossySyncOs")
     modules = [path for path in sorted(ROOT.glob("tests/**/test_*.py")) if reads_proc.search(path.read_text())]
     options = f"--basetemp={tmp_path / 'inner'}", "-pno:cacheprovider"
     # The namespace has only one user, so root cannot give a file away.

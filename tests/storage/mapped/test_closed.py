@@ -24,7 +24,7 @@ from huton.storage.mapped import closed
 from huton.storage.mapped.closed import CLOSED_FILE, load_closed_state
 from tests.support.closed_directories import write_and_close
 from tests.support.waiting import DEADLINE_S, wait_until
-from tests.workers.server import kill, node_processes
+from tests.workers.server import kill, node_processes, wait_for_node_exit
 
 pytestmark = [pytest.mark.real_time, pytest.mark.skipif(sys.platform == "win32", reason="always starts a node")]
 
@@ -213,7 +213,7 @@ class Model:
                 writer.send_signal(signal.SIGKILL)
                 writer.wait()
                 wait_until(lambda: not [kill(process) for process in node_processes(self.path)])
-        wait_until(lambda: not node_processes(self.path))
+        wait_for_node_exit(self.path)
 
     def check_all_keys(self) -> None:
         for _ in range(4 * len(KEYS)):
@@ -231,7 +231,7 @@ class Model:
     def program_reads(self) -> None:
         with huton.sync.open(self.path) as node:
             assert {key: node.bucket("b").get(key) for key in KEYS} == {key: self.data.get(key) for key in KEYS}
-        wait_until(lambda: not node_processes(self.path))
+        wait_for_node_exit(self.path)
 
     def old_file_returns(self) -> None:
         """As after a power loss, because the file's removal is not synced."""
