@@ -39,6 +39,8 @@ class BlockedClient:
         coroutine = Coroutine(work, self._finish, self._finish)
 
         def start(resume: Callable[[bytes | Exception], None]) -> None:
+            # Until now, the command has not checked its keys, so another client's write could still make it fail.
+            server.blocked[session.client_id] = self
             self._resume = resume
             coroutine.resume()
 
@@ -46,13 +48,12 @@ class BlockedClient:
             self._wait.is_idle = True  # ``start`` runs later, in a task. No later client may overtake this one.
         outcome = CallbackFuture[bytes](start)
         cancel_timer = server.call_later(timeout_ns, self._wait.expire) if timeout_ns else None
-        server.blocked[session.client_id] = self
         try:
             await (
                 outcome if session.transport is None else session.transport.watch_for_disconnect(outcome, self._hang_up)
             )
         finally:
-            del server.blocked[session.client_id]
+            server.blocked.pop(session.client_id, None)
             if cancel_timer is not None:
                 cancel_timer()
             coroutine.stop()

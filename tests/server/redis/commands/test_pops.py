@@ -116,16 +116,19 @@ async def test_waiters_are_served_in_order_of_arrival(tmp_path: Path) -> None:
 
 async def test_waiter_keeps_its_place_if_its_task_starts_late(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A blocked client continues in a trio task, and trio runs ready tasks in any order."""
-    watch, may_start = StreamTransport._watch_for_disconnect, trio.Event()
+    watch, has_arrived, may_start = StreamTransport._watch_for_disconnect, trio.Event(), trio.Event()
 
     async def watch_late(*arguments: Any) -> bytes:
         monkeypatch.undo()
+        has_arrived.set()
         await may_start.wait()
         return await watch(*arguments)
 
     async with open_clients(tmp_path) as clients:
         monkeypatch.setattr(StreamTransport, "_watch_for_disconnect", watch_late)
-        first = await clients.block("BLPOP q 0")
+        first = await clients.start("BLPOP q 0")
+        await has_arrived.wait()
+        assert await clients.count_blocked() == 0  # It has yet to check the type of its key.
         await clients.block("BLPOP q 0")
         await clients.ask("RPUSH q a")
         await clients.ask("RPUSH q b")
