@@ -566,7 +566,7 @@ define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip 
         release=Form("--seeds 4", 0.4),
         nightly=Form(first_and_seeds(20), 5),
         default="--seeds 20",
-        needs=f"{groups('queues')} channels-redis>=4.3 limits>=5.8 python-redis-lock>=4",
+        needs=f"{groups('queues')} channels-redis>=4.3 huey>=3.6.1 limits>=5.8 python-redis-lock>=4",
     ),
     "libraries": Check(
         "python -m tests.libraries {tmp}",

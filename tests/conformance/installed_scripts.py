@@ -16,6 +16,15 @@ LUA: Final = re.compile(r"\bredis\.p?call\(")
 PLACEHOLDERS: Final = {"self.job_class.redis_job_namespace_prefix": "rq:job:", "Result.get_key('')": "rq:results:"}
 """The values of the expressions in scripts that are f-strings."""
 
+FRAGMENTS: Final = ("huey.storage:LEASE_LUA", "huey.storage:pop_lua", "huey.storage:push_lua")
+"""Lua that runs only as a part of other scripts."""
+
+HUEY_TEMPLATES: Final = {"huey.storage:LEASE_RESERVE_LUA": "pop_lua", "huey.storage:DLQ_REQUEUE_LUA": "push_lua"}
+"""The attribute of ``RedisStorage`` that completes each script.
+
+The variants of ``PriorityRedisStorage`` are left out: huton refuses them, because they use ``struct``.
+"""
+
 
 def find_scripts(package: str) -> Iterator[tuple[str, bytes]]:
     """Yield the name and the text of each script in *package*. A name is ``MODULE:VARIABLE``, or ``PACKAGE:FILE``."""
@@ -35,8 +44,12 @@ def _scripts_in_module(module: str, tree: ast.Module) -> Iterator[tuple[str, byt
         if isinstance(node, ast.Assign) and unclaimed.intersection(ast.walk(node)):
             unclaimed.difference_update(ast.walk(node))
             variable = ast.unparse(node.targets[0])
+            if (name := f"{module}:{variable}") in FRAGMENTS:
+                continue
             text = getattr(import_module(module), variable) if node in tree.body else _evaluate(node.value)
-            yield f"{module}:{variable}", text if isinstance(text, bytes) else text.encode()
+            if name in HUEY_TEMPLATES:
+                text %= getattr(import_module(module).RedisStorage, HUEY_TEMPLATES[name])
+            yield name, text if isinstance(text, bytes) else text.encode()
     assert not unclaimed, f"{module} has Lua outside an assignment, at line {min(node.lineno for node in unclaimed)}"
 
 

@@ -246,6 +246,24 @@ def huey_schedule(random: Random) -> Steps:
     yield Run("huey.storage:SCHEDULE_POP_LUA", ["huey.schedule.app"], [_timestamp(random)])
 
 
+@scenario(clock_tolerance=2_000_000)
+def huey_leases(random: Random) -> Steps:
+    keys = [f"huey.{name}.app" for name in ("redis", "wake", "lease_items", "leases", "dlq")]
+    queue, _, items, leases, dead = keys
+    for script, arguments in (
+        ("LEASE_RESERVE_LUA", (random.choice("abcd"), 300_000)),
+        ("LEASE_TOUCH_LUA", (random.choice("abcd"), 600_000)),
+        ("LEASE_SWEEP_LUA", ()),
+        ("DLQ_REQUEUE_LUA", random.choice(([0], [1], [0, random.choice("abcd")]))),
+    ):
+        yield "ZADD", leases, "XX", random.randrange(9), random.choice("abcd")
+        yield Run(f"huey.storage:{script}", keys, arguments)
+    if random.randrange(2):
+        yield "LPUSH", queue, _payload(random)
+    for receipt in random.sample("abcd", 2):
+        yield from (("HDEL", items, receipt), ("ZREM", leases, receipt), ("ZREM", dead, receipt))
+
+
 @scenario(clock_tolerance=2)
 def huey_semaphore(random: Random) -> Steps:
     key = "app.lock.api"
