@@ -29,7 +29,7 @@ class GroupWaiter(Waiter):
     def __init__(self, backend: WatchBackend, bucket: bytes, request: ReadRequest) -> None:
         super().__init__(backend, bucket, request.keys, request.group)
         self._request = request
-        self._has_read = True  # The caller has passed a read barrier or made a write.
+        self.has_read = True  # The caller has passed a read barrier or made a write.
 
     def _count(self, key: bytes) -> int:
         found = _find_group(self._backend, self._bucket, key, self._request.group)

@@ -17,7 +17,7 @@ class JobWaiter(Waiter):
 
     def __init__(self, backend: WatchBackend, name: bytes) -> None:
         super().__init__(backend, QUEUE_NAMESPACE, (name,), 0)
-        self._has_read = True  # The first read barrier only detects keys of the wrong type.
+        self.has_read = True  # The first read barrier only detects keys of the wrong type.
 
     def _count(self, key: bytes) -> int:
         queue = read_queue(self._backend.state(), key)

@@ -46,6 +46,7 @@ class Waiter:
         is_closed: whether the waiter has left its queues.
         is_idle: whether the caller is in ``wait_for_turn``.
         has_early_turn: whether the waiter may claim an element that a pending write is about to add.
+        has_read: whether the waiter is past its first read barrier, after which it ignores keys of another type.
 
     Raises:
         InvalidRequest: a key is invalid, or there are more than ``WAITED_KEYS_MAX``.
@@ -63,7 +64,7 @@ class Waiter:
         self._signal = self._watchers.new_signal()
         self._queues = [_KeyQueue.join(self._watchers, (bucket, key, kind), self) for key in checked]
         self._claimed: _KeyQueue | None = None
-        self._has_read = False
+        self.has_read = False
 
     @property
     def in_contact(self) -> bool:
@@ -85,10 +86,10 @@ class Waiter:
             while not self.is_closed:
                 if self.in_contact and self._claim():
                     return True
-                if self.is_expired or not self._has_read or not self.in_contact:
-                    is_first, is_last = not self._has_read, self.is_expired
+                if self.is_expired or not self.has_read or not self.in_contact:
+                    is_first, is_last = not self.has_read, self.is_expired
                     await self._backend.confirm_read()
-                    self._has_read = True
+                    self.has_read = True
                     if self.is_closed:
                         break
                     counts = [self._count(queue.key) for queue in self._queues]

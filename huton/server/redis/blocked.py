@@ -33,14 +33,17 @@ class BlockedClient:
         # The reply that replaces the command's own, if the command was interrupted.
         self._interruption: Reply = None
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether to report the client as blocked. A pop can still fail with WRONGTYPE until it has read its keys."""
+        return not isinstance(self._wait, Waiter) or self._wait.has_read
+
     async def run(self, work: Awaitable[Reply], timeout_ns: int) -> Reply:
         """Return the reply of *work*, and close the wait. The wait expires after *timeout_ns*, unless that is 0."""
         session, server = self._session, self._session.server
         coroutine = Coroutine(work, self._finish, self._finish)
 
         def start(resume: Callable[[bytes | Exception], None]) -> None:
-            # Until now, the command has not checked its keys, so another client's write could still make it fail.
-            server.blocked[session.client_id] = self
             self._resume = resume
             coroutine.resume()
 
@@ -48,12 +51,13 @@ class BlockedClient:
             self._wait.is_idle = True  # ``start`` runs later, in a task. No later client may overtake this one.
         outcome = CallbackFuture[bytes](start)
         cancel_timer = server.call_later(timeout_ns, self._wait.expire) if timeout_ns else None
+        server.blocked[session.client_id] = self
         try:
             await (
                 outcome if session.transport is None else session.transport.watch_for_disconnect(outcome, self._hang_up)
             )
         finally:
-            server.blocked.pop(session.client_id, None)
+            del server.blocked[session.client_id]
             if cancel_timer is not None:
                 cancel_timer()
             coroutine.stop()

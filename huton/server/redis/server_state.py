@@ -141,6 +141,9 @@ class Blocked(Protocol):
 
     bucket: bytes
 
+    @property
+    def is_waiting(self) -> bool: ...
+
     def unblock(self, *, error: bool) -> None: ...
 
 

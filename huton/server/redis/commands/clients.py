@@ -110,7 +110,8 @@ def _describe(session: RedisSession) -> bytes:
     """Return the line for CLIENT INFO and CLIENT LIST. Clients split it at spaces, and parse ``db`` as an integer."""
     now, queue = session.server.clock.now(), session.queue
     subscriber = None if session.subscriptions is None else session.subscriptions.subscriber
-    flags = {"P": subscriber is not None, "x": queue is not None, "b": session.client_id in session.server.blocked}
+    blocked = session.server.blocked.get(session.client_id)
+    flags = {"P": subscriber is not None, "x": queue is not None, "b": blocked is not None and blocked.is_waiting}
     fields = {
         "id": session.client_id,
         "addr": session.addresses[0],

@@ -78,7 +78,7 @@ def _server_section(server: ServerState) -> Mapping[str, object]:
 def _clients_section(server: ServerState) -> Mapping[str, object]:
     return {
         "connected_clients": server.stats.connections,
-        "blocked_clients": len(server.blocked),
+        "blocked_clients": sum(client.is_waiting for client in server.blocked.values()),
         "pubsub_clients": sum(session.subscriptions is not None for session in server.sessions.values()),
         "watching_clients": sum(bool(session.watched) for session in server.sessions.values()),
         "maxclients": server.stats.connections_max,

@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 import trio
 
+from huton.eventloop.coroutines import CallbackFuture
+from huton.node.backend import ReactorBackend
 from huton.server.redis.client_io import StreamTransport
 from tests.server.harness import Servers, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, until
@@ -128,13 +130,31 @@ async def test_waiter_keeps_its_place_if_its_task_starts_late(tmp_path: Path, mo
         monkeypatch.setattr(StreamTransport, "_watch_for_disconnect", watch_late)
         first = await clients.start("BLPOP q 0")
         await has_arrived.wait()
-        assert await clients.count_blocked() == 0  # It has yet to check the type of its key.
         await clients.block("BLPOP q 0")
         await clients.ask("RPUSH q a")
         await clients.ask("RPUSH q b")
         may_start.set()
 
         assert await reply(first) == "*2 $1 q $1 a"
+
+
+async def test_client_is_reported_as_blocked_after_its_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As in Redis, a blocked client keeps waiting if its key gets another type. Only its first read checks the type."""
+    reads = []
+    async with open_clients(tmp_path) as clients:
+        with monkeypatch.context() as patch:
+            patch.setattr(ReactorBackend, "confirm_read", lambda _: CallbackFuture(reads.append))
+            waiting = await clients.start("BLPOP q 0")
+            [finish_read] = await until(lambda: reads)
+        assert await clients.count_blocked() == 0
+        assert "flags=b" not in await clients.ask("CLIENT LIST")
+
+        finish_read(None)
+
+        await clients.wait_for_blocked(1)
+        for command in ("SET q s", "DEL q", "RPUSH q a"):
+            await clients.ask(command)
+        assert await reply(waiting) == "*2 $1 q $1 a"
 
 
 async def test_earlier_replies_are_sent_before_a_command_blocks(tmp_path: Path) -> None:
