@@ -10,7 +10,10 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
+# attrs loads its submodules lazily, so PyInstaller finds only those that an import statement names.
+import attr.validators  # noqa: F401  # for outcome, a dependency of trio
 import attrs
+import attrs.converters
 
 from huton.base.address import Address, parse_address
 from huton.base.durations import Seconds, to_seconds
