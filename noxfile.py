@@ -359,7 +359,7 @@ def install_compiled(session: nox.Session) -> Path:
     """Install the wheel that ships, and return it. Only the check ``unoptimized`` gets another one."""
     file = compiled_wheel(session, optimize=session.posargs[:1] != ["unoptimized"])
     session.install("--force-reinstall", "--no-deps", str(file))
-    session.run("python", "-I", "-c", "import huton.kv.machine as m; assert not m.__file__.endswith('.py')")
+    session.run("python", "-I", "-c", "import huton.core.kv.machine as m; assert not m.__file__.endswith('.py')")
     return file
 
 

@@ -10,77 +10,83 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from huton import _moved  # noqa: F401  # it keeps the old module names importable
+
 if TYPE_CHECKING:
     from huton import aio as aio
     from huton import sync as sync
     from huton import testing as testing
-    from huton.api.bucket import Bucket as Bucket
-    from huton.api.bucket_view import BucketView as BucketView
-    from huton.api.codecs import Codec as Codec
-    from huton.api.codecs import Entry as Entry
-    from huton.api.coded_bucket import CodedBucket as CodedBucket
-    from huton.api.coded_bucket import CodedBucketView as CodedBucketView
-    from huton.api.coded_bucket import CodedTransactionBucket as CodedTransactionBucket
-    from huton.api.coded_bucket import CodedWatch as CodedWatch
-    from huton.api.collections.deques import StoredDeque as StoredDeque
-    from huton.api.collections.dicts import StoredDict as StoredDict
-    from huton.api.collections.rankings import StoredRanking as StoredRanking
-    from huton.api.collections.sets import StoredSet as StoredSet
-    from huton.api.collections.views_and_transactions import DequeView as DequeView
-    from huton.api.collections.views_and_transactions import DictView as DictView
-    from huton.api.collections.views_and_transactions import RankingView as RankingView
-    from huton.api.collections.views_and_transactions import SetView as SetView
-    from huton.api.collections.views_and_transactions import TransactionDeque as TransactionDeque
-    from huton.api.collections.views_and_transactions import TransactionDict as TransactionDict
-    from huton.api.collections.views_and_transactions import TransactionRanking as TransactionRanking
-    from huton.api.collections.views_and_transactions import TransactionSet as TransactionSet
-    from huton.api.locks import Lock as Lock
-    from huton.api.memoize.decorator import AsyncMemoized as AsyncMemoized
-    from huton.api.memoize.decorator import Memoized as Memoized
-    from huton.api.memoize.decorator import Memoizer as Memoizer
-    from huton.api.mirror import Mirror as Mirror
-    from huton.api.node import Node as Node
-    from huton.api.open import connect as connect
-    from huton.api.open import open as open  # noqa: A004  # as in shelve
-    from huton.api.open import open_node as open_node
-    from huton.api.protocols import BucketProtocol as BucketProtocol
-    from huton.api.protocols import FencedBucketProtocol as FencedBucketProtocol
-    from huton.api.protocols import LocalReadsProtocol as LocalReadsProtocol
-    from huton.api.protocols import LockProtocol as LockProtocol
-    from huton.api.protocols import LocksProtocol as LocksProtocol
-    from huton.api.protocols import NodeProtocol as NodeProtocol
-    from huton.api.protocols import TransactionBucketProtocol as TransactionBucketProtocol
-    from huton.api.protocols import TransactionProtocol as TransactionProtocol
-    from huton.api.protocols import TransactionsProtocol as TransactionsProtocol
-    from huton.api.protocols import WatchedBucketProtocol as WatchedBucketProtocol
-    from huton.api.protocols import WatchesProtocol as WatchesProtocol
-    from huton.api.protocols import WatchProtocol as WatchProtocol
-    from huton.api.queues.job import Job as Job
-    from huton.api.queues.periodic import PeriodicJob as PeriodicJob
-    from huton.api.queues.queue import Queue as Queue
-    from huton.api.queues.status import JobStatus as JobStatus
-    from huton.api.queues.transaction_queue import TransactionQueue as TransactionQueue
-    from huton.api.rate_limits import RateLimitResult as RateLimitResult
-    from huton.api.subscriptions import Message as Message
-    from huton.api.subscriptions import Subscription as Subscription
-    from huton.api.transaction_bucket import TransactionBucket as TransactionBucket
-    from huton.api.transactions import Transaction as Transaction
-    from huton.api.views import View as View
-    from huton.api.watch import Watch as Watch
-    from huton.backend.changes import Batch as Batch
-    from huton.backend.changes import Change as Change
-    from huton.backend.fencing import JobToken as JobToken
-    from huton.backend.monitoring.metrics import ClientMetrics as ClientMetrics
-    from huton.backend.monitoring.metrics import Histogram as Histogram
-    from huton.backend.monitoring.metrics import Metrics as Metrics
-    from huton.backend.monitoring.status import AutopilotStatus as AutopilotStatus
-    from huton.backend.monitoring.status import BackupStatus as BackupStatus
-    from huton.backend.monitoring.status import MemberReport as MemberReport
-    from huton.backend.monitoring.status import MemberStatus as MemberStatus
-    from huton.backend.monitoring.status import NodeStatus as NodeStatus
-    from huton.backend.simulation_hook import process_local as process_local
+    from huton._api.bucket import Bucket as Bucket
+    from huton._api.bucket_view import BucketView as BucketView
+    from huton._api.codecs import Codec as Codec
+    from huton._api.codecs import Entry as Entry
+    from huton._api.coded_bucket import CodedBucket as CodedBucket
+    from huton._api.coded_bucket import CodedBucketView as CodedBucketView
+    from huton._api.coded_bucket import CodedTransactionBucket as CodedTransactionBucket
+    from huton._api.coded_bucket import CodedWatch as CodedWatch
+    from huton._api.collections.deques import StoredDeque as StoredDeque
+    from huton._api.collections.dicts import StoredDict as StoredDict
+    from huton._api.collections.rankings import StoredRanking as StoredRanking
+    from huton._api.collections.sets import StoredSet as StoredSet
+    from huton._api.collections.views_and_transactions import DequeView as DequeView
+    from huton._api.collections.views_and_transactions import DictView as DictView
+    from huton._api.collections.views_and_transactions import RankingView as RankingView
+    from huton._api.collections.views_and_transactions import SetView as SetView
+    from huton._api.collections.views_and_transactions import TransactionDeque as TransactionDeque
+    from huton._api.collections.views_and_transactions import TransactionDict as TransactionDict
+    from huton._api.collections.views_and_transactions import TransactionRanking as TransactionRanking
+    from huton._api.collections.views_and_transactions import TransactionSet as TransactionSet
+    from huton._api.locks import Lock as Lock
+    from huton._api.memoize.decorator import AsyncMemoized as AsyncMemoized
+    from huton._api.memoize.decorator import Memoized as Memoized
+    from huton._api.memoize.decorator import Memoizer as Memoizer
+    from huton._api.mirror import Mirror as Mirror
+    from huton._api.node import Node as Node
+    from huton._api.open import connect as connect
+    from huton._api.open import open as open  # noqa: A004  # as in shelve
+    from huton._api.open import open_node as open_node
+    from huton._api.protocols import BucketProtocol as BucketProtocol
+    from huton._api.protocols import FencedBucketProtocol as FencedBucketProtocol
+    from huton._api.protocols import LocalReadsProtocol as LocalReadsProtocol
+    from huton._api.protocols import LockProtocol as LockProtocol
+    from huton._api.protocols import LocksProtocol as LocksProtocol
+    from huton._api.protocols import NodeProtocol as NodeProtocol
+    from huton._api.protocols import TransactionBucketProtocol as TransactionBucketProtocol
+    from huton._api.protocols import TransactionProtocol as TransactionProtocol
+    from huton._api.protocols import TransactionsProtocol as TransactionsProtocol
+    from huton._api.protocols import WatchedBucketProtocol as WatchedBucketProtocol
+    from huton._api.protocols import WatchesProtocol as WatchesProtocol
+    from huton._api.protocols import WatchProtocol as WatchProtocol
+    from huton._api.queues.job import Job as Job
+    from huton._api.queues.periodic import PeriodicJob as PeriodicJob
+    from huton._api.queues.queue import Queue as Queue
+    from huton._api.queues.status import JobStatus as JobStatus
+    from huton._api.queues.transaction_queue import TransactionQueue as TransactionQueue
+    from huton._api.rate_limits import RateLimitResult as RateLimitResult
+    from huton._api.subscriptions import Message as Message
+    from huton._api.subscriptions import Subscription as Subscription
+    from huton._api.transaction_bucket import TransactionBucket as TransactionBucket
+    from huton._api.transactions import Transaction as Transaction
+    from huton._api.views import View as View
+    from huton._api.watch import Watch as Watch
+    from huton._runtime.backend.changes import Batch as Batch
+    from huton._runtime.backend.changes import Change as Change
+    from huton._runtime.backend.fencing import JobToken as JobToken
+    from huton._runtime.backend.monitoring.metrics import ClientMetrics as ClientMetrics
+    from huton._runtime.backend.monitoring.metrics import Histogram as Histogram
+    from huton._runtime.backend.monitoring.metrics import Metrics as Metrics
+    from huton._runtime.backend.monitoring.status import AutopilotStatus as AutopilotStatus
+    from huton._runtime.backend.monitoring.status import BackupStatus as BackupStatus
+    from huton._runtime.backend.monitoring.status import MemberReport as MemberReport
+    from huton._runtime.backend.monitoring.status import MemberStatus as MemberStatus
+    from huton._runtime.backend.monitoring.status import NodeStatus as NodeStatus
+    from huton._runtime.backend.simulation_hook import process_local as process_local
+    from huton._runtime.eventloop.thread_guard import Closed as Closed
     from huton.config import Address as Address
     from huton.config import Config as Config
+    from huton.core.kv.buckets import BucketUsage as BucketUsage
+    from huton.core.kv.machine import KeyValue as KeyValue
+    from huton.core.kv.queues.reads import QueueCounts as QueueCounts
     from huton.errors import AddressUnavailable as AddressUnavailable
     from huton.errors import AdminRequestRefused as AdminRequestRefused
     from huton.errors import BackupUnavailable as BackupUnavailable
@@ -129,10 +135,6 @@ if TYPE_CHECKING:
     from huton.errors import WrongProcess as WrongProcess
     from huton.errors import WrongThread as WrongThread
     from huton.errors import WrongType as WrongType
-    from huton.eventloop.thread_guard import Closed as Closed
-    from huton.kv.buckets import BucketUsage as BucketUsage
-    from huton.kv.machine import KeyValue as KeyValue
-    from huton.kv.queues.reads import QueueCounts as QueueCounts
 
     __version__: str
 
@@ -140,67 +142,67 @@ _HOMES = {
     "Address": "huton.config",
     "AddressUnavailable": "huton.errors",
     "AdminRequestRefused": "huton.errors",
-    "AsyncMemoized": "huton.api.memoize.decorator",
-    "AutopilotStatus": "huton.backend.monitoring.status",
-    "BackupStatus": "huton.backend.monitoring.status",
+    "AsyncMemoized": "huton._api.memoize.decorator",
+    "AutopilotStatus": "huton._runtime.backend.monitoring.status",
+    "BackupStatus": "huton._runtime.backend.monitoring.status",
     "BackupUnavailable": "huton.errors",
-    "Batch": "huton.backend.changes",
-    "Bucket": "huton.api.bucket",
-    "BucketProtocol": "huton.api.protocols",
-    "BucketUsage": "huton.kv.buckets",
-    "BucketView": "huton.api.bucket_view",
-    "Change": "huton.backend.changes",
-    "ClientMetrics": "huton.backend.monitoring.metrics",
-    "Closed": "huton.eventloop.thread_guard",
-    "Codec": "huton.api.codecs",
-    "CodedBucket": "huton.api.coded_bucket",
-    "CodedBucketView": "huton.api.coded_bucket",
-    "CodedTransactionBucket": "huton.api.coded_bucket",
-    "CodedWatch": "huton.api.coded_bucket",
+    "Batch": "huton._runtime.backend.changes",
+    "Bucket": "huton._api.bucket",
+    "BucketProtocol": "huton._api.protocols",
+    "BucketUsage": "huton.core.kv.buckets",
+    "BucketView": "huton._api.bucket_view",
+    "Change": "huton._runtime.backend.changes",
+    "ClientMetrics": "huton._runtime.backend.monitoring.metrics",
+    "Closed": "huton._runtime.eventloop.thread_guard",
+    "Codec": "huton._api.codecs",
+    "CodedBucket": "huton._api.coded_bucket",
+    "CodedBucketView": "huton._api.coded_bucket",
+    "CodedTransactionBucket": "huton._api.coded_bucket",
+    "CodedWatch": "huton._api.coded_bucket",
     "CommandFailed": "huton.errors",
     "CompareFailed": "huton.errors",
     "Config": "huton.config",
     "ConfigError": "huton.errors",
     "Conflict": "huton.errors",
     "CorruptRecord": "huton.errors",
-    "DequeView": "huton.api.collections.views_and_transactions",
-    "DictView": "huton.api.collections.views_and_transactions",
+    "DequeView": "huton._api.collections.views_and_transactions",
+    "DictView": "huton._api.collections.views_and_transactions",
     "DirectoryLocked": "huton.errors",
     "DuplicateMember": "huton.errors",
-    "Entry": "huton.api.codecs",
-    "FencedBucketProtocol": "huton.api.protocols",
+    "Entry": "huton._api.codecs",
+    "FencedBucketProtocol": "huton._api.protocols",
     "FormatTooNew": "huton.errors",
     "FrameError": "huton.errors",
-    "Histogram": "huton.backend.monitoring.metrics",
+    "Histogram": "huton._runtime.backend.monitoring.metrics",
     "HutonError": "huton.errors",
     "InvalidRequest": "huton.errors",
-    "Job": "huton.api.queues.job",
-    "JobStatus": "huton.api.queues.status",
-    "JobToken": "huton.backend.fencing",
-    "KeyValue": "huton.kv.machine",
+    "Job": "huton._api.queues.job",
+    "JobStatus": "huton._api.queues.status",
+    "JobToken": "huton._runtime.backend.fencing",
+    "KeyValue": "huton.core.kv.machine",
     "LeaseLost": "huton.errors",
-    "LocalReadsProtocol": "huton.api.protocols",
-    "Lock": "huton.api.locks",
+    "LocalReadsProtocol": "huton._api.protocols",
+    "Lock": "huton._api.locks",
     "LockLost": "huton.errors",
-    "LockProtocol": "huton.api.protocols",
+    "LockProtocol": "huton._api.protocols",
     "LockTaken": "huton.errors",
-    "LocksProtocol": "huton.api.protocols",
+    "LocksProtocol": "huton._api.protocols",
     "MemberRemoved": "huton.errors",
-    "MemberReport": "huton.backend.monitoring.status",
-    "MemberStatus": "huton.backend.monitoring.status",
-    "Memoized": "huton.api.memoize.decorator",
-    "Memoizer": "huton.api.memoize.decorator",
-    "Message": "huton.api.subscriptions",
+    "MemberReport": "huton._runtime.backend.monitoring.status",
+    "MemberStatus": "huton._runtime.backend.monitoring.status",
+    "Memoized": "huton._api.memoize.decorator",
+    "Memoizer": "huton._api.memoize.decorator",
+    "Message": "huton._api.subscriptions",
     "MessagesLost": "huton.errors",
-    "Metrics": "huton.backend.monitoring.metrics",
-    "Mirror": "huton.api.mirror",
+    "Metrics": "huton._runtime.backend.monitoring.metrics",
+    "Mirror": "huton._api.mirror",
     "NameTaken": "huton.errors",
     "NoLeader": "huton.errors",
     "NoRoom": "huton.errors",
     "NoSpace": "huton.errors",
-    "Node": "huton.api.node",
-    "NodeProtocol": "huton.api.protocols",
-    "NodeStatus": "huton.backend.monitoring.status",
+    "Node": "huton._api.node",
+    "NodeProtocol": "huton._api.protocols",
+    "NodeStatus": "huton._runtime.backend.monitoring.status",
     "NotAnInteger": "huton.errors",
     "NotCertified": "huton.errors",
     "NotShared": "huton.errors",
@@ -210,52 +212,52 @@ _HOMES = {
     "OutdatedCopy": "huton.errors",
     "Overloaded": "huton.errors",
     "OversizedValue": "huton.errors",
-    "PeriodicJob": "huton.api.queues.periodic",
+    "PeriodicJob": "huton._api.queues.periodic",
     "PermissionDenied": "huton.errors",
-    "Queue": "huton.api.queues.queue",
-    "QueueCounts": "huton.kv.queues.reads",
-    "RankingView": "huton.api.collections.views_and_transactions",
-    "RateLimitResult": "huton.api.rate_limits",
+    "Queue": "huton._api.queues.queue",
+    "QueueCounts": "huton.core.kv.queues.reads",
+    "RankingView": "huton._api.collections.views_and_transactions",
+    "RateLimitResult": "huton._api.rate_limits",
     "ReadOnly": "huton.errors",
     "RemoteError": "huton.errors",
     "RequestError": "huton.errors",
     "RunsElsewhere": "huton.errors",
     "SafetyViolation": "huton.errors",
     "SessionExpired": "huton.errors",
-    "SetView": "huton.api.collections.views_and_transactions",
+    "SetView": "huton._api.collections.views_and_transactions",
     "StorageError": "huton.errors",
     "StorageFull": "huton.errors",
-    "StoredDeque": "huton.api.collections.deques",
-    "StoredDict": "huton.api.collections.dicts",
-    "StoredRanking": "huton.api.collections.rankings",
-    "StoredSet": "huton.api.collections.sets",
-    "Subscription": "huton.api.subscriptions",
-    "Transaction": "huton.api.transactions",
-    "TransactionBucket": "huton.api.transaction_bucket",
-    "TransactionBucketProtocol": "huton.api.protocols",
-    "TransactionDeque": "huton.api.collections.views_and_transactions",
-    "TransactionDict": "huton.api.collections.views_and_transactions",
-    "TransactionProtocol": "huton.api.protocols",
-    "TransactionQueue": "huton.api.queues.transaction_queue",
-    "TransactionRanking": "huton.api.collections.views_and_transactions",
-    "TransactionSet": "huton.api.collections.views_and_transactions",
-    "TransactionsProtocol": "huton.api.protocols",
+    "StoredDeque": "huton._api.collections.deques",
+    "StoredDict": "huton._api.collections.dicts",
+    "StoredRanking": "huton._api.collections.rankings",
+    "StoredSet": "huton._api.collections.sets",
+    "Subscription": "huton._api.subscriptions",
+    "Transaction": "huton._api.transactions",
+    "TransactionBucket": "huton._api.transaction_bucket",
+    "TransactionBucketProtocol": "huton._api.protocols",
+    "TransactionDeque": "huton._api.collections.views_and_transactions",
+    "TransactionDict": "huton._api.collections.views_and_transactions",
+    "TransactionProtocol": "huton._api.protocols",
+    "TransactionQueue": "huton._api.queues.transaction_queue",
+    "TransactionRanking": "huton._api.collections.views_and_transactions",
+    "TransactionSet": "huton._api.collections.views_and_transactions",
+    "TransactionsProtocol": "huton._api.protocols",
     "ValueTooLarge": "huton.errors",
-    "View": "huton.api.views",
+    "View": "huton._api.views",
     "ViewExpired": "huton.errors",
-    "Watch": "huton.api.watch",
-    "WatchProtocol": "huton.api.protocols",
-    "WatchedBucketProtocol": "huton.api.protocols",
-    "WatchesProtocol": "huton.api.protocols",
+    "Watch": "huton._api.watch",
+    "WatchProtocol": "huton._api.protocols",
+    "WatchedBucketProtocol": "huton._api.protocols",
+    "WatchesProtocol": "huton._api.protocols",
     "WrongCluster": "huton.errors",
     "WrongIdentity": "huton.errors",
     "WrongProcess": "huton.errors",
     "WrongThread": "huton.errors",
     "WrongType": "huton.errors",
-    "connect": "huton.api.open",
-    "open": "huton.api.open",
-    "open_node": "huton.api.open",
-    "process_local": "huton.backend.simulation_hook",
+    "connect": "huton._api.open",
+    "open": "huton._api.open",
+    "open_node": "huton._api.open",
+    "process_local": "huton._runtime.backend.simulation_hook",
 }
 
 # Without ``open``, so that a star import does not hide the built-in function.
@@ -264,7 +266,7 @@ __all__ = [name for name in _HOMES if name != "open"]
 _FACADES = ("aio", "sync", "testing")
 """The submodules for asyncio, threads and testing, which are available after a plain ``import huton``."""
 
-import_module("huton.system.exit_handlers")  # It registers its handler before the program can.
+import_module("huton._util.system.exit_handlers")  # It registers its handler before the program can.
 
 
 if not TYPE_CHECKING:  # Hidden from type checkers, so that they reject names that are not imported above.

@@ -15,9 +15,10 @@ import attr.validators  # noqa: F401  # for outcome, a dependency of trio
 import attrs
 import attrs.converters
 
-from huton.base.address import Address, parse_address
-from huton.base.durations import Seconds, to_seconds
-from huton.base.keys import (
+from huton._util.address import Address, parse_address
+from huton._util.durations import Seconds, to_seconds
+from huton._util.object_url import is_url, parse_object_url
+from huton._util.security.keys import (
     CLIENT_KEY,
     CLUSTER_KEY,
     Keys,
@@ -27,12 +28,11 @@ from huton.base.keys import (
     hide_keys,
     hide_keys_in,
 )
-from huton.base.object_url import is_url, parse_object_url
-from huton.base.settings_table import BACKUP_INTERVAL_S_MAX, MAP_SIZE_BYTES_MIN, SETTINGS, Kind, settings_of_kind
-from huton.base.text import clean_path, clean_setting
-from huton.base.tls import Tls, load_client_tls, load_server_tls, load_tls
+from huton._util.security.tls import Tls, load_client_tls, load_server_tls, load_tls
+from huton._util.settings_table import BACKUP_INTERVAL_S_MAX, MAP_SIZE_BYTES_MIN, SETTINGS, Kind, settings_of_kind
+from huton._util.text import clean_path, clean_setting
+from huton.core.kv.limits import describe_value, to_builtin
 from huton.errors import ConfigError
-from huton.kv.limits import describe_value, to_builtin
 
 __all__ = [
     "BACKUP_INTERVAL_S_MAX",

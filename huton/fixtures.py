@@ -22,7 +22,7 @@ from weakref import WeakKeyDictionary
 
 import pytest
 
-from huton.base.pytest_session import SUMMARY_PROPERTY, after_test, configs, running_items
+from huton._util.pytest_session import SUMMARY_PROPERTY, after_test, configs, running_items
 
 if TYPE_CHECKING:
     from _pytest.terminal import TerminalReporter
@@ -86,8 +86,8 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 def pytest_collection_finish() -> None:
     """Finish the imports of ``huton.sync``. During a test, they could bind what the test has mocked, and keep it."""
     if "huton.sync" in sys.modules:
-        from huton.bridge.late_modules import SYNC_MODULES
-        from huton.system.imports import import_late
+        from huton._api.bridge.late_modules import SYNC_MODULES
+        from huton._util.system.imports import import_late
 
         import_late(*SYNC_MODULES)
 

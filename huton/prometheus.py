@@ -15,10 +15,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from huton.base.durations import Seconds, to_seconds
-from huton.base.text import clean_path
+from huton._util.durations import Seconds, to_seconds
+from huton._util.text import clean_path
+from huton.core.kv.limits import describe_value
 from huton.errors import ConfigError
-from huton.kv.limits import describe_value
 
 if TYPE_CHECKING:
     from prometheus_client import Metric

@@ -1,7 +1,7 @@
 ------------------------------ MODULE Bootstrap ------------------------------
 (***************************************************************************)
 (* The same nodes never form two clusters: protocol.py and responder.py    *)
-(* in huton/bootstrap/.                                                    *)
+(* in huton/core/bootstrap/.                                                    *)
 (*                                                                         *)
 (* A node proposes a cluster of Expect members in which it has the lowest  *)
 (* id. Each member durably promises to one proposal. The proposer decides  *)

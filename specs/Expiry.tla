@@ -1,7 +1,7 @@
 ------------------------------- MODULE Expiry -------------------------------
 (***************************************************************************)
-(* Cluster time and key expiry: huton/raft/state.py and                    *)
-(* huton/kv/keyspace.py.                                                   *)
+(* Cluster time and key expiry: huton/core/raft/state.py and                    *)
+(* huton/core/kv/keyspace.py.                                                   *)
 (*                                                                         *)
 (* Each entry carries the leader's time. On each server, the key expires   *)
 (* when the server applies the first entry whose time reaches the key's    *)
@@ -134,7 +134,7 @@ Next == Step /\ UNCHANGED <<clock, lags>>
 Spec == Init /\ [][Next]_vars
 
 -----------------------------------------------------------------------------
-(* Downtime: huton/raft/cluster_clock.py. Here a leader keeps exact time   *)
+(* Downtime: huton/core/raft/cluster_clock.py. Here a leader keeps exact time   *)
 (* until it stops, so a term stands for a Moment. A restart keeps a clock. *)
 
 \* This server's wall clock may show any time at each election.

@@ -1,8 +1,8 @@
 ------------------------------ MODULE Handover ------------------------------
 (***************************************************************************)
 (* A shared node moves to other code or settings, while any process may be *)
-(* killed at any step: huton/rpc/handover.py and shared_directory.py, and  *)
-(* huton/server/shared_handover.py and shared_process.py.                  *)
+(* killed at any step: huton/_runtime/shared/handover.py and shared_directory.py, and  *)
+(* huton/_server/shared/handover.py and shared_process.py.                  *)
 (*                                                                         *)
 (* Programs of an old and a new deployment stay attached. Abstractions:    *)
 (*                                                                         *)

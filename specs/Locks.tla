@@ -1,7 +1,7 @@
 -------------------------------- MODULE Locks --------------------------------
 (***************************************************************************)
 (* A lock whose holder measures its lease with its own clock:              *)
-(* huton/kv/coordination/locks.py and huton/backend/leases/lock_lease.py.                          *)
+(* huton/core/kv/coordination/locks.py and huton/_runtime/backend/leases/lock_lease.py.                          *)
 (*                                                                         *)
 (* The log records the holder, the lease deadline in cluster time, and the *)
 (* fencing token. A client may send its request through two nodes, as it   *)

@@ -1,6 +1,6 @@
 ----------------------------- MODULE Membership -----------------------------
 (***************************************************************************)
-(* Membership changes: huton/raft/membership.py and configurations.py.     *)
+(* Membership changes: huton/core/raft/membership.py and configurations.py.     *)
 (*                                                                         *)
 (* This module does not assume that a term has one leader whose log holds  *)
 (* all committed entries, because changing the voters can break both       *)

@@ -1,6 +1,6 @@
 -------------------------------- MODULE Queue --------------------------------
 (***************************************************************************)
-(* A work queue: huton/kv/queues/.                                         *)
+(* A work queue: huton/core/kv/queues/.                                         *)
 (*                                                                         *)
 (* Each action is one command in the log. A worker may pause for any time  *)
 (* and may repeat a request, so any delivery that was ever made can be     *)

@@ -1,10 +1,10 @@
 -------------------------------- MODULE Raft --------------------------------
 (***************************************************************************)
-(* Raft as implemented in huton/raft/: elections, replication, snapshots,  *)
+(* Raft as implemented in huton/core/raft/: elections, replication, snapshots,  *)
 (* and asynchronous disk writes.                                           *)
 (*                                                                         *)
 (* A lower-case action corresponds to the handler of the same name in      *)
-(* huton/raft/, and changes one server as one Raft.step changes one core.  *)
+(* huton/core/raft/, and changes one server as one Raft.step changes one core.  *)
 (* The other operators are helpers of this module.                         *)
 (*                                                                         *)
 (* Messages are not modeled individually. `said' records everything that   *)
@@ -64,7 +64,7 @@ Adjacent(old, new) ==
     \/ old = {a} /\ new = {b} /\ Cardinality((a \ b) \cup (b \ a)) = 1
     \/ {old, new} = {{a}, {a, b}}
 
-\* huton/raft/membership.py: the leader s may append a configuration with these sets of voters.
+\* huton/core/raft/membership.py: the leader s may append a configuration with these sets of voters.
 MayChange(s, quorums) == CommittedInTerm(s) /\ Settled(s) /\ Adjacent(Quorums(s.log), quorums)
 
 -----------------------------------------------------------------------------
@@ -150,7 +150,7 @@ Becomes(n, s) ==
 
 -----------------------------------------------------------------------------
 (***************************************************************************)
-(* Election: huton/raft/election.py                                        *)
+(* Election: huton/core/raft/election.py                                        *)
 (***************************************************************************)
 
 \* Figure 2, "All Servers": a server that sees a higher term becomes a follower.
@@ -208,7 +208,7 @@ become_follower(n) ==
 
 -----------------------------------------------------------------------------
 (***************************************************************************)
-(* Replication: huton/raft/replication.py and follower.py                  *)
+(* Replication: huton/core/raft/replication.py and follower.py                  *)
 (***************************************************************************)
 
 handle_propose(n, count) ==
@@ -262,7 +262,7 @@ handle_commit_learned(n, t, i) ==
   /\ SameEntry(server[n], t, i)
   /\ Becomes(n, [server[n] EXCEPT !.commit = Max(@, i)])
 
-\* huton/raft/follower_commit.py.
+\* huton/core/raft/follower_commit.py.
 TwoDecide(log, n, leader) == Majority(log, {n, leader})
 
 \* A follower counts itself and the leader. Its commit is as valid as the leader's, even if the leader never learns of
@@ -280,7 +280,7 @@ commit_with_leader(n, leader, i) ==
 
 -----------------------------------------------------------------------------
 (***************************************************************************)
-(* Snapshots: huton/raft/snapshots.py                                      *)
+(* Snapshots: huton/core/raft/snapshots.py                                      *)
 (*                                                                         *)
 (* Logs are never compacted here. A snapshot is the committed prefix of    *)
 (* the leader's log up to entry i. Storage.tla checks that a snapshot      *)
@@ -297,7 +297,7 @@ handle_snapshot(n, t, i) ==
 
 -----------------------------------------------------------------------------
 (***************************************************************************)
-(* Durability: huton/raft/core.py, durability.py, disk_full.py, state.py   *)
+(* Durability: huton/core/raft/core.py, durability.py, disk_full.py, state.py   *)
 (***************************************************************************)
 
 \* The oldest write is synced.
@@ -381,7 +381,7 @@ LogMatching ==
     \A i \in Agreed(server[a].log, server[b].log) + 1 .. Shorter(server[a].log, server[b].log) :
       server[a].log[i] # server[b].log[i]
 
-\* huton/raft/log.py relies on this.
+\* huton/core/raft/log.py relies on this.
 TermsNeverFall == \A n \in DOMAIN server : \A i \in 2..Len(server[n].log) : server[n].log[i - 1] <= server[n].log[i]
 
 LeaderCompleteness == \A t, later \in Led : t < later => Begins(Committed(t), said[later].log)

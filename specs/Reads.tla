@@ -1,6 +1,6 @@
 -------------------------------- MODULE Reads --------------------------------
 (***************************************************************************)
-(* Linearizable reads without a log entry: huton/raft/reads.py.            *)
+(* Linearizable reads without a log entry: huton/core/raft/reads.py.            *)
 (*                                                                         *)
 (* A partitioned leader may not know that a new leader was elected. It     *)
 (* therefore serves a read only if a quorum was still in its term after    *)
@@ -86,7 +86,7 @@ maybe_commit(t) ==
   /\ known' = [known EXCEPT ![t] = held[t]]
   /\ UNCHANGED <<election, held, stored, seen, read>>
 
-\* huton/raft/follower_commit.py. An earlier announcement would only make reads wait longer. The follower may commit at
+\* huton/core/raft/follower_commit.py. An earlier announcement would only make reads wait longer. The follower may commit at
 \* any time. The read need not see what is announced or committed after it starts.
 announce_durable_index(t) ==
   /\ Leads(t)

@@ -1,7 +1,7 @@
 ------------------------------- MODULE Removal -------------------------------
 (***************************************************************************)
 (* How a member learns that it was removed: notify_non_members and         *)
-(* handle_removal_notice in huton/raft/membership.py.                      *)
+(* handle_removal_notice in huton/core/raft/membership.py.                      *)
 (*                                                                         *)
 (* A member that was removed while offline receives no more entries, and   *)
 (* requests votes. The leader may be unreachable, so any member that       *)

@@ -1,8 +1,8 @@
 ------------------------------ MODULE Sessions ------------------------------
 (***************************************************************************)
 (* A write takes effect at most once, across forwarding, retries, leader   *)
-(* changes and the expiry of sessions: huton/replica/sessions/table.py,    *)
-(* and writes.py and forwarded.py in huton/replica/requests/.              *)
+(* changes and the expiry of sessions: huton/core/replica/sessions/table.py,    *)
+(* and writes.py and forwarded.py in huton/core/replica/requests/.              *)
 (*                                                                         *)
 (* One client forwards its writes to a leader, and may resend them at any  *)
 (* time. Requests and replies may be lost, duplicated, reordered and       *)

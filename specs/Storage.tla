@@ -1,11 +1,11 @@
 ------------------------------ MODULE Storage ------------------------------
 (***************************************************************************)
 (* One member and its disk: the log, and the state, which is written       *)
-(* later. The two are synced independently (huton/storage/), so this       *)
+(* later. The two are synced independently (huton/_lmdb/), so this       *)
 (* module checks what a crash leaves between any two writes.               *)
 (*                                                                         *)
-(* Actions are named after the handlers in huton/raft/, except for recover *)
-(* and checkpoint, which are from huton/storage/interface.py.              *)
+(* Actions are named after the handlers in huton/core/raft/, except for recover *)
+(* and checkpoint, which are from huton/core/storage/interface.py.              *)
 (*                                                                         *)
 (* Logs and states are modeled in full, from the first entry. Entries up   *)
 (* to `base' count as compacted, and are available only from the state.    *)
@@ -39,7 +39,7 @@ Begins(some, longer) == First(longer, Len(some)) = some
 
 Newest == IF writes = <<>> THEN disk ELSE writes[Len(writes)]
 
-\* When entry i is replaced, earlier writes no longer match the log from i on (huton/raft/durability.py).
+\* When entry i is replaced, earlier writes no longer match the log from i on (huton/core/raft/durability.py).
 Capped(write, i) == [write EXCEPT !.end = Min(@, i - 1)]
 
 Durable == disk.end

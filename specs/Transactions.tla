@@ -1,8 +1,8 @@
 ---------------------------- MODULE Transactions ----------------------------
 (***************************************************************************)
 (* Optimistic transactions with range conditions are strictly              *)
-(* serializable: huton/backend/transactions/transaction_buffer.py, and the conditions in    *)
-(* huton/kv/transactions.py.                                               *)
+(* serializable: huton/_runtime/backend/transactions/transaction_buffer.py, and the conditions in    *)
+(* huton/core/kv/transactions.py.                                               *)
 (*                                                                         *)
 (* One transaction runs while other clients change any keys. This covers   *)
 (* many transactions, because each one's commit is such a change for the   *)
@@ -50,7 +50,7 @@ Result(query, state) ==
   [key \in {key \in present : Cardinality({other \in present : other <= key}) <= query.limit} |-> state[key]]
 
 -----------------------------------------------------------------------------
-(* The conditions: huton/kv/transactions.py. *)
+(* The conditions: huton/core/kv/transactions.py. *)
 
 AtRevision(key, revision) == [kind |-> "key", range |-> {key}, revision |-> revision]
 RangeUnchanged(range, count, revision) == [kind |-> "range", range |-> range, count |-> count, revision |-> revision]

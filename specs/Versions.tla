@@ -1,7 +1,7 @@
 ------------------------------ MODULE Versions ------------------------------
 (***************************************************************************)
 (* A mixed-version cluster, and the entry that raises its data version:    *)
-(* huton/raft/data_version.py.                                             *)
+(* huton/core/raft/data_version.py.                                             *)
 (*                                                                         *)
 (* This module assumes the properties of Raft.tla: a term has one leader,  *)
 (* whose log holds all committed entries, and two logs that share an entry *)

@@ -1,7 +1,7 @@
 ------------------------------- MODULE Watch --------------------------------
 (***************************************************************************)
 (* A watch that resumes on another member: WatchCursor in                  *)
-(* huton/backend/waiting/watch_cursor.py, and huton/replica/change_history.py.         *)
+(* huton/_runtime/backend/waiting/watch_cursor.py, and huton/core/replica/change_history.py.         *)
 (*                                                                         *)
 (* Command r writes r to each key in Changes(r). Members apply the same    *)
 (* commands and keep a history of the latest ones. A member loses its      *)

@@ -12,10 +12,10 @@ from typing import Final
 
 import attrs
 
-from huton.raft.configurations import decode_configuration
-from huton.raft.effects import DropSnapshot, Effect, MessageRefused, Persist, PersistSnapshot, Send
-from huton.raft.events import CommitLearned, Event, PersistDeferred, Persisted, Propose, Receive, SnapshotReceived
-from huton.raft.messages import (
+from huton.core.raft.configurations import decode_configuration
+from huton.core.raft.effects import DropSnapshot, Effect, MessageRefused, Persist, PersistSnapshot, Send
+from huton.core.raft.events import CommitLearned, Event, PersistDeferred, Persisted, Propose, Receive, SnapshotReceived
+from huton.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     PreVote,
@@ -25,7 +25,7 @@ from huton.raft.messages import (
     Stored,
     TimeoutNow,
 )
-from huton.raft.types import Configuration, EntryKind, NodeId, Role
+from huton.core.raft.types import Configuration, EntryKind, NodeId, Role
 from huton.sim.recorder import CoreState, SoleCommit, StepRecord
 from huton.sim.reference_quorum import voter_sets
 

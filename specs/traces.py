@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import attrs
 
-from huton.raft.events import Receive
+from huton.core.raft.events import Receive
 from huton.sim.recorder import CoreState, StepRecord, StepRecorder
 from huton.sim.runner import simulate
 from huton.sim.schedule import SECOND, Schedule

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 
 from huton.cli import agent_process
-from huton.kv.commands import COMMAND_SINCE, TransactionCommand
-from huton.kv.limits import LIMITS, V9_LIMITS
-from huton.raft.types import DATA_VERSION
+from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand
+from huton.core.kv.limits import LIMITS, V9_LIMITS
+from huton.core.raft.types import DATA_VERSION
 from tests.support.ports import worker_ports
 
 pytest_plugins = [f"tests.support.{name}" for name in ("costs", "skips", "stalls", "steady_clock", "timing")]
@@ -63,12 +63,12 @@ def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("keys", "result_bytes", "reply_elements", "receipt_bytes", "work"):
         monkeypatch.setattr(LIMITS, name, getattr(V9_LIMITS, name))
     for module in (
-        "api.arguments",
-        "api.collections.arguments",
-        "api.queues.arguments",
-        "backend.transactions.transaction_buffer",
-        "server.http.bulk",
-        "server.redis.commands.transactions",
+        "_api.arguments",
+        "_api.collections.arguments",
+        "_api.queues.arguments",
+        "_runtime.backend.transactions.transaction_buffer",
+        "_server.http.bulk",
+        "_server.redis.commands.transactions",
     ):
         monkeypatch.setattr(f"huton.{module}.KEYS_MAX", V9_LIMITS.keys)
 

@@ -9,12 +9,12 @@ from typing import Final, get_args
 
 from msgspec import inspect
 
-from huton.kv.commands import COMMAND_SINCE
-from huton.kv.declarations import LogCommand
-from huton.kv.queues.limit_changes import LimitChange
-from huton.kv.transactions import TransactionPart
-from huton.server.redis.command_table import COMMANDS
-from huton.server.redis.commands.unsupported import UNSUPPORTED_COMMANDS
+from huton._server.redis.command_table import COMMANDS
+from huton._server.redis.commands.unsupported import UNSUPPORTED_COMMANDS
+from huton.core.kv.commands import COMMAND_SINCE
+from huton.core.kv.declarations import LogCommand
+from huton.core.kv.queues.limit_changes import LimitChange
+from huton.core.kv.transactions import TransactionPart
 
 DOCS: Final = Path(__file__).parents[1] / "docs"
 

@@ -1,6 +1,6 @@
 """Derive the handles of collections for threads, views and transactions from the async classes.
 
-The async classes are in ``huton/api/collections``. Their method bodies are copied without ``await``:
+The async classes are in ``huton/_api/collections``. Their method bodies are copied without ``await``:
 
     threads         each method gets a *timeout*, and passes it on
     views           the methods that have no *holding* parameter, which are the reads
@@ -17,7 +17,7 @@ from typing import Final
 
 from tools.syntax import Function, add_timeout, has_decorator, parse, template_classes, template_imports
 
-PACKAGE: Final = Path(__file__).parents[1] / "huton/api/collections"
+PACKAGE: Final = Path(__file__).parents[1] / "huton/_api/collections"
 OUTPUT_PATH: Final = PACKAGE / "views_and_transactions.py"
 
 KINDS: Final = {"Dict": "dicts", "Set": "sets", "Deque": "deques", "Ranking": "rankings"}
@@ -32,7 +32,7 @@ HEADER: Final = '''
 from __future__ import annotations
 
 from collections.abc import Iterator
-from huton.api.collections.access import TransactionAccess, ViewAccess
+from huton._api.collections.access import TransactionAccess, ViewAccess
 '''
 
 
@@ -45,14 +45,14 @@ def _imports() -> str:
         if isinstance(node, ast.ImportFrom) and node.module != "__future__"
         for alias in node.names
     ]
-    statements.append("from huton.api.collections.arguments import check_timeout_is_no_field")
+    statements.append("from huton._api.collections.arguments import check_timeout_is_no_field")
     return "\n".join(dict.fromkeys(statements + template_imports("handles")))
 
 
 def facade_imports(*, is_sync: bool) -> str:
     """Return the import statements for ``huton.sync``, or for ``huton.aio``, which reuses the async classes."""
-    derived = f"from huton.api.collections.{OUTPUT_PATH.stem} import {', '.join(DERIVED_CLASSES)}"
-    reused = [f"from huton.api.collections.{module} import Stored{kind}" for kind, module in KINDS.items()]
+    derived = f"from huton._api.collections.{OUTPUT_PATH.stem} import {', '.join(DERIVED_CLASSES)}"
+    reused = [f"from huton._api.collections.{module} import Stored{kind}" for kind, module in KINDS.items()]
     return "\n".join([derived, *([_imports()] if is_sync else reused)])
 
 

@@ -17,7 +17,7 @@ def pages() -> dict[Path, str]:
     return {
         **{ROOT / f"docs/reference/python/{name}.md": text for name, text in api_pages().items()},
         ROOT / "docs/reference/cli.md": cli_page(),
-        ROOT / "docs/reference/metrics.md": metrics_page((ROOT / "huton/server/http/metrics.py").read_text()),
+        ROOT / "docs/reference/metrics.md": metrics_page((ROOT / "huton/_server/http/metrics.py").read_text()),
     }
 
 

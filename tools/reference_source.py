@@ -88,8 +88,11 @@ def namespace(module: str) -> dict[str, Definition | tuple[str, str]]:
     path = ROOT / module.replace(".", "/")
     text = (path / "__init__.py" if path.is_dir() else path.with_suffix(".py")).read_text(encoding="utf-8")
     if module == "huton.sync":  # Read it as if it postponed no import.
-        names = ", ".join(namespace("huton.bridge.sync_names"))
-        text = text.replace("_api.", "") + f"from huton.bridge.sync_names import {names}"
+        names = ", ".join(namespace("huton._api.bridge.sync_names"))
+        text = (
+            text.replace("huton._api.", "\0").replace("_api.", "").replace("\0", "huton._api.")
+            + f"from huton._api.bridge.sync_names import {names}"
+        )
     tree = ast.parse(text)
     body = [each for node in tree.body for each in (node.body if isinstance(node, ast.If) else [node])]
     imports = [node for node in body if isinstance(node, ast.ImportFrom) and str(node.module).startswith("huton")]

@@ -30,11 +30,15 @@ from huton.sim.runner import simulate
 ROOT: Final = Path(__file__).parents[1]
 
 PARTS: Final = {
-    "raft": ("huton/raft/**/*.py",),
-    "replica": ("huton/replica/**/*.py",),
-    "kv": ("huton/kv/**/*.py",),
-    "client": ("huton/rpc/client_protocol.py", "huton/rpc/server_protocol.py", "huton/rpc/failover.py"),
-    "bootstrap": ("huton/bootstrap/*.py",),
+    "raft": ("huton/core/raft/**/*.py",),
+    "replica": ("huton/core/replica/**/*.py",),
+    "kv": ("huton/core/kv/**/*.py",),
+    "client": (
+        "huton/_runtime/rpc/client_protocol.py",
+        "huton/_runtime/rpc/server_protocol.py",
+        "huton/_runtime/rpc/failover.py",
+    ),
+    "bootstrap": ("huton/core/bootstrap/*.py",),
 }
 """The files of each part of the report."""
 

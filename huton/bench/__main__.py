@@ -17,7 +17,7 @@ from typing import Any
 import click
 import trio
 
-from huton.base.cli_output import OutputCheckedGroup
+from huton._util.cli_output import OutputCheckedGroup
 from huton.bench.ageing import format_ageing, measure_ageing
 from huton.bench.backup import measure_backups_and_scrapes
 from huton.bench.clusters import parse_agent_command
@@ -36,8 +36,8 @@ from huton.bench.soak import run_soak
 from huton.bench.tasks import format_tasks, measure_cluster, measure_sleepers, measure_tasks
 from huton.bench.transactions import measure_transactions
 from huton.bench.watch import measure_watches
+from huton.core.raft import core
 from huton.errors import HutonError
-from huton.raft import core
 
 __all__ = ["main"]
 

@@ -21,8 +21,8 @@ from huton.bench.clusters import START_TIMEOUT_S, BenchCluster, BenchError, cpu_
 from huton.bench.load import build_generator, keep_writing, make_key
 from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
 from huton.cli.client.http_client import KeyValuePair
+from huton.core.kv.backup import BackupKey, BackupReader
 from huton.errors import HutonError
-from huton.kv.backup import BackupKey, BackupReader
 
 __all__ = ["back_up", "check_point_in_time", "measure_backups_and_scrapes"]
 

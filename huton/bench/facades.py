@@ -25,8 +25,8 @@ import click
 import trio
 
 import huton
+from huton._runtime.shared.directory import OWNER_FILE
 from huton.config import Config
-from huton.rpc.shared_directory import OWNER_FILE
 
 __all__ = ["main", "stop_shared_node"]
 

@@ -16,7 +16,7 @@ import trio
 
 import huton
 from huton.bench.soak import memory_mib
-from huton.kv.size_limit import KEY_OVERHEAD_BYTES
+from huton.core.kv.size_limit import KEY_OVERHEAD_BYTES
 
 __all__ = ["format_size_limit", "measure_size_limit"]
 

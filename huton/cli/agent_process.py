@@ -17,11 +17,11 @@ from typing import Final
 
 import attrs
 
+from huton._util.system import IS_WINDOWS
+from huton._util.system.processes import Process
 from huton.cli.client.http_client import HttpClient
 from huton.config import Address
 from huton.errors import HutonError
-from huton.system import IS_WINDOWS
-from huton.system.processes import Process
 
 __all__ = ["AgentFailed", "AgentProcess", "free_addresses", "make_agents", "stop_on_exit", "wait_for"]
 

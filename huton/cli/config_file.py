@@ -14,8 +14,8 @@ from typing import Any, Final
 
 import click
 
-from huton.base.cli_output import exit_with_error
-from huton.base.text import MARKDOWN_FENCE, decode_text, escape_controls
+from huton._util.cli_output import exit_with_error
+from huton._util.text import MARKDOWN_FENCE, decode_text, escape_controls
 from huton.cli.options import EXIT_USAGE, EnvOption, PathType, env_option
 from huton.cli.output import format_table, print_json
 from huton.cli.setting_options import SOURCE_NAMES, source_of

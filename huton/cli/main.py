@@ -11,8 +11,8 @@ from collections.abc import Iterator
 
 import click
 
-from huton.base.cli_output import OutputCheckedGroup
-from huton.base.keys import CLIENT_KEY, CLUSTER_KEY, variable_of
+from huton._util.cli_output import OutputCheckedGroup
+from huton._util.security.keys import CLIENT_KEY, CLUSTER_KEY, variable_of
 from huton.cli.commands.agent import agent
 from huton.cli.commands.backup import backup
 from huton.cli.commands.buckets import buckets

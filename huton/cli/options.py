@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import click
 
-from huton.base.object_url import is_url, parse_object_url
-from huton.base.text import clean_path, clean_setting
+from huton._util.object_url import is_url, parse_object_url
+from huton._util.text import clean_path, clean_setting
 from huton.config import Address, parse_address
 from huton.errors import ConfigError
 

@@ -9,8 +9,8 @@ from typing import Final
 
 import click
 
-from huton.base.cli_output import exit_with_error, set_status_line
-from huton.base.text import escape_controls
+from huton._util.cli_output import exit_with_error, set_status_line
+from huton._util.text import escape_controls
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE
 
 __all__ = [

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, Self
 
-from huton.base.cli_output import set_status_line
-from huton.base.text import CHUNK_BYTES, open_chunks
+from huton._util.cli_output import set_status_line
+from huton._util.text import CHUNK_BYTES, open_chunks
 
 __all__ = ["Progress", "show_file_progress"]
 

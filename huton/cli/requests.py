@@ -11,9 +11,9 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from huton.base.cli_output import exit_with_error
-from huton.base.keys import CLIENT_KEY, HTTP_PROTOCOL, client_context, find_in_environment, load_keys
-from huton.base.secret_files import read_secret
+from huton._util.cli_output import exit_with_error
+from huton._util.security.keys import CLIENT_KEY, HTTP_PROTOCOL, client_context, find_in_environment, load_keys
+from huton._util.security.secret_files import read_secret
 from huton.cli.client.failover import FailoverClient
 from huton.cli.client.http_client import HttpClient
 from huton.cli.options import (

@@ -11,9 +11,9 @@ import attrs
 import click
 from click.core import ParameterSource
 
-from huton.base.secret_files import read_secret
-from huton.base.settings_table import SETTINGS, Kind, Setting
-from huton.base.text import clean_setting
+from huton._util.security.secret_files import read_secret
+from huton._util.settings_table import SETTINGS, Kind, Setting
+from huton._util.text import clean_setting
 from huton.cli.options import HTTP_DEFAULT, AddressType, BackupType, PathType, env_option, parse_duration, parse_size
 from huton.config import REDIS_REQUEST_TIMEOUT_S, Address, Config, make_directory_config
 from huton.errors import ConfigError

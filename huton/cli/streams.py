@@ -9,8 +9,8 @@ from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import TextIO, cast
 
-from huton.base.cli_output import exit_with_error
-from huton.base.text import encoding_from_bom, open_decompressed
+from huton._util.cli_output import exit_with_error
+from huton._util.text import encoding_from_bom, open_decompressed
 from huton.cli.options import EXIT_USAGE
 from huton.cli.progress import Progress
 

@@ -20,32 +20,32 @@ from typing import Final, NoReturn
 import attrs
 import trio
 
-from huton.api.node import Node
-from huton.backend.local import LocalBackend
-from huton.backend.monitoring.status import MemberReport
-from huton.backend.monitoring.status_builder import build_member_reports
-from huton.backend.remote.handlers import serve_inspection_socket
-from huton.backend.remote.read_only import READERS_SUFFIX
-from huton.backend.server_context import ServerContext
-from huton.base.settings_table import SETTINGS
+from huton._api.node import Node
+from huton._lmdb.borrowing import adopt_loan, borrow, is_loan_current, is_wanted
+from huton._runtime.backend.local import LocalBackend
+from huton._runtime.backend.monitoring.status import MemberReport
+from huton._runtime.backend.monitoring.status_builder import build_member_reports
+from huton._runtime.backend.remote.handlers import serve_inspection_socket
+from huton._runtime.backend.remote.read_only import READERS_SUFFIX
+from huton._runtime.backend.server_context import ServerContext
+from huton._runtime.eventloop.env import Env
+from huton._runtime.node.adoption import open_storage
+from huton._runtime.node.core import NodeCore
+from huton._runtime.node.stopped_member import StoppedMember
+from huton._runtime.node.system import accept_with_retry, stream_from_socket, system_env
+from huton._runtime.shared.directory import SharedDirectory, inspection_socket_location
+from huton._server.http.auth import AccessPolicy
+from huton._server.http.server import serve_stream
+from huton._server.process_tuning import exit_at_once, tune_interpreter
+from huton._util.settings_table import SETTINGS
+from huton._util.system.files import remove_file
+from huton._util.system.local_sockets import for_trio
+from huton._util.system.processes import is_pipe_closed
 from huton.cli.client.closed_directory import READ_ONLY, SOCKET_SUFFIX, WRITABLE
 from huton.config import NO_ADDRESS, Config, make_directory_config, parse_address
+from huton.core.peers import AddressBook
+from huton.core.storage.interface import Storage
 from huton.errors import AdminRequestRefused, DirectoryLocked, HutonError, StorageError
-from huton.eventloop.env import Env
-from huton.node.adoption import open_storage
-from huton.node.core import NodeCore
-from huton.node.stopped_member import StoppedMember
-from huton.node.system import accept_with_retry, stream_from_socket, system_env
-from huton.peers import AddressBook
-from huton.rpc.shared_directory import SharedDirectory, inspection_socket_location
-from huton.server.http.auth import AccessPolicy
-from huton.server.http.server import serve_stream
-from huton.server.process_tuning import exit_at_once, tune_interpreter
-from huton.storage.borrowing import adopt_loan, borrow, is_loan_current, is_wanted
-from huton.storage.interface import Storage
-from huton.system.files import remove_file
-from huton.system.local_sockets import for_trio
-from huton.system.processes import is_pipe_closed
 
 __all__ = ["main"]
 

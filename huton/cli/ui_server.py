@@ -5,7 +5,7 @@ therefore needs the random token.
 
 The token is in the fragment of the URL, which browsers send neither to servers nor in ``Referer``. The page passes it
 on in the ``Authorization`` header. There is no cookie, so a request from another site carries no credential. The server
-refuses such a request anyway, and checks ``Host`` against DNS rebinding; see ``huton.server.http.auth``.
+refuses such a request anyway, and checks ``Host`` against DNS rebinding; see ``huton._server.http.auth``.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from contextlib import suppress
 from http.server import BaseHTTPRequestHandler
 from typing import Any, Final
 
+from huton._server.http.auth import is_allowed_host
+from huton._util.system.tcp import REUSE_ADDRESS
 from huton.cli.client.local_node import LocalNodeClient
 from huton.errors import HutonError
-from huton.server.http.auth import is_allowed_host
-from huton.system.tcp import REUSE_ADDRESS
 
 __all__ = ["UiServer"]
 

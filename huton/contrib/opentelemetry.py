@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from opentelemetry import context, propagate, trace
 
-from huton.runs.records import Call, State
+from huton._runtime.runs.records import Call, State
 from huton.tasks import CurrentRun, Retry, Tasks
 
 __all__ = ["instrument"]

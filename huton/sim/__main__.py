@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from huton.base.cli_output import OutputCheckedGroup
+from huton._util.cli_output import OutputCheckedGroup
 from huton.sim.campaign import reduce_gc_frequency
 from huton.sim.cli.arguments import EPILOG, EXIT_MISSED, EXIT_OK, EXIT_OUTPUT_FAILED, jobs_option
 from huton.sim.cli.bench import run_benchmark

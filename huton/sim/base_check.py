@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+from huton.core.kv.results import decode_result
 from huton.errors import RemoteError
-from huton.kv.results import decode_result
 from huton.sim.observation.hooks import CheckHooks
 from huton.sim.options import Options
 from huton.sim.reference_quorum import is_quorum

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable, Sequence
 from heapq import heappush
 from typing import Final, TypeVar
 
-from huton.raft.state import RaftState
-from huton.raft.types import NodeId, Role
-from huton.replica import Effect, Event
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import NodeId, Role
+from huton.core.replica import Effect, Event
 from huton.sim.digest import TraceDigest
 from huton.sim.events import EVENTS
 from huton.sim.fault_kinds import COMPARISON_FAULTS, FAULTS, Fault

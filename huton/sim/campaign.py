@@ -14,6 +14,7 @@ from typing import Final
 import attrs
 import msgspec
 
+from huton._util.system.pools import spawn_pool
 from huton.sim.events import EVENTS, SITUATIONS
 from huton.sim.fault_kinds import COMPARISON_FAULTS, FAULTS, TIER_BY_FAULT
 from huton.sim.faults.generator import draw_schedule
@@ -23,7 +24,6 @@ from huton.sim.pairwise import CampaignCoverage
 from huton.sim.profile import load_profile
 from huton.sim.runner import RunReport, simulate
 from huton.sim.schedule import Schedule
-from huton.system.pools import spawn_pool
 
 __all__ = [
     "DEFAULT_PROFILES",

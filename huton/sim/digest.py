@@ -7,8 +7,8 @@ from hashlib import blake2b
 from struct import Struct
 from typing import Final
 
-from huton.raft.state import RaftState
-from huton.replica import Effect, Event, Receive, Send
+from huton.core.raft.state import RaftState
+from huton.core.replica import Effect, Event, Receive, Send
 
 __all__ = ["TraceDigest"]
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.raft.types import Role
+from huton.core.raft.types import Role
 from huton.sim.violation import Violation
 
 if TYPE_CHECKING:

@@ -7,10 +7,10 @@ from typing import Final
 
 import attrs
 
+from huton._util.system import IS_WINDOWS
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import SECOND
 from huton.sim.schedule import Schedule
-from huton.system import IS_WINDOWS
 
 __all__ = ["DEFAULT_PROFILES", "MIX", "ROTATIONS", "fresh_schedule", "fresh_settings"]
 

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
-from huton.raft.legacy import FAST_FAILOVER_SINCE
+from huton.core.raft.legacy import FAST_FAILOVER_SINCE
 from huton.sim.limits import LimitOptions
 from huton.sim.option_types import (
     MS,
@@ -260,13 +260,13 @@ class Options:
         rare_heartbeats: whether a leader sends 2.5 heartbeats within that time, instead of 10 per election timeout.
             Heartbeats are otherwise most of the events of a run with a light load.
         thrifty: whether to delay sending entries that no request is waiting for, as real nodes do. See
-            ``huton.replica.outbox.outbox``.
+            ``huton.core.replica.outbox.outbox``.
         turns: whether a member batches requests with other events that arrive at about the same time, as real nodes do.
         sole_commits: the share of its writes that a cluster's only member commits in one step, if it may. See
-            ``huton.replica.sole_member``.
+            ``huton.core.replica.sole_member``.
         shortcuts: whether a follower that forms a majority with the leader commits a write that it forwarded once both
             have it on disk, without waiting for the leader's commit index. Real nodes do this. See
-            ``huton.raft.follower_commit``.
+            ``huton.core.raft.follower_commit``.
         long_commands, apply_ns: the share of the commands that take long to apply, and the longest duration.
         chunk_ns: the maximum transfer time of one snapshot chunk.
         data_version: the data format version with which the cluster is bootstrapped.

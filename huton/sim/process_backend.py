@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
-from huton.backend.submit import WriteBackend
+from huton._runtime.backend.submit import WriteBackend
+from huton._runtime.eventloop.coroutines import CallbackFuture
+from huton.core.kv.commands import VALUE_BYTES_MAX, LockCommand, decode_command
+from huton.core.kv.coordination.rate_limits import Hit
+from huton.core.replica import Answer, CommandSource, LocalReadReady, Overtaken, Replica
+from huton.core.replica.change_history import ChangeHistory
+from huton.core.replica.watchers import Watcher, Watchers
+from huton.core.statemachine import StateReader
 from huton.errors import CommandFailed, NoLeader, OutcomeUnknown
-from huton.eventloop.coroutines import CallbackFuture
-from huton.kv.commands import VALUE_BYTES_MAX, LockCommand, decode_command
-from huton.kv.coordination.rate_limits import Hit
-from huton.replica import Answer, CommandSource, LocalReadReady, Overtaken, Replica
-from huton.replica.change_history import ChangeHistory
-from huton.replica.watchers import Watcher, Watchers
 from huton.sim.model.member import RequestOutcome
 from huton.sim.options import MS
-from huton.statemachine import StateReader
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -156,7 +156,7 @@ def _is_excluded(world: BaseWorld, member: SimMember) -> bool:
 
 
 class ProcessSleeper:
-    """The clock and timer of a client in one process of *member*; see ``huton.backend.leases.lock_lease.Sleeper``."""
+    """The clock and timer of a client in one process of *member*; see ``huton._runtime.backend.leases.lock_lease.Sleeper``."""
 
     def __init__(self, world: BaseWorld, member: SimMember) -> None:
         self.now: Final = member.now

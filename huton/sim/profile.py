@@ -29,7 +29,7 @@ from typing import Any, Final
 
 import attrs
 
-from huton.base.text import read_text
+from huton._util.text import read_text
 
 __all__ = ["PROFILE_NAMES", "FaultTemplate", "Feature", "Profile", "load_profile"]
 

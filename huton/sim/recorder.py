@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from huton.raft.core import Raft
-from huton.raft.effects import Effect
-from huton.raft.events import Event
-from huton.raft.log import RaftLog
-from huton.raft.state import RaftState
-from huton.raft.types import Configuration, Entry, Index, NodeId, Role, Term, TermRun
+from huton.core.raft.core import Raft
+from huton.core.raft.effects import Effect
+from huton.core.raft.events import Event
+from huton.core.raft.log import RaftLog
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Configuration, Entry, Index, NodeId, Role, Term, TermRun
 from huton.sim.runner import RunStopped
 from huton.sim.trace import Trace
 

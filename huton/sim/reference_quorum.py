@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import Final
 
-from huton.raft.types import Configuration, MemberRole, NodeId
+from huton.core.raft.types import Configuration, MemberRole, NodeId
 
 __all__ = ["is_quorum", "voter_sets"]
 

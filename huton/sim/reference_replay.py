@@ -6,11 +6,11 @@ from bisect import bisect_right
 from collections.abc import Iterator, Mapping
 from typing import Generic, TypeVar
 
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.statemachine import FIRST_KEY, ApplyContext, StateReader
+from huton.core.storage.memory import MemoryState
+from huton.core.storage.overlay import Overlay, OverlayTransaction
 from huton.errors import CommandFailed
-from huton.kv.machine import KeyValueMachine
-from huton.statemachine import FIRST_KEY, ApplyContext, StateReader
-from huton.storage.memory import MemoryState
-from huton.storage.overlay import Overlay, OverlayTransaction
 
 __all__ = ["KeyHistory", "ReferenceReplay"]
 

@@ -8,12 +8,12 @@ from typing import Any, Final, TypeVar
 import attr
 import attrs
 
-from huton.kv.keyspace import KeyValue, scan
-from huton.raft.state import RaftState
-from huton.raft.types import Configuration, Entry, Index, NodeId, Role, Term
-from huton.replica import Effect, Event, Send
-from huton.storage.memory import MemoryState
-from huton.wire import PeerMessage
+from huton.core.kv.keyspace import KeyValue, scan
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Configuration, Entry, Index, NodeId, Role, Term
+from huton.core.replica import Effect, Event, Send
+from huton.core.storage.memory import MemoryState
+from huton.core.wire import PeerMessage
 
 __all__ = ["UNLIMITED_BYTES", "ObservedRaftState", "RunState"]
 

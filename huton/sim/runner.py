@@ -11,6 +11,7 @@ from importlib import import_module
 from traceback import format_exception
 from typing import Final
 
+from huton._util.system import IS_WINDOWS
 from huton.errors import SafetyViolation
 from huton.sim.checks import CHECKS, Check, Violation
 from huton.sim.limits import lowered_limits
@@ -19,7 +20,6 @@ from huton.sim.report import FailureKind, RunReport, describe_failure
 from huton.sim.schedule import Schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World
-from huton.system import IS_WINDOWS
 
 __all__ = ["REAL_NODE_PROFILES", "RunReport", "run_world", "simulate"]
 

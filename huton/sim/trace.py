@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, TextIO
 
-from huton.raft.effects import Persist, RoleChanged
-from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply, RequestVoteReply
-from huton.raft.state import RaftState
-from huton.raft.types import NodeId, RequestId
-from huton.replica import Answer, Effect, Event, Receive, Send
+from huton.core.raft.effects import Persist, RoleChanged
+from huton.core.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply, RequestVoteReply
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import NodeId, RequestId
+from huton.core.replica import Answer, Effect, Event, Receive, Send
+from huton.core.wire import PeerMessage
 from huton.sim.fault_kinds import Fault
 from huton.sim.options import SECOND, format_duration
 from huton.sim.violation import Violation
-from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember

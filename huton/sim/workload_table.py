@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import attrs
 
-from huton.backend.interface import TransactionBackend
-from huton.replica.applier import AppliedState
+from huton._runtime.backend.interface import TransactionBackend
+from huton.core.replica.applier import AppliedState
 from huton.sim.base_check import Check
 from huton.sim.base_world import BaseWorld
 from huton.sim.checks.app import AppModelCheck

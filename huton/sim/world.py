@@ -9,7 +9,8 @@ from typing import Any, Final
 
 import attrs
 
-from huton.replica import Receive
+from huton.core.replica import Receive
+from huton.core.wire import PeerMessage
 from huton.sim.base_world import TIEBREAK_MASK, BaseWorld
 from huton.sim.checks import CHECKS, Check, CheckEngine, RunState, Violation
 from huton.sim.checks.exemptions import FailureCauses
@@ -38,7 +39,6 @@ from huton.sim.workloads.kv import KeyValueClient
 from huton.sim.workloads.long_commands_check import LongCommandsCheck
 from huton.sim.workloads.remote.redis_client import RedisClient
 from huton.sim.workloads.remote.rpc import SimRpcClient
-from huton.wire import PeerMessage
 
 __all__ = ["World", "collect_history"]
 

@@ -1,8 +1,8 @@
 """Task functions and durable workflows, built on huton's public API. Start with ``Tasks``."""
 
-from huton.runs.records import Progress, RunInfo, Step
+from huton._runtime.runs.records import Progress, RunInfo, Step
+from huton.tasks._calls.attempt import CurrentRun
 from huton.tasks.app import Tasks
-from huton.tasks.attempt import CurrentRun
 from huton.tasks.context import AsyncContext, AsyncSteps, Child, Context, Steps
 from huton.tasks.errors import (
     EventTimeout,

@@ -16,20 +16,20 @@ import trio
 
 import huton
 import huton.sync
-from huton.api.sigterm import expect_node
-from huton.runs.records import STATUSES, RunInfo, State, Status, index_prefix, pause_key
-from huton.tasks.attempt import CurrentRun, current_attempt
-from huton.tasks.connection import Connection, Location
+from huton._api.sigterm import expect_node
+from huton._runtime.runs.records import STATUSES, RunInfo, State, Status, index_prefix, pause_key
+from huton.tasks._calls.attempt import CurrentRun, current_attempt
+from huton.tasks._calls.connection import Connection, Location
+from huton.tasks._calls.runtimes import BLOCKING, Runtime, complete, current_runtime
+from huton.tasks._worker.registered import RegisteredTasks
+from huton.tasks._worker.worker import awork, work
 from huton.tasks.context import AsyncContext, Context
 from huton.tasks.errors import TaskError, UnknownRun
 from huton.tasks.hooks import check_hook, failure_task
 from huton.tasks.limits import Limit
 from huton.tasks.options import QUEUE_BYTES_MAX, Options, Seconds, TaskOptions, check_integer, check_name, to_rate
-from huton.tasks.registered import RegisteredTasks
 from huton.tasks.run import Run
-from huton.tasks.runtimes import BLOCKING, Runtime, complete, current_runtime
 from huton.tasks.task import Task
-from huton.tasks.worker import awork, work
 
 __all__ = ["Tasks"]
 

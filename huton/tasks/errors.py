@@ -7,8 +7,8 @@ from contextlib import suppress
 from functools import reduce
 from typing import Final
 
+from huton._runtime.runs.records import Step, shorten
 from huton.errors import HutonError, InvalidRequest, OversizedValue
-from huton.runs.records import Step, shorten
 from huton.tasks.options import Seconds, to_seconds
 
 __all__ = [

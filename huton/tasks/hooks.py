@@ -12,15 +12,15 @@ import attrs
 import trio
 
 import huton
-from huton.runs.records import Call, evolve
-from huton.tasks.attempt import Attempt, current_attempt, leaves, log
-from huton.tasks.connection import Hooks
+from huton._runtime.runs.records import Call, evolve
+from huton.tasks._calls.attempt import Attempt, current_attempt, leaves, log
+from huton.tasks._calls.connection import Hooks
+from huton.tasks._calls.functions import is_async as is_async_function
+from huton.tasks._calls.loops import shared_loop
+from huton.tasks._calls.runtimes import TRIO, current_runtime
+from huton.tasks._calls.supervisor import Supervisor
+from huton.tasks._calls.unwinding import Suspended
 from huton.tasks.errors import TaskTimeout
-from huton.tasks.functions import is_async as is_async_function
-from huton.tasks.loops import shared_loop
-from huton.tasks.runtimes import TRIO, current_runtime
-from huton.tasks.supervisor import Supervisor
-from huton.tasks.unwinding import Suspended
 
 __all__ = ["FailedRun", "check_hook", "failure_task", "lifespan", "with_headers", "wrap"]
 

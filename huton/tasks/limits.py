@@ -10,8 +10,8 @@ from types import CodeType
 import attrs
 
 import huton
-from huton.runs.gates import Gate, to_ns
-from huton.runs.records import derive_id
+from huton._runtime.runs.gates import Gate, to_ns
+from huton._runtime.runs.records import derive_id
 
 __all__ = ["Limit", "declared_gate", "limit_key"]
 

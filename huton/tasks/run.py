@@ -13,17 +13,27 @@ from typing import Final, Generic, TypeVar
 import attrs
 
 import huton
-from huton.backend.simulation_hook import report_failure_read
-from huton.runs import trees
-from huton.runs.records import RUN_ID, Exact, RunInfo, State, Step, debounce_key, describe_error, keys_of, run_info
-from huton.runs.store import RunStore
-from huton.tasks.attempt import current_attempt
-from huton.tasks.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection
-from huton.tasks.deadlocks import DeadlockCheck
+from huton._runtime.backend.simulation_hook import report_failure_read
+from huton._runtime.runs import trees
+from huton._runtime.runs.records import (
+    RUN_ID,
+    Exact,
+    RunInfo,
+    State,
+    Step,
+    debounce_key,
+    describe_error,
+    keys_of,
+    run_info,
+)
+from huton._runtime.runs.store import RunStore
+from huton.tasks._calls.attempt import current_attempt
+from huton.tasks._calls.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection
+from huton.tasks._calls.deadlocks import DeadlockCheck
+from huton.tasks._calls.runtimes import BLOCKING, WAIT_MIN_S, Runtime, complete, current_runtime
+from huton.tasks._calls.values import dump
 from huton.tasks.errors import TaskCancelled, TaskFailed, UnknownRun, WorkerLost
 from huton.tasks.options import Seconds, check_name, to_seconds
-from huton.tasks.runtimes import BLOCKING, WAIT_MIN_S, Runtime, complete, current_runtime
-from huton.tasks.values import dump
 
 __all__ = ["DEAD_CHECK_S", "Run", "dead_check_interval", "why_lost"]
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 import attrs
 import msgspec
 
-from huton.api.collections.handle import Handle
+from huton._api.collections.handle import Handle
 from huton.sim.explain.format_commands import format_binary
 
 __all__ = ["format_call", "format_error", "format_result"]

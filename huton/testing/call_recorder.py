@@ -22,19 +22,19 @@ import trio
 import trio.testing
 
 from huton import aio, sync
-from huton.api import iteration
-from huton.api.collections import pages
-from huton.api.interrupt_cleanup import _GuardedExit
-from huton.api.memoize import decorator as memoize
-from huton.api.queues.consumer import log as queue_log
-from huton.api.queues.queue import Queue
-from huton.backend.simulation_hook import simulated_process
-from huton.base.public import DEFINED_IN
-from huton.bridge.guesses import Guess
-from huton.bridge.late_modules import SYNC_MODULES
-from huton.bridge.trio_thread import LoopCall
+from huton._api import iteration
+from huton._api.bridge.guesses import Guess
+from huton._api.bridge.late_modules import SYNC_MODULES
+from huton._api.bridge.trio_thread import LoopCall
+from huton._api.collections import pages
+from huton._api.interrupt_cleanup import _GuardedExit
+from huton._api.memoize import decorator as memoize
+from huton._api.queues.consumer import log as queue_log
+from huton._api.queues.queue import Queue
+from huton._runtime.backend.simulation_hook import simulated_process
+from huton._util.public import DEFINED_IN
+from huton._util.system.imports import import_late
 from huton.errors import LeaseLost, LockLost, LockTaken
-from huton.system.imports import import_late
 from huton.testing.call_format import format_call, format_error, format_result
 from huton.testing.calls import Call, SourceLine, current_call, is_library_file
 from huton.testing.event_log import FAULT_ERRORS
@@ -118,7 +118,7 @@ def _api_classes() -> tuple[type, ...]:
             for cls in exported
             if isinstance(cls, type) and not attrs.has(cls) and not getattr(cls, "_is_protocol", False)
             for base in cls.__mro__
-            if DEFINED_IN.get(base, base.__module__).startswith(("huton.api.", "huton.aio", "huton.sync"))
+            if DEFINED_IN.get(base, base.__module__).startswith(("huton._api.", "huton.aio", "huton.sync"))
         )
     )
 

@@ -22,19 +22,19 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, TypeVar, TypeVarTuple, cast, overload
 
 from huton import aio, sync
-from huton.api.bucket import Bucket
-from huton.api.codecs import Codec, CodecName, make_coder
-from huton.api.coded_bucket import CodedBucket
-from huton.api.open import open_node
-from huton.api.queues.arguments import Backoff, QueueOptions
-from huton.api.queues.queue import Queue
-from huton.backend.interface import NodeBackend
-from huton.backend.replica_backend import ReplicaBackend
-from huton.base.durations import Seconds, to_seconds
-from huton.base.public import public
+from huton._api.bucket import Bucket
+from huton._api.codecs import Codec, CodecName, make_coder
+from huton._api.coded_bucket import CodedBucket
+from huton._api.open import open_node
+from huton._api.queues.arguments import Backoff, QueueOptions
+from huton._api.queues.queue import Queue
+from huton._runtime.backend.interface import NodeBackend
+from huton._runtime.backend.replica_backend import ReplicaBackend
+from huton._util.durations import Seconds, to_seconds
+from huton._util.public import public
 from huton.config import Config
+from huton.core.kv.commands import check_bucket_name
 from huton.errors import InvalidRequest
-from huton.kv.commands import check_bucket_name
 from huton.sim.model.member import SimMember
 from huton.testing.call_recorder import record_calls
 from huton.testing.faults import generate_faults, parse_fault_kinds

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from huton.base.public import public
+from huton._util.public import public
 from huton.sim.consistency import linearizability, serializability
 from huton.sim.consistency.history import Operation
 from huton.sim.consistency.serializability import ObservedTransaction as SeenTransaction

@@ -12,7 +12,7 @@ from traceback import walk_tb
 from types import TracebackType
 from typing import Any, Final, Literal, overload
 
-from huton.base.durations import Seconds, to_seconds
+from huton._util.durations import Seconds, to_seconds
 from huton.errors import InvalidRequest
 from huton.testing.faults import parse_fault_kinds
 from huton.testing.search.example_seeds import SEEDS_DEFAULT, seeds_of_example

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from huton.core.raft.effects import Persist
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import RequestId
+from huton.core.replica import Effect, Event, Send, Submit
+from huton.core.wire import ForwardWrites, WriteOutcome
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, RequestError, StorageFull
-from huton.raft.effects import Persist
-from huton.raft.state import RaftState
-from huton.raft.types import RequestId
-from huton.replica import Effect, Event, Send, Submit
 from huton.sim.explain import Recording
 from huton.sim.fault_kinds import Fault
 from huton.sim.trace import Trace
 from huton.testing.calls import Call
-from huton.wire import ForwardWrites, WriteOutcome
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember

@@ -9,7 +9,7 @@ from typing import Final
 
 import attrs
 
-from huton.raft.types import DATA_VERSION
+from huton.core.raft.types import DATA_VERSION
 from huton.sim.fault_kinds import Fault
 from huton.sim.faults import inject
 from huton.sim.faults.generator import draw_faults

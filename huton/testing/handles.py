@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from typing import Any, Final
 
-from huton.base.durations import Seconds, to_seconds
-from huton.base.public import public
+from huton._util.durations import Seconds, to_seconds
+from huton._util.public import public
 from huton.testing.simulation import Simulation, TestFailed, UserProgram
 
 __all__ = ["Programs", "SyncPrograms", "poll_until_ended"]

@@ -18,10 +18,10 @@ from typing import Any, Final
 
 import attrs
 
-from huton.backend.simulation_hook import simulated_process
-from huton.base.public import public
+from huton._runtime.backend.simulation_hook import simulated_process
+from huton._runtime.eventloop.thread_guard import Closed
+from huton._util.public import public
 from huton.errors import HutonError, LeaseLost, LockLost
-from huton.eventloop.thread_guard import Closed
 from huton.testing.calls import is_library_file
 from huton.testing.event_log import FAULT_ERRORS
 from huton.testing.runtime.asyncio_sockets import is_serving

@@ -28,7 +28,7 @@ from typing import Any, ClassVar, TypeVar
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
-from huton.base.durations import Seconds
+from huton._util.durations import Seconds
 from huton.testing.aimed_faults import generate_ordinal_fault
 from huton.testing.cluster import SyncCluster, drive_cluster
 from huton.testing.faults import parse_fault_kinds

@@ -6,13 +6,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from huton._runtime.node.request_waiters import Result, ResultCallback
+from huton.core.raft.effects import ChangeFinished
+from huton.core.raft.types import RequestId
+from huton.core.replica import Answer, ClientWrite, Submit, SubmitReads, WriteSource
+from huton.core.replica.sessions.client import ClientSession
+from huton.core.replica.sessions.encoding import OPEN_CLIENT_SESSION
 from huton.errors import NoLeader, OutcomeUnknown, RequestError
-from huton.node.request_waiters import Result, ResultCallback
-from huton.raft.effects import ChangeFinished
-from huton.raft.types import RequestId
-from huton.replica import Answer, ClientWrite, Submit, SubmitReads, WriteSource
-from huton.replica.sessions.client import ClientSession
-from huton.replica.sessions.encoding import OPEN_CLIENT_SESSION
 from huton.sim.model.member import RequestOutcome, SimMember
 from huton.testing.calls import current_call
 from huton.testing.event_log import FAULT_ERRORS, ProgramEventLog

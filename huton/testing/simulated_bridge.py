@@ -12,10 +12,10 @@ from typing import Final, ParamSpec, TypeVar
 
 import trio
 
-from huton.backend.simulation_hook import SimulationHook, simulated_process
-from huton.bridge.trio_thread import LoopCall, TrioLoop
+from huton._api.bridge.trio_thread import LoopCall, TrioLoop
+from huton._runtime.backend.simulation_hook import SimulationHook, simulated_process
+from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
 from huton.errors import InvalidRequest
-from huton.eventloop.thread_guard import Closed, ThreadGuard
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current
 
 __all__ = ["CooperativeLock", "SimulatedLoop", "running_invariant"]

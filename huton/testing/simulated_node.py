@@ -1,4 +1,4 @@
-"""The node core and backends that ``huton.api`` needs, implemented on a simulated member."""
+"""The node core and backends that ``huton._api`` needs, implemented on a simulated member."""
 
 from __future__ import annotations
 
@@ -9,25 +9,25 @@ from typing import Any, Final, NoReturn
 import attrs
 import trio
 
-from huton.backend.leases.lock_lease import LockLease
-from huton.backend.local import InProcessBackend
-from huton.base.declined import DECLINED, Declined
-from huton.base.text import quote_bytes
+from huton._runtime.backend.leases.lock_lease import LockLease
+from huton._runtime.backend.local import InProcessBackend
+from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
+from huton._runtime.eventloop.wakeup import TaskWaiter
+from huton._runtime.node.read_snapshots import ReadSnapshot, ReadSnapshots
+from huton._util.declined import DECLINED, Declined
+from huton._util.text import quote_bytes
 from huton.config import Config
+from huton.core.kv.commands import Acquire
+from huton.core.raft.types import Member, NodeId
+from huton.core.replica import ClientWrite, CommandSource, Overtaken, Replica, WriteSource
+from huton.core.replica.change_history import ChangeHistory
+from huton.core.replica.sessions.client import ClientSession, decode_session_id
+from huton.core.replica.sessions.encoding import OPEN_CLIENT_SESSION
+from huton.core.replica.watchers import Watcher, Watchers
+from huton.core.statemachine import StateReader
+from huton.core.storage.interface import LiveState
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, SessionExpired, StorageFull
-from huton.eventloop.thread_guard import Closed, ThreadGuard
-from huton.eventloop.wakeup import TaskWaiter
-from huton.kv.commands import Acquire
-from huton.node.read_snapshots import ReadSnapshot, ReadSnapshots
-from huton.raft.types import Member, NodeId
-from huton.replica import ClientWrite, CommandSource, Overtaken, Replica, WriteSource
-from huton.replica.change_history import ChangeHistory
-from huton.replica.sessions.client import ClientSession, decode_session_id
-from huton.replica.sessions.encoding import OPEN_CLIENT_SESSION
-from huton.replica.watchers import Watcher, Watchers
 from huton.sim.model.member import SimMember
-from huton.statemachine import StateReader
-from huton.storage.interface import LiveState
 from huton.testing.calls import current_call
 from huton.testing.requests import SimulatedRequests
 from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated
@@ -174,7 +174,7 @@ class _SimulatedPeers:
 
 
 class SimulatedBackend(InProcessBackend):
-    """The backend (see ``huton.backend.interface``) of a simulated node."""
+    """The backend (see ``huton._runtime.backend.interface``) of a simulated node."""
 
     def __init__(self, core: SimulatedNodeCore) -> None:
         super().__init__(core, _MemberReplica(core))

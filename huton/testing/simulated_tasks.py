@@ -15,19 +15,19 @@ from types import FrameType
 from typing import Any, Final, Literal
 from unittest import mock
 
-from huton.api.queues.slots import Slots, parse_slots
-from huton.backend.leases import job_ledger
-from huton.backend.simulation_hook import simulated_process
-from huton.base.durations import Seconds, to_seconds
-from huton.bridge.trio_thread import signal_poll_interval
+from huton._api.bridge.trio_thread import signal_poll_interval
+from huton._api.queues.slots import Slots, parse_slots
+from huton._runtime.backend.leases import job_ledger
+from huton._runtime.backend.simulation_hook import simulated_process
+from huton._util.durations import Seconds, to_seconds
+from huton.core.kv.queues.reads import scan_queue_names
+from huton.core.kv.queues.state import DELAY_HEADS, LEASED, READY, index_time, read_queue
 from huton.errors import InvalidRequest
-from huton.kv.queues.reads import scan_queue_names
-from huton.kv.queues.state import DELAY_HEADS, LEASED, READY, index_time, read_queue
 from huton.sim.options import SECOND
 from huton.tasks import Tasks, task
-from huton.tasks.retries import StepTries
+from huton.tasks._calls.retries import StepTries
+from huton.tasks._calls.supervisor import POLL_S, Supervisor
 from huton.tasks.run import dead_check_interval
-from huton.tasks.supervisor import POLL_S, Supervisor
 from huton.testing.cluster import SyncCluster
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, DriverThread, current, unsimulated
 from huton.testing.runtime.stdlib_patches import START_UNIX_TIME_S, patch_stdlib

@@ -17,12 +17,12 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
-from huton.backend.simulation_hook import simulated_process
-from huton.base.public import public
-from huton.base.pytest_session import after_test
+from huton._runtime.backend.simulation_hook import simulated_process
+from huton._util.public import public
+from huton._util.pytest_session import after_test
 from huton.config import Config, DirectoryConfig
+from huton.core.raft.types import RecoveredState
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
-from huton.raft.types import RecoveredState
 from huton.sim.checks import Check
 from huton.sim.fault_kinds import Fault
 from huton.sim.model.member import SimMember

@@ -17,7 +17,7 @@ from typing import Any, Final, Literal
 import attrs
 from hypothesis import strategies as st
 
-from huton.base.durations import Seconds, to_seconds
+from huton._util.durations import Seconds, to_seconds
 from huton.errors import InvalidRequest
 from huton.sim.fault_kinds import Fault
 from huton.testing.aimed_faults import generate_ordinal_fault

@@ -1,7 +1,7 @@
 """A write takes effect at most once, an acknowledged write has taken effect, and a rejected write never does.
 
 This is the protocol of ``Sessions.tla``, for any number of writes, attempts, sessions and leaders. It describes
-``huton/replica/sessions/table.py``, and ``writes.py`` and ``forwarded.py`` in ``huton/replica/requests/``.
+``huton/core/replica/sessions/table.py``, and ``writes.py`` and ``forwarded.py`` in ``huton/core/replica/requests/``.
 
 - State Machine Safety is assumed: there is one session table, and it handles an appended attempt once or never, at any
   later time. A lagging member's table is an earlier state of that table.

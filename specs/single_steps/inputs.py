@@ -9,8 +9,8 @@ from functools import partial
 from random import Random
 from typing import Final, TypeVar
 
-from huton.raft import events, messages
-from huton.raft.types import DATA_VERSION, EntryKind, Member, MemberRole, Role, Snapshot
+from huton.core.raft import events, messages
+from huton.core.raft.types import DATA_VERSION, EntryKind, Member, MemberRole, Role, Snapshot
 from specs.single_steps.server import NOW, Read, Server, up_to
 from specs.single_steps.world import Log, Violation, World, common_prefix, positions, quorums
 

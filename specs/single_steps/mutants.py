@@ -23,7 +23,9 @@ def covered_mutants() -> list[Mutant]:
     """Return the mutants of the core that break a rule of the proof's model."""
     groups = tomllib.loads(Path(__file__).with_name("not_covered.toml").read_text())["group"]
     listed = {name for group in groups for name in group["mutants"]}
-    of_core = [each for each in find_mutants() if all(edit.module.startswith("huton.raft.") for edit in each.edits)]
+    of_core = [
+        each for each in find_mutants() if all(edit.module.startswith("huton.core.raft.") for edit in each.edits)
+    ]
     return [mutant for mutant in of_core if mutant.name not in listed]
 
 

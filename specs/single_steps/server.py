@@ -8,9 +8,9 @@ from typing import Final
 
 import attrs
 
-from huton.raft import Raft, effects, events, messages
-from huton.raft.membership import new_progress
-from huton.raft.types import DATA_VERSION, HardState, RaftConfig, RecoveredState, Role, Snapshot, TermRun
+from huton.core.raft import Raft, effects, events, messages
+from huton.core.raft.membership import new_progress
+from huton.core.raft.types import DATA_VERSION, HardState, RaftConfig, RecoveredState, Role, Snapshot, TermRun
 from specs.single_steps.world import Log, World, common_prefix, configurations, positions, quorums, require
 
 NOW: Final = 10**10
@@ -141,7 +141,7 @@ class Server:
         self._check_state()
 
     def commit_alone(self, command: bytes) -> None:
-        """Commit *command* in one step, as ``huton.replica.sole_member`` does, if the core allows it."""
+        """Commit *command* in one step, as ``huton.core.replica.sole_member`` does, if the core allows it."""
         raft = self.raft
         if not raft.may_commit_alone(NOW):
             return

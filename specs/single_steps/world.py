@@ -8,8 +8,8 @@ from collections import Counter, defaultdict
 from types import SimpleNamespace
 from typing import Final
 
-from huton.raft.configurations import decode_configuration
-from huton.raft.types import DATA_VERSION, Configuration, Entry, EntryKind, Member, MemberRole
+from huton.core.raft.configurations import decode_configuration
+from huton.core.raft.types import DATA_VERSION, Configuration, Entry, EntryKind, Member, MemberRole
 from specs.single_steps.clauses import RELATIONS_USED
 
 Log = tuple[Entry, ...]

@@ -19,17 +19,17 @@ import trio
 from click.testing import CliRunner, Result
 
 import huton
-from huton.api.open import _wait_ready
-from huton.backend.remote.open import release_directory
-from huton.base.key_certificates import authorities_of, issue_client_keys, member_tls
-from huton.base.keys import HTTP_PROTOCOL, client_context
-from huton.base.tls import _handshake_in_memory
+from huton._api.open import _wait_ready
+from huton._runtime.backend.remote.open import release_directory
+from huton._runtime.node import key_file
+from huton._runtime.node.system import system_env
+from huton._runtime.node.transport import connections
+from huton._util.security.key_certificates import authorities_of, issue_client_keys, member_tls
+from huton._util.security.keys import HTTP_PROTOCOL, client_context
+from huton._util.security.tls import _handshake_in_memory
 from huton.cli import main
 from huton.cli.client.http_client import HttpClient
 from huton.config import Tls
-from huton.node import key_file
-from huton.node.system import system_env
-from huton.node.transport import connections
 from tests.base.test_keys import CLIENT, NEW, OLD, config
 from tests.support.waiting import DEADLINE_S, until, wait_until
 

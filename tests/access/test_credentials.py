@@ -13,10 +13,10 @@ import pytest
 import trio
 
 import huton
-from huton.access.credentials import parse_credentials
-from huton.api.open import open_node
+from huton._api.open import open_node
+from huton._runtime.node import credentials_file
+from huton.core.access.credentials import parse_credentials
 from huton.errors import ConfigError, NoLeader, PermissionDenied
-from huton.node import credentials_file
 from tests.access.harness import (
     OTHER,
     OWN,

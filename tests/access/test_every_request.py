@@ -1,6 +1,6 @@
 """Try every route, Redis command and client call with every role, in an allowed and in a forbidden bucket.
 
-The expected roles are written down here independently of ``huton.access.policy``.
+The expected roles are written down here independently of ``huton.core.access.policy``.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ import pytest
 import trio
 
 import huton
-from huton.access.policy import declaration_rule, redis_rule, route_rule, rpc_rule
-from huton.api.bucket import Bucket
-from huton.backend.remote import handlers
+from huton._api.bucket import Bucket
+from huton._runtime.backend.remote import handlers
+from huton._server.http.routes import ROUTE_NAMES
+from huton._server.redis.command_table import COMMANDS
+from huton.core.access.policy import declaration_rule, redis_rule, route_rule, rpc_rule
+from huton.core.kv.commands import COMMAND_SINCE
+from huton.core.kv.conditions import Condition
+from huton.core.kv.queries import Query
 from huton.errors import AdminRequestRefused, CompareFailed, ConfigError, InvalidRequest, PermissionDenied
-from huton.kv.commands import COMMAND_SINCE
-from huton.kv.conditions import Condition
-from huton.kv.queries import Query
-from huton.server.http.routes import ROUTE_NAMES
-from huton.server.redis.command_table import COMMANDS
 from tests.access.harness import OTHER, OWN, ROLES, USERS, connect, http, open_secured, resp, secret
 from tests.server.harness import Servers
 from tests.support.waiting import DEADLINE_S
@@ -49,7 +49,7 @@ def is_allowed(needs: str, user: str, bucket: str) -> bool:
 
 
 def test_everything_has_a_rule() -> None:
-    """If this fails, add a line to a table in huton/access/policy.py."""
+    """If this fails, add a line to a table in huton/core/access/policy.py."""
     declared = (*COMMAND_SINCE, *get_args(Condition), *Query.__subclasses__())
     source = inspect.getsource(handlers)
     methods = {*handlers.ADMIN_METHODS, *handlers.READ_ONLY_METHODS, *re.findall(r'method == "(\w+)"', source)}

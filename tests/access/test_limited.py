@@ -13,20 +13,20 @@ import trio
 
 import huton
 import huton.sync
-from huton.access.policy import DATA_ACCESS, Permissions, Role
-from huton.backend.submit import submit_transaction
+from huton._runtime.backend.submit import submit_transaction
+from huton._runtime.rpc.errors import decode_error
+from huton._runtime.rpc.server_protocol import RpcRequestHandler
+from huton.core.access.policy import DATA_ACCESS, Permissions, Role
+from huton.core.kv.commands import Delete, Get, Set, TransactionCommand, encode_command
+from huton.core.kv.conditions import LockHeld, ValueIs
+from huton.core.kv.coordination.turns import turn_lock_name
+from huton.core.kv.queries import ChangesQuery, EntriesQuery, TransactionQuery
+from huton.core.replica import SessionOver
+from huton.core.replica.sessions.client import ClientSession
+from huton.core.replica.sessions.table import CLIENT_SESSION_ID_BASE, SESSION_OWNERS_SINCE, session_owner
+from huton.core.wire import FrameReader
+from huton.core.wire.rpc import BeginSession, EndSession, WriteRequest, decode_client_frame
 from huton.errors import NotCertified, NotShared, NotUpgraded, PermissionDenied
-from huton.kv.commands import Delete, Get, Set, TransactionCommand, encode_command
-from huton.kv.conditions import LockHeld, ValueIs
-from huton.kv.coordination.turns import turn_lock_name
-from huton.kv.queries import ChangesQuery, EntriesQuery, TransactionQuery
-from huton.replica import SessionOver
-from huton.replica.sessions.client import ClientSession
-from huton.replica.sessions.table import CLIENT_SESSION_ID_BASE, SESSION_OWNERS_SINCE, session_owner
-from huton.rpc.errors import decode_error
-from huton.rpc.server_protocol import RpcRequestHandler
-from huton.wire import FrameReader
-from huton.wire.rpc import BeginSession, EndSession, WriteRequest, decode_client_frame
 from tests.access.harness import OTHER, OWN, connect, http, http_request, log_in, open_secured, resp, secret
 from tests.server.harness import in_thread, read_until
 from tests.support.waiting import DEADLINE_S

@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 import huton
-from huton.api.bucket import Bucket
-from huton.backend.replica_backend import ReplicaBackend
-from huton.kv.commands import decode_command
-from huton.rpc.errors import error_from_name, error_reply
-from huton.runs.records import describe_error
+from huton._api.bucket import Bucket
+from huton._runtime.backend.replica_backend import ReplicaBackend
+from huton._runtime.rpc.errors import error_from_name, error_reply
+from huton._runtime.runs.records import describe_error
+from huton.core.kv.commands import decode_command
 from tests.backend.fake_backend import FakeBackend, run_now
 
 pytestmark = pytest.mark.real_time

@@ -10,9 +10,9 @@ import trio
 from trio.testing import MockClock
 
 import huton
-from huton.backend.leases.lock_lease import local_lease
-from huton.backend.leases.lock_tasks import RELEASE_TIMEOUT_S, HeldLeases
-from huton.kv.coordination.locks import get_lock
+from huton._runtime.backend.leases.lock_lease import local_lease
+from huton._runtime.backend.leases.lock_tasks import RELEASE_TIMEOUT_S, HeldLeases
+from huton.core.kv.coordination.locks import get_lock
 from tests.node.cluster import single_node_config
 from tests.support.waiting import until
 

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.api.codecs import make_coder
+from huton._api.codecs import make_coder
 from huton.errors import InvalidRequest
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from huton.api.open import open_node
+from huton._api.open import open_node
 from huton.errors import CompareFailed, InvalidRequest
 from tests.node.cluster import single_node_config
 

@@ -16,16 +16,16 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from huton.api.bucket import Bucket
-from huton.api.codecs import make_coder
-from huton.api.coded_bucket import CodedBucket
-from huton.api.collections import pages
-from huton.api.transactions import Transaction
-from huton.backend.replica_backend import ReplicaBackend
+from huton._api.bucket import Bucket
+from huton._api.codecs import make_coder
+from huton._api.coded_bucket import CodedBucket
+from huton._api.collections import pages
+from huton._api.transactions import Transaction
+from huton._runtime.backend.replica_backend import ReplicaBackend
+from huton.core.kv.queries import PreviewQuery, Query
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.redis.command_table import CALLS_SINCE
 from huton.errors import CommandFailed, Conflict, InvalidRequest, NotUpgraded, WrongType
-from huton.kv.queries import PreviewQuery, Query
-from huton.kv.redis.calls import Call
-from huton.kv.redis.command_table import CALLS_SINCE
 from tests.backend.fake_backend import FakeBackend, run_now
 
 Step = tuple[Any, ...]
@@ -530,7 +530,7 @@ def test_preview_refuses_other_buckets() -> None:
 
 
 def test_a_transactions_handle_cannot_be_pickled() -> None:
-    import huton.api.pickling  # noqa: F401  # opening a real node imports it
+    import huton._api.pickling  # noqa: F401  # opening a real node imports it
 
     with pytest.raises(TypeError, match="cannot pickle a transaction's collection"):
         pickle.dumps(Store().begin().as_set("k"))

@@ -22,9 +22,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import huton
-from huton.api.codecs import make_coder
-from huton.base.stored_patches import has_patch
-from huton.tasks.values import dump, load
+from huton._api.codecs import make_coder
+from huton._util.stored_patches import has_patch
+from huton.tasks._calls.values import dump, load
 from tests.support.releases import released_python
 
 DAY = date(2031, 1, 15)

@@ -10,9 +10,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from huton.api.bucket import Bucket
-from huton.api.open import open_node
-from huton.backend.replica_backend import ReplicaBackend
+from huton._api.bucket import Bucket
+from huton._api.open import open_node
+from huton._runtime.backend.replica_backend import ReplicaBackend
 from huton.errors import CompareFailed, InvalidRequest, LockLost, NotUpgraded
 from tests.backend.fake_backend import FakeBackend
 from tests.node.cluster import local_cluster, single_node_config, wait_caught_up

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 import huton
 import huton.sync
-from huton.api import iteration
-from huton.kv import queries
+from huton._api import iteration
+from huton.core.kv import queries
 from tests.node.cluster import single_node_config
 
 pytestmark = pytest.mark.real_time

@@ -15,10 +15,10 @@ import pytest
 import trio
 
 import huton
-from huton.api.rate_limits import hit_command, submit_hit
-from huton.backend.submit import submit
-from huton.kv.coordination.semaphores import AcquirePermit, scan_semaphores
-from huton.kv.results import LockResult
+from huton._api.rate_limits import hit_command, submit_hit
+from huton._runtime.backend.submit import submit
+from huton.core.kv.coordination.semaphores import AcquirePermit, scan_semaphores
+from huton.core.kv.results import LockResult
 from tests.api.test_expiry import FakeBackend
 from tests.node.cluster import single_node_config
 from tests.support.forking import forked_child

@@ -11,11 +11,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 import huton
-from huton.backend.remote.backend import RpcBackend
-from huton.base.declined import DECLINED
-from huton.kv.queries import CountQuery
-from huton.replica import Replica
-from huton.rpc.client_protocol import PendingCalls
+from huton._runtime.backend.remote.backend import RpcBackend
+from huton._runtime.rpc.client_protocol import PendingCalls
+from huton._util.declined import DECLINED
+from huton.core.kv.queries import CountQuery
+from huton.core.replica import Replica
 from huton.testing import SyncCluster
 
 

@@ -9,8 +9,8 @@ import pytest
 import trio
 
 import huton
-from huton.backend.leases.client_locks import ClientLockService
-from huton.kv.commands import Acquire
+from huton._runtime.backend.leases.client_locks import ClientLockService
+from huton.core.kv.commands import Acquire
 from huton.testing import Cluster, simulate
 
 AcquireFunction = Callable[[huton.Node, float], Awaitable[object]]

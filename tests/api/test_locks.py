@@ -13,10 +13,10 @@ import trio.lowlevel
 
 import huton
 from huton import InvalidRequest, LockLost, LockTaken, Node, open_node
-from huton.backend.submit import submit
-from huton.kv.commands import Release
-from huton.kv.coordination.locks import get_lock
-from huton.kv.results import ChangeResult
+from huton._runtime.backend.submit import submit
+from huton.core.kv.commands import Release
+from huton.core.kv.coordination.locks import get_lock
+from huton.core.kv.results import ChangeResult
 from tests.node.cluster import local_cluster, single_node_config
 from tests.support.waiting import DEADLINE_S, until
 

@@ -23,8 +23,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from huton import InvalidRequest
-from huton.api.memoize.keys import CallKeys, Uncacheable
-from huton.api.memoize.values import ExactEncoder, encode, is_plain
+from huton._api.memoize.keys import CallKeys, Uncacheable
+from huton._api.memoize.values import ExactEncoder, encode, is_plain
 
 
 @dataclass
@@ -94,7 +94,7 @@ def test_the_encoding_is_fixed() -> None:
 
 @pytest.mark.real_time
 def test_another_process_computes_the_same_key() -> None:
-    program = "from huton.api.memoize.keys import *; print(CallKeys(abs, None, None).key((set('abcdefgh'),), {}))"
+    program = "from huton._api.memoize.keys import *; print(CallKeys(abs, None, None).key((set('abcdefgh'),), {}))"
     output = subprocess.check_output([sys.executable, "-c", program], env=os.environ | {"PYTHONHASHSEED": "7"})
     assert output.decode().strip() == str(CallKeys(abs, None, None).key((set("abcdefgh"),), {}))
 

@@ -18,9 +18,9 @@ import trio.testing
 import huton
 import huton.sync
 import huton.testing
-from huton.api.mirror import Mirror
-from huton.backend.changes import Batch, Change
-from huton.backend.leases.lock_tasks import HeldLeases
+from huton._api.mirror import Mirror
+from huton._runtime.backend.changes import Batch, Change
+from huton._runtime.backend.leases.lock_tasks import HeldLeases
 from tests.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S, wait_until
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 import huton
-from huton.kv.queries import COLLECTIONS_RPC_VERSION
-from huton.rpc import server
+from huton._runtime.rpc import server
+from huton.core.kv.queries import COLLECTIONS_RPC_VERSION
 from tests.server.harness import Servers, in_thread, open_servers
 from tests.support.mixed_bucket import MIXED, fill
 from tests.support.waiting import DEADLINE_S
@@ -73,7 +73,7 @@ async def test_views_and_transactions(tmp_path: Path) -> None:
 
 
 async def test_an_iterator_passes_whole_pages_of_collections(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("huton.kv.queries.PAGE_KEYS", 2)
+    monkeypatch.setattr("huton.core.kv.queries.PAGE_KEYS", 2)
     async with open_mixed(tmp_path, "remote") as (_, node):
         assert [value async for value in node.bucket("0").values(reverse=True)] == [b"2", b"1"]
 

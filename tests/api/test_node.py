@@ -10,8 +10,10 @@ import pytest
 import trio
 import trio.testing
 
-from huton.api.bucket import Bucket
-from huton.api.open import open_node
+from huton._api.bucket import Bucket
+from huton._api.open import open_node
+from huton._runtime.node.system import system_env
+from huton.core.storage.interface import Storage
 from huton.errors import (
     CompareFailed,
     ConfigError,
@@ -22,8 +24,6 @@ from huton.errors import (
     OutcomeUnknown,
     StorageError,
 )
-from huton.node.system import system_env
-from huton.storage.interface import Storage
 from tests.node.cluster import free_address, local_cluster, single_node_config, wait_caught_up
 from tests.support.waiting import DEADLINE_S, until
 

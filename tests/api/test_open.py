@@ -19,8 +19,8 @@ import pytest
 import trio
 
 import huton
+from huton._runtime.shared.directory import OWNER_FILE
 from huton.config import Settings
-from huton.rpc.shared_directory import OWNER_FILE
 from tests.node.cluster import free_address
 from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -184,8 +184,8 @@ def test_path_of_a_file_is_refused(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_crash_of_the_node_process_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """``open`` does not keep starting processes that fail in the same way."""
-    crashing = "import huton.server.shared_process as module; module.system_env = None; module.main()"
-    monkeypatch.setattr("huton.rpc.shared_directory.NODE_PROCESS_CODE", crashing)
+    crashing = "import huton._server.shared.process as module; module.system_env = None; module.main()"
+    monkeypatch.setattr("huton._runtime.shared.directory.NODE_PROCESS_CODE", crashing)
 
     with pytest.raises(huton.HutonError, match=r"failed with TypeError.*shared\.log"):
         huton.sync.open(tmp_path, timeout=DEADLINE_S)

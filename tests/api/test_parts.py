@@ -8,8 +8,8 @@ import pytest
 import trio
 
 import huton
-from huton.backend import parts
-from huton.kv.conditions import AtRevision
+from huton._runtime.backend import parts
+from huton.core.kv.conditions import AtRevision
 from huton.testing import SyncCluster
 
 pytestmark = pytest.mark.slow

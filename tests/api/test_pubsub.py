@@ -14,8 +14,8 @@ import trio
 import huton
 import huton.aio
 import huton.sync
+from huton.core.replica import subscribers
 from huton.errors import Conflict, InvalidRequest, MessagesLost, WrongProcess
-from huton.replica import subscribers
 from tests.node.cluster import local_cluster
 from tests.server.harness import in_thread, open_servers
 from tests.support.forking import forked_child

@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 import pytest
 
 import huton.sync
-from huton.api.codecs import make_coder
+from huton._api.codecs import make_coder
 
 T = TypeVar("T")
 
@@ -103,5 +103,5 @@ def test_models_are_jobs_and_memoized_arguments_and_results(pydantic, tmp_path) 
 @pytest.mark.slow
 @pytest.mark.real_time
 def test_huton_imports_none_of_the_libraries() -> None:
-    program = "import sys, huton.api.memoize.decorator; assert not {'pydantic', 'numpy', 'pandas'} & set(sys.modules)"
+    program = "import sys, huton._api.memoize.decorator; assert not {'pydantic', 'numpy', 'pandas'} & set(sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -17,9 +17,9 @@ import pytest
 import trio
 
 import huton
+from huton._lmdb.borrowing import borrow, borrow_for_reading
+from huton._lmdb.directory import DataDirectory
 from huton.cli.client.closed_directory import DirectoryClient
-from huton.storage.borrowing import borrow, borrow_for_reading
-from huton.storage.directory import DataDirectory
 from tests.node.cluster import local_cluster
 from tests.support.closed_directories import write_and_close
 from tests.support.command import huton as run_huton
@@ -190,7 +190,7 @@ def test_readers_use_the_node_of_a_running_command(data):
 
 
 def test_a_reader_that_does_not_respond_is_named_as_the_cause(data, monkeypatch):
-    monkeypatch.setattr("huton.storage.borrowing.RETURN_TIMEOUT_S", 0)
+    monkeypatch.setattr("huton._lmdb.borrowing.RETURN_TIMEOUT_S", 0)
     with ExitStack() as stack:
         stack.callback(os.close, borrow_for_reading(data))
         stack.enter_context(closing(DataDirectory(data, lambda: None, is_read_only=True)))

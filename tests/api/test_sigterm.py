@@ -16,8 +16,8 @@ from tests.support.waiting import DEADLINE_S, wait_until
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
 PROGRAM = f"""
-import os, shutil, signal, sys, huton, huton.api.sigterm
-huton.api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
+import os, shutil, signal, sys, huton, huton._api.sigterm
+huton._api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
 
 def finish_request(*_):
     db.bucket("b").increment("orders")
@@ -46,8 +46,8 @@ def test_backups_have_each_acknowledged_write(tmp_path, mode, code, source, orde
 
 
 TRIO_PROGRAM = f"""
-import os, shutil, signal, sys, trio, huton, huton.api.sigterm
-huton.api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
+import os, shutil, signal, sys, trio, huton, huton._api.sigterm
+huton._api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
 
 def exit_at_once(*_):
     shutil.copytree("backups", "at-kill")
@@ -83,7 +83,7 @@ def test_busy_trio_program_loses_no_acknowledged_write(tmp_path, mode):
 
 
 def test_receiver_of_a_trio_program_gets_the_signal_after_the_backup(tmp_path, monkeypatch):
-    monkeypatch.setattr("huton.backend.node_backups.AUDIT_WAIT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._runtime.backups.service.AUDIT_WAIT_S", DEADLINE_S)
 
     async def main():
         settings = {"restore": backups, "backup_dir": backups, "backup_log_interval": 3600}
@@ -101,7 +101,7 @@ def test_receiver_of_a_trio_program_gets_the_signal_after_the_backup(tmp_path, m
 
 
 def test_call_from_a_later_handler_returns_and_explains_why(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("huton.api.sigterm.STILL_RUNNING_S", 0)
+    monkeypatch.setattr("huton._api.sigterm.STILL_RUNNING_S", 0)
     (backups := tmp_path / "backups").mkdir()
     with huton.sync.open(tmp_path / "data", shared=False, restore=backups, backup_dir=backups):
         previous = signal.signal(signal.SIGTERM, lambda *arguments: previous(*arguments))
@@ -126,9 +126,9 @@ def test_program_that_looks_for_the_default_action_finds_it(tmp_path):
 
 
 THREAD_PROGRAM = f"""
-import signal, sys, huton, huton.api.sigterm, huton.tasks
+import signal, sys, huton, huton._api.sigterm, huton.tasks
 from concurrent.futures import ThreadPoolExecutor
-huton.api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
+huton._api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
 
 settings = dict(restore="backups", backup_dir="backups", shared=False, request_timeout={DEADLINE_S})
 if "django" in sys.argv:
@@ -157,7 +157,7 @@ def test_integration_that_opens_its_node_in_a_thread_has_a_handler(tmp_path, own
 
 
 def test_thread_that_cannot_install_the_handler_says_so(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("huton.api.sigterm._handlers", set())
+    monkeypatch.setattr("huton._api.sigterm._handlers", set())
     (backups := tmp_path / "backups").mkdir()
     with ThreadPoolExecutor() as pool:
         pool.submit(
@@ -168,8 +168,8 @@ def test_thread_that_cannot_install_the_handler_says_so(tmp_path, monkeypatch, c
 
 
 LOCKING_PROGRAM = f"""
-import logging, signal, sys, time, huton, huton.api.sigterm
-huton.api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
+import logging, signal, sys, time, huton, huton._api.sigterm
+huton._api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
 
 class Interrupted:
     def __str__(self):

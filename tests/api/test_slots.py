@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from huton import InvalidRequest
-from huton.api.queues.slots import format_slot, parse_slots
+from huton._api.queues.slots import format_slot, parse_slots
 
 SECOND = 10**9
 HOUR = 3600 * SECOND

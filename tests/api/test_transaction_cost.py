@@ -11,12 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import huton
-from huton.api.bucket import Bucket
-from huton.api.transactions import Transaction
-from huton.backend.replica_backend import ReplicaBackend
-from huton.backend.transactions.read_set import ReadSet
-from huton.kv import queries
-from huton.kv.conditions import AtRevision, RangeUnchanged
+from huton._api.bucket import Bucket
+from huton._api.transactions import Transaction
+from huton._runtime.backend.replica_backend import ReplicaBackend
+from huton._runtime.backend.transactions.read_set import ReadSet
+from huton.core.kv import queries
+from huton.core.kv.conditions import AtRevision, RangeUnchanged
 from tests.backend.fake_backend import FakeBackend, run_now
 
 READS = {

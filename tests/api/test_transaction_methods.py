@@ -11,11 +11,11 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from huton.api.bucket import Bucket
-from huton.api.transactions import Transaction
-from huton.backend.replica_backend import ReplicaBackend
+from huton._api.bucket import Bucket
+from huton._api.transactions import Transaction
+from huton._runtime.backend.replica_backend import ReplicaBackend
+from huton.core.kv.queries import Query
 from huton.errors import CompareFailed, Conflict, InvalidRequest, NotAnInteger
-from huton.kv.queries import Query
 from tests.backend.fake_backend import FakeBackend, run_now
 
 Call = tuple[str, tuple[Any, ...], dict[str, Any]]

@@ -13,14 +13,14 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.api.bucket import Bucket
-from huton.api.retries import ATTEMPTS_MAX
-from huton.api.transactions import Transaction
-from huton.backend.replica_backend import ReplicaBackend
+from huton._api.bucket import Bucket
+from huton._api.retries import ATTEMPTS_MAX
+from huton._api.transactions import Transaction
+from huton._runtime.backend.replica_backend import ReplicaBackend
+from huton._runtime.eventloop.thread_guard import Closed
+from huton.core.kv.keyspace import KeyValue, scan
+from huton.core.statemachine import StateReader
 from huton.errors import CompareFailed, Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown
-from huton.eventloop.thread_guard import Closed
-from huton.kv.keyspace import KeyValue, scan
-from huton.statemachine import StateReader
 from tests.backend.fake_backend import FakeBackend, run_now
 from tests.node.cluster import local_cluster
 
@@ -237,7 +237,7 @@ async def test_transact_retries_only_conflicts_and_up_to_a_limit(
     async with local_cluster(tmp_path, 1) as cluster:
         await cluster.ready()
         node = cluster.node(cluster.names[0])
-        monkeypatch.setattr("huton.api.retries.BACKOFF_S_MAX", 0)
+        monkeypatch.setattr("huton._api.retries.BACKOFF_S_MAX", 0)
         calls = 0
 
         async def disturbed(transaction: Transaction) -> None:

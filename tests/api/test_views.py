@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from huton import Config, InvalidRequest, NoLeader, Overloaded, ViewExpired, open_node
-from huton.node.read_snapshots import VIEWS_MAX
+from huton._runtime.node.read_snapshots import VIEWS_MAX
 from tests.node.cluster import free_address, local_cluster, local_contents, single_node_config, wait_caught_up, write
 from tests.support.waiting import until
 

@@ -14,10 +14,10 @@ import trio
 import trio.testing
 
 import huton
-from huton.api.codecs import make_coder
-from huton.api.open import open_node
-from huton.api.watch import ThreadConsumer
-from huton.backend.changes import Batch, Change
+from huton._api.codecs import make_coder
+from huton._api.open import open_node
+from huton._api.watch import ThreadConsumer
+from huton._runtime.backend.changes import Batch, Change
 from tests.node.cluster import local_cluster, single_node_config
 from tests.support.waiting import DEADLINE_S, until, wait_until
 

@@ -11,9 +11,9 @@ import pytest
 import trio
 
 import huton
+from huton._server.http import watch as watching
 from huton.cli.client.http_client import HttpClient, Unreachable
-from huton.replica import contact
-from huton.server.http import watch as watching
+from huton.core.replica import contact
 from tests.node.cluster import free_address, local_cluster
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.server.http.chromium import CHROMIUM, Chromium
@@ -174,7 +174,7 @@ async def test_only_an_event_source_gets_200_without_a_leader(tmp_path: Path) ->
 async def test_an_event_source_gets_200_at_the_connection_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("huton.server.http.server.CONNECTIONS_MAX", 1)
+    monkeypatch.setattr("huton._server.http.server.CONNECTIONS_MAX", 1)
     async with open_servers(tmp_path) as servers, await request(servers) as first:
         await read_through(first, b"data: ")
         async with await request(servers, header=b"Accept: text/event-stream\r\n") as second:

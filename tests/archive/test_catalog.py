@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from huton.archive.catalog import BASE, PENDING, SEGMENT, Archived, Catalog, correct_times, parse_archived
+from huton.core.archive.catalog import BASE, PENDING, SEGMENT, Archived, Catalog, correct_times, parse_archived
 
 
 def base(last: int, time_ms: int = 0) -> Archived:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from huton.archive.lineage import Lineage, select_backup
-from huton.bootstrap.force_new_cluster import REVISION_BUMP
+from huton._runtime.backups.directory import BackupFile, backup_name
+from huton._runtime.backups.target import expired_backups
 from huton.config import Config
-from huton.node.backups.directory import BackupFile, backup_name
-from huton.node.backups.target import expired_backups
+from huton.core.archive.lineage import Lineage, select_backup
+from huton.core.bootstrap.force_new_cluster import REVISION_BUMP
 
 A, B, C = "aaaaaaaa", "bbbbbbbb", "cccccccc"
 DAY = 86_400

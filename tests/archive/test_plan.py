@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 import trio
 
-from huton.archive import plan
-from huton.archive.catalog import BASE, SEGMENT, Archived
-from huton.archive.history import Fork, History, Timeline, decode_history, history_path
-from huton.archive.prefix import next_floor, survey_prefix
-from huton.archive.survey import Survey
-from huton.bootstrap.force_new_cluster import REVISION_BUMP
-from huton.node.backups.directory import backup_name
+from huton._runtime.backups.directory import backup_name
+from huton.core.archive import plan
+from huton.core.archive.catalog import BASE, SEGMENT, Archived
+from huton.core.archive.history import Fork, History, Timeline, decode_history, history_path
+from huton.core.archive.prefix import next_floor, survey_prefix
+from huton.core.archive.survey import Survey
+from huton.core.bootstrap.force_new_cluster import REVISION_BUMP
 from tests.support.memory_store import MemoryStore
 
 RETENTION = plan.Retention(10**9, 1)

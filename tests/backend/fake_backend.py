@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
-from huton.kv.commands import VALUE_BYTES_MAX
-from huton.kv.machine import KeyValueMachine
-from huton.replica import CommandSource
-from huton.replica.change_history import ChangeHistory
-from huton.replica.watchers import Watcher, Watchers
-from huton.statemachine import ApplyContext, ChangeRecord, StateReader
-from huton.storage.overlay import Overlay
+from huton.core.kv.commands import VALUE_BYTES_MAX
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.replica import CommandSource
+from huton.core.replica.change_history import ChangeHistory
+from huton.core.replica.watchers import Watcher, Watchers
+from huton.core.statemachine import ApplyContext, ChangeRecord, StateReader
+from huton.core.storage.overlay import Overlay
 from tests.storage.dict_state import DictState
 
 __all__ = ["FakeBackend", "run_now"]

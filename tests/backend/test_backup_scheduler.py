@@ -14,9 +14,9 @@ import pytest
 import trio
 
 import huton
-from huton.backend import backup_scheduler
-from huton.node.backups import directory as backup_directory
-from huton.node.backups.target import StoredBackups
+from huton._runtime.backups import directory as backup_directory
+from huton._runtime.backups import scheduler as backup_scheduler
+from huton._runtime.backups.target import StoredBackups
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
 

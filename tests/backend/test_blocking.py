@@ -10,14 +10,14 @@ import pytest
 import trio
 
 import huton
-from huton.backend.blocking import blocking_pop
-from huton.backend.remote import waiters
-from huton.backend.submit import submit
-from huton.bridge.trio_thread import LoopCall
+from huton._api.bridge.trio_thread import LoopCall
+from huton._runtime.backend.blocking import blocking_pop
+from huton._runtime.backend.remote import waiters
+from huton._runtime.backend.submit import submit
+from huton.core.kv.queries import CallQuery
+from huton.core.kv.results import CallResult
+from huton.core.kv.trees.collection import LIST
 from huton.errors import WrongType
-from huton.kv.queries import CallQuery
-from huton.kv.results import CallResult
-from huton.kv.trees.collection import LIST
 from tests.kv.call_harness import BUCKET, make_call
 from tests.node.cluster import LocalCluster, local_cluster
 from tests.support.waiting import DEADLINE_S, until

@@ -6,11 +6,10 @@ from typing import Any, Final
 
 import pytest
 
-from huton.api.bucket import Bucket
-from huton.backend.replica_backend import ReplicaBackend
-from huton.backend.submit import linearizable_state, put, remaining_ttl_ns, submit, submit_transaction
-from huton.errors import CompareFailed, InvalidRequest, NoLeader, NotUpgraded, RemoteError
-from huton.kv.commands import (
+from huton._api.bucket import Bucket
+from huton._runtime.backend.replica_backend import ReplicaBackend
+from huton._runtime.backend.submit import linearizable_state, put, remaining_ttl_ns, submit, submit_transaction
+from huton.core.kv.commands import (
     VALUE_BYTES_MAX,
     Clear,
     Command,
@@ -24,8 +23,9 @@ from huton.kv.commands import (
     TransactionCommand,
     decode_command,
 )
-from huton.kv.keyspace import get_value
-from huton.replica import CommandSource, Overtaken
+from huton.core.kv.keyspace import get_value
+from huton.core.replica import CommandSource, Overtaken
+from huton.errors import CompareFailed, InvalidRequest, NoLeader, NotUpgraded, RemoteError
 from tests.backend.fake_backend import FakeBackend, run_now
 
 ONE: Final = {b"a": b"1"}

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from huton.base.address import Address, parse_address
+from huton._util.address import Address, parse_address
 from huton.errors import ConfigError
 
 

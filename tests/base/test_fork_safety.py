@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.base import fork_safety
+from huton._runtime.node.system import system_env
+from huton._util import fork_safety
+from huton._util.system.forks import process_local_int
 from huton.errors import WrongProcess
-from huton.node.system import system_env
-from huton.system.forks import process_local_int
 from tests.node.cluster import single_node_config
 from tests.support.forking import FORKS, forked_child
 from tests.support.waiting import DEADLINE_S
@@ -118,10 +118,10 @@ import os, sys, types, concurrent.futures.thread, logging
 sys.modules["uwsgi"] = types.ModuleType("uwsgi")
 register = os.register_at_fork
 os.register_at_fork = lambda after_in_child=int, **_: register(after_in_child=after_in_child)
-from huton.system.imports import import_soon
+from huton._util.system.imports import import_soon
 
-import_soon("huton.backend.remote.file_server", "huton.storage.lmdb_map")
-assert "huton.storage.lmdb_map" in sys.modules, "a fork could interrupt the import"
+import_soon("huton._runtime.backend.remote.file_server", "huton._lmdb.map")
+assert "huton._lmdb.map" in sys.modules, "a fork could interrupt the import"
 if os.fork():
     os.wait()
 """

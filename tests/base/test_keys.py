@@ -18,8 +18,9 @@ from click.testing import CliRunner
 from cryptography import x509
 
 import huton
-from huton.base.key_certificates import authorities_of, issue_client_keys, member_tls
-from huton.base.keys import (
+from huton._runtime.shared.config import decode_settings, describe_settings, encode_settings
+from huton._util.security.key_certificates import authorities_of, issue_client_keys, member_tls
+from huton._util.security.keys import (
     CLIENT_KEY,
     CLUSTER_KEY,
     _unpack,
@@ -32,10 +33,9 @@ from huton.base.keys import (
     load_keys,
     mutual_context,
 )
-from huton.base.tls import _handshake_in_memory
+from huton._util.security.tls import _handshake_in_memory
 from huton.cli import main
 from huton.config import make_directory_config
-from huton.rpc.shared_config import decode_settings, describe_settings, encode_settings
 
 OLD, NEW = (encode_key(CLUSTER_KEY, letter * 32) for letter in (b"x", b"y"))
 CLIENT = issue_client_keys(OLD)
@@ -59,7 +59,7 @@ def test_certificates_start_in_1970_and_work_with_those_of_earlier_releases(monk
     new = member_tls(OLD, ["a"])
     presented = _handshake_in_memory(client_context(CLIENT), new.accept)[0].getpeercert()
     assert ssl.cert_time_to_seconds(presented["notBefore"]) == 0
-    monkeypatch.setattr("huton.base.key_certificates.NOT_BEFORE", datetime(1960, 1, 1, tzinfo=UTC))
+    monkeypatch.setattr("huton._util.security.key_certificates.NOT_BEFORE", datetime(1960, 1, 1, tzinfo=UTC))
     old, old_client = member_tls(OLD, ["b"]), client_context(issue_client_keys(OLD))
 
     assert failure(old.dial, new.accept) is failure(old_client, new.accept) is None
@@ -174,8 +174,8 @@ def test_keys_load_without_files_in_memory(monkeypatch: pytest.MonkeyPatch) -> N
 @pytest.mark.real_time
 def test_only_a_cluster_key_needs_cryptography() -> None:
     program = """if True:
-        import sys, huton.sync, huton.cli, huton.server.agent, huton.api.embedded, huton.rpc.client_config
-        assert huton.rpc.client_config.load_key_tls(None) and "cryptography" not in sys.modules
+        import sys, huton.sync, huton.cli, huton._server.agent, huton._api.embedded, huton._runtime.rpc.client_config
+        assert huton._runtime.rpc.client_config.load_key_tls(None) and "cryptography" not in sys.modules
         sys.modules["cryptography"] = None
         huton.cli.main("agent --name a --data-dir unused --check".split())"""
     environment = os.environ | {"HUTON_CLIENT_KEY": CLIENT, "HUTON_CLUSTER_KEY": OLD}

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.base.log_limiter import ADDRESSES_MAX, MINUTE_NS, OTHER_ADDRESSES, RateLimitedLog
+from huton._util.log_limiter import ADDRESSES_MAX, MINUTE_NS, OTHER_ADDRESSES, RateLimitedLog
 
 
 def test_repeats_are_summarized_after_a_minute() -> None:

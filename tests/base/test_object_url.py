@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import huton
-from huton.base.object_url import ObjectUrl, parse_object_url
-from huton.node.backups import object_store
+from huton._runtime import object_store
+from huton._util.object_url import ObjectUrl, parse_object_url
 from tests.support.agents import free_addresses
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from huton.base.text import decode_text, read_text
+from huton._util.text import decode_text, read_text
 
 TEXT = "größer\nals 7 €\n"
 

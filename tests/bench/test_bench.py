@@ -29,9 +29,9 @@ from huton.bench.clusters import (
 from huton.bench.compare import CASES, FAILURE_SIGNALS
 from huton.bench.load import GO_PATH, Measurement, build_generator, fill, measure
 from huton.bench.report import PANEL_HEIGHT, format_regressions, plot_cases, plot_timeline, summarize
-from huton.kv.backup import backup_blocks, restored_records
-from huton.raft.types import DATA_VERSION
-from huton.storage.memory import MemoryState
+from huton.core.kv.backup import backup_blocks, restored_records
+from huton.core.raft.types import DATA_VERSION
+from huton.core.storage.memory import MemoryState
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.releases import installed
 from tests.support.waiting import DEADLINE_S

@@ -6,9 +6,9 @@ from itertools import pairwise
 
 import pytest
 
-from huton.bootstrap.force_new_cluster import has_replaced, next_cluster_info
-from huton.raft.types import Configuration, Member, NodeId
-from huton.storage.interface import ClusterInfo
+from huton.core.bootstrap.force_new_cluster import has_replaced, next_cluster_info
+from huton.core.raft.types import Configuration, Member, NodeId
+from huton.core.storage.interface import ClusterInfo
 
 ME = Member(NodeId("a#01"), "localhost:1")
 

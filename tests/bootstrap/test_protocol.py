@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from huton.bootstrap import (
+from huton.core.bootstrap import (
     Bootstrapped,
     BootstrapProtocol,
     BootstrapReport,
@@ -26,10 +26,9 @@ from huton.bootstrap import (
     SavePromise,
     SendMessage,
 )
-from huton.errors import CorruptRecord
-from huton.raft.types import DATA_VERSION, Configuration, Member, NodeId
-from huton.storage.interface import ClusterInfo
-from huton.wire import (
+from huton.core.raft.types import DATA_VERSION, Configuration, Member, NodeId
+from huton.core.storage.interface import ClusterInfo
+from huton.core.wire import (
     BootstrapAborted,
     BootstrapDecided,
     BootstrapExcluded,
@@ -39,6 +38,7 @@ from huton.wire import (
     decode_bootstrap,
     encode_bootstrap,
 )
+from huton.errors import CorruptRecord
 
 SECOND = 1_000_000_000
 

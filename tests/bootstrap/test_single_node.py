@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from huton.bootstrap import (
+from huton.core.bootstrap import (
     AddressProbed,
     Bootstrapped,
     BootstrapProtocol,
@@ -34,12 +34,12 @@ from huton.bootstrap import (
     SendMessage,
     SingleNodeBootstrap,
 )
-from huton.bootstrap.single_node import NO_PEERS_WAIT_NS, PEER_TIMEOUT_NS
-from huton.bootstrap.stale_identity import DIAL_EXPIRY_NS
-from huton.peers.dialer import BACKOFF_MAX_NS
-from huton.raft.types import Configuration, Member, NodeId
-from huton.storage.interface import ClusterInfo
-from huton.wire import BootstrapExcluded, BootstrapNotice, decode_bootstrap, encode_bootstrap
+from huton.core.bootstrap.single_node import NO_PEERS_WAIT_NS, PEER_TIMEOUT_NS
+from huton.core.bootstrap.stale_identity import DIAL_EXPIRY_NS
+from huton.core.peers.dialer import BACKOFF_MAX_NS
+from huton.core.raft.types import Configuration, Member, NodeId
+from huton.core.storage.interface import ClusterInfo
+from huton.core.wire import BootstrapExcluded, BootstrapNotice, decode_bootstrap, encode_bootstrap
 
 MS = 1_000_000
 SECOND = 1000 * MS

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from huton.bootstrap import (
+from huton.core.bootstrap import (
     AddressesResolved,
     AddressProbed,
     BootstrapProtocol,
@@ -18,10 +18,10 @@ from huton.bootstrap import (
     SavePromise,
     SendMessage,
 )
-from huton.bootstrap.single_node import NO_PEERS_WAIT_NS as NOW
-from huton.bootstrap.survey import FORGET_CLUSTER_NS, REPLY_TTL_NS, SECOND_CLUSTER_WAIT_NS, PeerSurvey
-from huton.raft.types import Member
-from huton.wire import BootstrapNotice, BootstrapProposal, encode_bootstrap
+from huton.core.bootstrap.single_node import NO_PEERS_WAIT_NS as NOW
+from huton.core.bootstrap.survey import FORGET_CLUSTER_NS, REPLY_TTL_NS, SECOND_CLUSTER_WAIT_NS, PeerSurvey
+from huton.core.raft.types import Member
+from huton.core.wire import BootstrapNotice, BootstrapProposal, encode_bootstrap
 
 A, B = Member("a#1", "127.0.0.2:1"), Member("b#2", "127.0.0.3:1")
 C = Member("c#3", "127.0.0.4:1")

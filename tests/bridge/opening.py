@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 import trio
 
-from huton.bridge.lifecycle import NodeRunner
+from huton._api.bridge.lifecycle import NodeRunner
 
 
 @contextmanager

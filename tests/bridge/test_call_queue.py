@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from huton.bridge.call_queue import CallQueue
+from huton._api.bridge.call_queue import CallQueue
 
 
 class FakeLoop:

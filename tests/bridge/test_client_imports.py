@@ -11,7 +11,7 @@ import pytest
 from huton.bench.facades import stop_shared_node
 from tests.support.waiting import DEADLINE_S
 
-UNNEEDED = ("huton.raft", "huton.replica.replica", "huton.peers", "huton.lua", "lmdb")
+UNNEEDED = ("huton.core.raft", "huton.core.replica.replica", "huton.core.peers", "huton.core.lua", "lmdb")
 
 PROGRAM = f"""
 import sys

@@ -20,10 +20,10 @@ from click.testing import CliRunner
 import huton
 import huton.aio
 import huton.sync
-from huton.bridge import deferred_start
+from huton._api.bridge import deferred_start
+from huton._lmdb.mapped.closed import CLOSED_FILE, load_closed_state
+from huton._runtime.shared.directory import LOG_FILE, SharedDirectory
 from huton.cli import main
-from huton.rpc.shared_directory import LOG_FILE, SharedDirectory
-from huton.storage.mapped.closed import CLOSED_FILE, load_closed_state
 from tests.support.closed_directories import write_and_close
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -239,7 +239,7 @@ READER = """
 import sys
 before = set(sys.modules)
 import huton.sync
-huton.system.imports.QUIET_S = 600
+huton._util.system.imports.QUIET_S = 600
 with huton.sync.open(sys.argv[1]) as node:
     assert node.bucket("b").get("k") == b"1" and node.bucket("b").get("no") is None
 print(*sorted(sys.modules.keys() - before))
@@ -263,7 +263,7 @@ def test_a_script_that_reads_with_a_codec_imports_no_node(unopened: Path, option
 
     modules = run_script(reader, unopened, has_long_timeouts=False).split()
 
-    assert {"huton.api.codecs", "huton.kv.commands", "trio"}.intersection(modules) == {"huton.api.codecs"}
+    assert {"huton._api.codecs", "huton.core.kv.commands", "trio"}.intersection(modules) == {"huton._api.codecs"}
 
 
 @pytest.mark.slow
@@ -297,7 +297,7 @@ print([name for name, module in list(sys.modules.items()) if any(it is fake for 
 DURING_IMPORT = """
 import logging, os, signal, sys, threading, warnings, huton.sync
 warnings.simplefilter("ignore")
-huton.system.imports.QUIET_S = 600
+huton._util.system.imports.QUIET_S = 600
 class Finder:
     def find_spec(self, name, *_):
         if name == "trio._subprocess":
@@ -323,8 +323,8 @@ print(bucket.increment("n"))
 @pytest.mark.slow
 def test_fork_waits_for_the_imports_of_another_thread(path: Path) -> None:
     code = """
-import concurrent.futures.thread, huton.system.imports
-huton.system.imports.WAIT_MAX_S = 600
+import concurrent.futures.thread, huton._util.system.imports
+huton._util.system.imports.WAIT_MAX_S = 600
 started = threading.Event()
 during_import = started.set
 (writer := threading.Thread(target=bucket.increment, args=["n"])).start()
@@ -345,7 +345,7 @@ print(os.waitpid(child, 0)[1], bucket.get("n"))
 def test_a_script_that_writes_launches_the_node_before_it_imports_trio(path: Path) -> None:
     code = (
         "import sys, huton.sync\n"
-        "huton.system.imports.QUIET_S = 600\n"
+        "huton._util.system.imports.QUIET_S = 600\n"
         "sys.addaudithook(lambda event, _: event == 'subprocess.Popen' and _[0] == sys.executable"
         " and print('trio' in sys.modules))\n"
         "with huton.sync.open(sys.argv[1]) as node: node.bucket('b').set('k', b'')"

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 import huton
-from huton.base.fork_safety import close_in_children
+from huton._util.fork_safety import close_in_children
 from huton.sync import Node
 from tests.rpc.test_shared import make_config
 from tests.support.forking import FORKS, forked_child

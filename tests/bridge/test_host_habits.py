@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import huton
-from huton.bridge import lifecycle
+from huton._api.bridge import lifecycle
 from huton.config import make_directory_config
 from tests.bridge.test_deferred_start import DURING_IMPORT, run_script
 from tests.contrib.django.servers import kill_node
@@ -55,11 +55,11 @@ def test_opening_during_dict_config_does_not_hang(path, settings, output):
 import logging.config, sys, huton
 def make_handler():
     if {bool(settings)}:
-        from huton.bridge import lifetime, trio_thread
+        from huton._api.bridge import lifetime, trio_thread
         lifetime.LOGGING_CHECKS_MAX = trio_thread.EXIT_GRACE_S = 1
     try: print(huton.sync.open(sys.argv[1], {settings}).bucket("b").increment("k"))
     except huton.HutonError as error: print(error)
-    huton.bridge.trio_thread.EXIT_GRACE_S = 600
+    huton._api.bridge.trio_thread.EXIT_GRACE_S = 600
     return logging.NullHandler()
 logging.config.dictConfig({{"version": 1, "handlers": {{"h": {{"()": make_handler}}}}}})
 """
@@ -92,7 +92,7 @@ KILLS_NODE = """
 import os, select, signal, sys, huton, trio
 signal.signal(signal.SIGPIPE, signal.SIG_DFL)
 def kill():
-    from huton.rpc.shared_directory import SharedDirectory
+    from huton._runtime.shared.directory import SharedDirectory
     directory = SharedDirectory(sys.argv[1])
     with directory.connect() as connection:
         os.kill(directory.owner_pid(), signal.SIGKILL)
@@ -121,10 +121,10 @@ import os, sys, threading, warnings
 warnings.simplefilter("ignore")
 sys.path.insert(0, copy := os.path.dirname(sys.argv[1]) + "/packages")
 import huton.sync
-huton.system.imports.QUIET_S = 600
+huton._util.system.imports.QUIET_S = 600
 node = huton.sync.open(sys.argv[1])
 if {has_time}:
-    huton.system.imports.QUIET_S = 0.01
+    huton._util.system.imports.QUIET_S = 0.01
     if os.fork(): sys.exit(os.wait()[1] != 0)
     for thread in threading.enumerate()[1:]: thread.join()
 with open(copy + "/huton/errors.py", "a") as file: file.write("NEW = 1")
@@ -160,7 +160,7 @@ print(bucket.increment("k"))
 @pytest.mark.parametrize(("timeout", "error"), [(None, huton.NoLeader), (0.01, TimeoutError)])
 def test_the_wait_for_a_start_has_a_limit(path, monkeypatch, timeout, error):
     config = make_directory_config(path, {"request_timeout": 0.1})
-    monkeypatch.setattr("huton.bridge.deferred_start.make_directory_config", lambda *_: config)
+    monkeypatch.setattr("huton._api.bridge.deferred_start.make_directory_config", lambda *_: config)
     monkeypatch.setattr(lifecycle.NodeRunner, "open", staticmethod(trio.sleep_forever))
     monkeypatch.setattr(lifecycle, "START_TIMEOUT_S", 0.1)
 

@@ -18,7 +18,7 @@ import pytest
 import trio
 
 import huton
-from huton.node.core import NodeCore
+from huton._runtime.node.core import NodeCore
 from tests.bridge.interrupts import Injection, Interrupt, interrupt
 from tests.node.cluster import single_node_config
 from tests.support.waiting import until, wait_until

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 import huton
-from huton.backend.submit import submit
-from huton.bridge import threads
-from huton.bridge.asyncio import call
-from huton.kv.commands import Release
-from huton.kv.results import ChangeResult
+from huton._api.bridge import threads
+from huton._api.bridge.asyncio import call
+from huton._runtime.backend.submit import submit
+from huton.core.kv.commands import Release
+from huton.core.kv.results import ChangeResult
 from tests.bridge.interrupts import Injection, Interrupt, interrupt
 from tests.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S, asleep_at_least, wait_until

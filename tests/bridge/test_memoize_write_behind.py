@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import huton
-from huton.api.memoize.store import Computation
+from huton._api.memoize.store import Computation
 from tests.support.waiting import asleep_at_least, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]

@@ -22,8 +22,8 @@ import trustme
 
 import huton
 import huton.tasks
-from huton.api.retries import OPTIMISTIC_ATTEMPTS
-from huton.bridge.received import _Connection
+from huton._api.bridge.received import _Connection
+from huton._api.retries import OPTIMISTIC_ATTEMPTS
 from huton.config import load_tls
 from tests.support.waiting import DEADLINE_S
 

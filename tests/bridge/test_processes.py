@@ -205,7 +205,7 @@ with huton.sync.open_node(config) as node:
 def test_child_forked_from_c_gets_wrong_process(tmp_path: Path) -> None:
     """uWSGI forks this way. The worker must not read the parent's stale data, and must exit promptly and silently."""
     program = """
-import ctypes, huton.bridge.trio_thread
+import ctypes, huton._api.bridge.trio_thread
 with huton.sync.open_node(config) as node:
     node.wait_ready()
     bucket = node.bucket("b")
@@ -226,7 +226,7 @@ with huton.sync.open_node(config) as node:
                 print("answered", call())
             except huton.WrongProcess as error:
                 print(error)
-        huton.bridge.trio_thread.EXIT_GRACE_S = 3600  # Waiting for the parent's loop would hang the test.
+        huton._api.bridge.trio_thread.EXIT_GRACE_S = 3600  # Waiting for the parent's loop would hang the test.
     else:
         print(os.waitstatus_to_exitcode(os.wait()[1]), bucket.get("k"), view.bucket("b").get("k"), flush=True)
 """

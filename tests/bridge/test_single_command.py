@@ -14,9 +14,9 @@ import pytest
 import trio
 
 import huton
-from huton.bridge.trio_thread import TrioLoop
+from huton._api.bridge.trio_thread import TrioLoop
+from huton.core.replica import Overtaken
 from huton.errors import InvalidRequest, NoLeader, OutcomeUnknown, StorageFull
-from huton.replica import Overtaken
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time

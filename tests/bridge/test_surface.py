@@ -127,7 +127,7 @@ def definitions(source: str) -> list[str]:
 
 def without_prefix(source: object) -> str:
     """Remove the prefix of the names that ``huton.sync`` imports late."""
-    return str(source).replace("_api.", "")
+    return str(source).replace("huton._api.", "\0").replace("_api.", "").replace("\0", "huton._api.")
 
 
 def public(exported: type) -> list[str]:

@@ -12,8 +12,8 @@ import attrs
 import pytest
 
 import huton
-from huton.bridge.trio_thread import LoopCall, TrioLoop
-from huton.kv.backup import BackupReader
+from huton._api.bridge.trio_thread import LoopCall, TrioLoop
+from huton.core.kv.backup import BackupReader
 from huton.sync import Node, open_node
 from tests.bridge.opening import endless_opening
 from tests.node.cluster import free_address, single_node_config

@@ -9,11 +9,12 @@ from math import inf
 import pytest
 
 import huton
-from huton.backend.remote.connection import RpcConnection
-from huton.backend.transactions.transaction_buffer import TransactionBuffer
-from huton.bridge.trio_thread import TrioLoop
-from huton.rpc import thread_writes
-from huton.tasks import Tasks, connection
+from huton._api.bridge.trio_thread import TrioLoop
+from huton._runtime.backend.remote.connection import RpcConnection
+from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._runtime.rpc import thread_writes
+from huton.tasks import Tasks
+from huton.tasks._calls import connection
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]

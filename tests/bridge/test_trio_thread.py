@@ -13,7 +13,7 @@ import pytest
 import trio
 
 import huton
-from huton.bridge.trio_thread import LoopCall, TrioLoop, enter_block
+from huton._api.bridge.trio_thread import LoopCall, TrioLoop, enter_block
 from huton.sync import open_node
 from tests.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S

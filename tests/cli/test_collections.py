@@ -11,7 +11,7 @@ import pytest
 import redis
 from click.testing import CliRunner, Result
 
-from huton.api.codecs import make_coder
+from huton._api.codecs import make_coder
 from huton.cli import main
 from huton.cli.tables import duplicate_keys
 from huton.cli.tables.element_rows import read_element_rows

@@ -14,16 +14,16 @@ import pytest
 import trustme
 from click.testing import CliRunner
 
-import huton.api.embedded
+import huton._api.embedded
+import huton._runtime.node.recovery.force_new_cluster
+import huton._runtime.node.restore
+import huton._runtime.object_store
+import huton._server.agent
 import huton.cli.commands.agent
 import huton.cli.commands.keygen
 import huton.cli.demo.tour
-import huton.kv.backup
-import huton.node.backups.object_store
-import huton.node.backups.restore
-import huton.node.recovery.force_new_cluster
-import huton.server.agent
-import huton.tasks.command
+import huton.core.kv.backup
+import huton.tasks._worker.command
 from huton.cli import main
 from huton.cli.client.http_client import NodeClient
 from huton.cli.client.local_node import LocalNodeClient
@@ -50,15 +50,15 @@ def stub_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(NodeClient, "backup", reach)
     monkeypatch.setattr(NodeClient, "watch", reach)
     monkeypatch.setattr(LocalNodeClient, "open_http_socket", reach)
-    monkeypatch.setattr(huton.kv.backup, "BackupReader", reach)
-    monkeypatch.setattr(huton.node.recovery.force_new_cluster, "open_salvaged_directories", reach)
+    monkeypatch.setattr(huton.core.kv.backup, "BackupReader", reach)
+    monkeypatch.setattr(huton._runtime.node.recovery.force_new_cluster, "open_salvaged_directories", reach)
     # The URLs in the examples must never reach a real storage client.
-    monkeypatch.setattr(huton.node.backups.object_store.ObjectStore, "__init__", reach)
-    monkeypatch.setattr(huton.node.backups.restore, "observe_restores", lambda _: None)
-    monkeypatch.setattr(huton.api.embedded, "open_embedded", reach)
-    monkeypatch.setattr(huton.server.agent, "run_agent", reach)
+    monkeypatch.setattr(huton._runtime.object_store.ObjectStore, "__init__", reach)
+    monkeypatch.setattr(huton._runtime.node.restore, "observe_restores", lambda _: None)
+    monkeypatch.setattr(huton._api.embedded, "open_embedded", reach)
+    monkeypatch.setattr(huton._server.agent, "run_agent", reach)
     monkeypatch.setattr(huton.cli.demo.tour, "run_demo", reach)
-    monkeypatch.setattr(huton.tasks.command.WorkerCommand, "must_supervise", reach)
+    monkeypatch.setattr(huton.tasks._worker.command.WorkerCommand, "must_supervise", reach)
     monkeypatch.setattr("huton.cli.commands.replay.find_tasks", reach)
     monkeypatch.chdir(tmp_path)
     authority = trustme.CA()

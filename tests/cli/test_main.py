@@ -18,9 +18,9 @@ import pytest
 import redis
 from click.testing import CliRunner
 
+from huton._server.agent import ListenAddresses
 from huton.cli import main
 from huton.cli.client.http_client import HttpClient
-from huton.server.agent import ListenAddresses
 from tests.cli.commands.test_status import wait_for_reason
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.command import huton
@@ -445,7 +445,7 @@ def test_http_host_accepts_comma_separated_names(tmp_path: Path, monkeypatch: py
     """``--http-host`` can be repeated or comma-separated, like ``--peers``."""
     captured: list[ListenAddresses] = []
     monkeypatch.setattr(
-        "huton.server.agent.run_agent", lambda _, server_addresses, __: captured.append(server_addresses)
+        "huton._server.agent.run_agent", lambda _, server_addresses, __: captured.append(server_addresses)
     )
     hosts = ["--http-host", "a.example,b.example", "--http-host", "c.example"]
     result = CliRunner().invoke(main, ["agent", "--name", "a", "--data-dir", str(tmp_path), "--bootstrap", *hosts])

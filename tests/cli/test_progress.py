@@ -48,7 +48,7 @@ def test_transfers_show_progress_only_on_a_terminal(
 ) -> None:
     screen, device = terminal
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("huton.node.backups.restore._observer", [show_file_progress])
+    monkeypatch.setattr("huton._runtime.node.restore._observer", [show_file_progress])
     Path("table.csv").write_text("key,value\na,1\nb,2\n")
 
     def shown() -> str:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from huton.base.secret_files import read_secret, warn_if_readable_by_others
+from huton._util.security.secret_files import read_secret, warn_if_readable_by_others
 from huton.errors import ConfigError
 from tests.support.agents import make_agents
 from tests.support.command import huton

@@ -15,14 +15,14 @@ import attrs
 import pytest
 from click.testing import CliRunner, Result
 
-import huton.server.agent
+import huton._server.agent
 import huton.sync
-from huton.api.pickling import LIMITS
-from huton.base.settings_table import SETTINGS, Kind, settings_of_kind
+from huton._api.pickling import LIMITS
+from huton._util.settings_table import SETTINGS, Kind, settings_of_kind
 from huton.cli import main
 from huton.config import Config, Settings
+from huton.core.kv.limits import VALUE_BYTES_CAP
 from huton.errors import ConfigError
-from huton.kv.limits import VALUE_BYTES_CAP
 from tests.support.waiting import DEADLINE_S
 
 SOURCES: Final = ("options", "variables", "file")
@@ -64,7 +64,7 @@ def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Start:
     """Return a function that returns the settings with which the agent would start, or None if it rejects them."""
     monkeypatch.chdir(tmp_path)
     started: list[Any] = []
-    monkeypatch.setattr(huton.server.agent, "run_agent", lambda *arguments: started.append(arguments))
+    monkeypatch.setattr(huton._server.agent, "run_agent", lambda *arguments: started.append(arguments))
 
     def start(**sources: Any) -> dict[str, Any] | None:
         result = run(**sources)

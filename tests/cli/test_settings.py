@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-import huton.server.agent
+import huton._server.agent
 from huton.cli import main
 from huton.cli.env_vars import unknown_variable_warnings
 from huton.config import Address, Config
@@ -47,7 +47,7 @@ def captured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Record the arguments that the agent would be started with."""
     monkeypatch.chdir(tmp_path)
     found: list[Any] = []
-    monkeypatch.setattr(huton.server.agent, "run_agent", lambda *settings: found.append(settings))
+    monkeypatch.setattr(huton._server.agent, "run_agent", lambda *settings: found.append(settings))
     return found
 
 

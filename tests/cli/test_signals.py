@@ -16,7 +16,7 @@ pytestmark = pytest.mark.real_time
 
 HANGING_AGENT = """
 import trio
-import huton.server.agent
+import huton._server.agent
 from huton.config import Config
 
 async def never_done(config, addresses, env, reloader):
@@ -24,9 +24,9 @@ async def never_done(config, addresses, env, reloader):
     with trio.CancelScope(shield=True):
         await trio.sleep_forever()
 
-huton.server.agent._serve = never_done
-addresses = huton.server.agent.ListenAddresses(resp=None, http=None)
-huton.server.agent.run_agent(Config(name="a", data_dir="unused"), addresses)
+huton._server.agent._serve = never_done
+addresses = huton._server.agent.ListenAddresses(resp=None, http=None)
+huton._server.agent.run_agent(Config(name="a", data_dir="unused"), addresses)
 """
 """An agent that cannot shut down, as if its disk were hung."""
 

@@ -28,8 +28,8 @@ import pytest
 from click.testing import CliRunner
 
 import huton.sync
+from huton._runtime.shared.directory import SharedDirectory
 from huton.cli.commands.keygen import keygen
-from huton.rpc.shared_directory import SharedDirectory
 from tests.node.cluster import free_address
 from tests.support.fake_dns import NAME, FakeDns
 from tests.support.releases import LAST_RELEASE, released_python

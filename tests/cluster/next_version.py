@@ -8,7 +8,7 @@ from __future__ import annotations
 import runpy
 import sys
 
-from huton.raft.types import DATA_VERSION
+from huton.core.raft.types import DATA_VERSION
 
 # Each module that is already imported has its own copy of the constant.
 for name, module in tuple(sys.modules.items()):

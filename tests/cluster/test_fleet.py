@@ -12,8 +12,8 @@ import pytest
 import redis
 
 import huton.sync
-from huton.replica.autopilot import controller
-from huton.rpc.shared_directory import SharedDirectory
+from huton._runtime.shared.directory import SharedDirectory
+from huton.core.replica.autopilot import controller
 from tests.cluster import fleet
 from tests.node.cluster import free_address
 from tests.support.fake_dns import NAME, FakeDns
@@ -33,7 +33,7 @@ def test_a_deployment_upgrades_a_fleet_of_the_last_release(tmp_path: Path) -> No
 
 
 ONLY_LISTED_ADDRESSES_ARE_LOCAL = """
-from huton.node.transport import listener
+from huton._runtime.node.transport import listener
 listener.ADDRESS_CHECK_INTERVAL_NS = 100_000_000
 listener._is_local = lambda _, address: address.host in Path(os.environ[VARIABLE], NAME).read_text().split()
 """

@@ -13,10 +13,10 @@ import pytest
 import trio
 
 import huton
-from huton.kv.keyspace import scan
-from huton.kv.record_families import audit_state
-from huton.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
-from huton.storage.long_keys import ENTRY_HEAD
+from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
+from huton.core.kv.keyspace import scan
+from huton.core.kv.record_families import audit_state
+from huton.core.storage.long_keys import ENTRY_HEAD
 from tests.cluster.test_recover import MAP_SIZE_BYTES, open_storage
 from tests.node.cluster import local_cluster, local_contents, single_node_config
 from tests.server.harness import in_thread, open_servers

@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from huton.raft.types import DATA_VERSION
+from huton.core.raft.types import DATA_VERSION
 from tests.cluster.test_upgrade import data_version, redis_client, replace, start
 from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.command import huton

@@ -12,13 +12,13 @@ from random import SystemRandom
 
 import pytest
 
+from huton._lmdb.storage import LmdbStorage, open_lmdb_storage
+from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
+from huton.core.kv.commands import Set, decode_command
+from huton.core.kv.keyspace import scan
+from huton.core.raft.types import Index
+from huton.core.replica.sessions.encoding import decode_commands
 from huton.errors import HutonError
-from huton.kv.commands import Set, decode_command
-from huton.kv.keyspace import scan
-from huton.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
-from huton.raft.types import Index
-from huton.replica.sessions.encoding import decode_commands
-from huton.storage.lmdb import LmdbStorage, open_lmdb_storage
 from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.command import huton
 from tests.support.waiting import DEADLINE_S, wait_until

@@ -17,13 +17,13 @@ import redis
 
 import huton.sync
 from huton.config import Config
+from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand
+from huton.core.kv.redis.command_table import CALLS_SINCE
+from huton.core.kv.values.streams import GROUPS_SINCE
+from huton.core.raft import configurations
+from huton.core.raft.leader_transfer import LEADER_TRANSFER_SINCE
+from huton.core.raft.types import DATA_VERSION
 from huton.errors import HutonError, NotUpgraded
-from huton.kv.commands import COMMAND_SINCE, TransactionCommand
-from huton.kv.redis.command_table import CALLS_SINCE
-from huton.kv.values.streams import GROUPS_SINCE
-from huton.raft import configurations
-from huton.raft.leader_transfer import LEADER_TRANSFER_SINCE
-from huton.raft.types import DATA_VERSION
 from tests.cluster.load import Writer
 from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.releases import RELEASED, installed, releases

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import huton
-from huton.system import local_sockets
-from huton.system.fsync import sync_file
+from huton._util.system import local_sockets
+from huton._util.system.fsync import sync_file
 
 # As sitecustomize, this also reaches the process of a shared node.
 LIKE_MACOS = """
@@ -47,7 +47,7 @@ sys.platform = "darwin"
 
 EMBEDDED = """
 import os, subprocess, sys
-import huton, huton.storage.snapshots
+import huton, huton._lmdb.snapshots
 assert not hasattr(os, "fdatasync")
 
 def use(node, name):
@@ -128,7 +128,7 @@ def test_only_one_module_syncs() -> None:
     found = [path for path in package.rglob("*.py") if any(call in path.read_text() for call in calls)]
 
     # The simulation of real nodes calls its own replacement for the system call.
-    assert sorted(found) == [package / "system/fsync.py", package / "testing/real_nodes/host.py"]
+    assert sorted(found) == [package / "_util/system/fsync.py", package / "testing/real_nodes/host.py"]
 
 
 @pytest.mark.parametrize(("code", "falls_back"), [(errno.ENOTSUP, True), (errno.EIO, False)])

@@ -10,7 +10,7 @@ from typing import Final
 
 import click
 
-from huton.server.redis.commands.unsupported import UNSUPPORTED_COMMANDS
+from huton._server.redis.commands.unsupported import UNSUPPORTED_COMMANDS
 
 EXPECTED: Final = tomllib.loads(Path(__file__).with_name("expected.toml").read_text())
 

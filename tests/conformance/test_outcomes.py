@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from huton.server.redis.commands.connection import unknown_subcommand
-from huton.server.redis.commands.unsupported import unsupported_hint
+from huton._server.redis.commands.connection import unknown_subcommand
+from huton._server.redis.commands.unsupported import unsupported_hint
 from tests.conformance.outcomes import classify
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import runpy
 
-from huton.kv.keyspace import record_length
-from huton.kv.limits import LIMITS, V9_LIMITS, Limits
-from huton.kv.values import key_commands
-from huton.node.backend import _NodeBackend
-from huton.server.redis.commands import keys
+from huton._runtime.node.backend import _NodeBackend
+from huton._server.redis.commands import keys
+from huton.core.kv.keyspace import record_length
+from huton.core.kv.limits import LIMITS, V9_LIMITS, Limits
+from huton.core.kv.values import key_commands
 
 
 def lower_limits() -> None:

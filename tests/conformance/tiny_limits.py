@@ -15,7 +15,7 @@ from typing import Final
 
 import click
 
-from huton.kv.scripts.store import digest
+from huton.core.kv.scripts.store import digest
 from huton.sim.workloads.datatypes.generator import CommandGenerator
 from tests.conformance.differential import GROUPS, SCANS, Connection, Reply, Words, draw_batch, normalize
 from tests.conformance.servers import open_agent, open_redis

@@ -26,11 +26,13 @@ def count_later() -> None:
         while not (DIRECTORY / "start").exists():
             time.sleep(0.05)
         # Neither counting nor a busy machine may look like a slow disk or a long command.
-        if system := sys.modules.get("huton.node.system"):
+        if system := sys.modules.get("huton._runtime.node.system"):
             system.STALL_COOLDOWN_NS, system.STALL_NS, system.INLINE_AVERAGE_NS_MAX = 0, 1 << 60, 1 << 60
-        if slices := sys.modules.get("huton.eventloop.slices"):
+        if slices := sys.modules.get("huton._runtime.eventloop.slices"):
             slices.DIRECT_S = 1e9
-        if disk := sys.modules.get("huton.node.disk"):  # A slow sample would also measure the free space again.
+        if disk := sys.modules.get(
+            "huton._runtime.node.disk"
+        ):  # A slow sample would also measure the free space again.
             disk.FREE_SPACE_CACHE_NS = 1 << 60
         monitoring = sys.monitoring
         monitoring.use_tool_id(monitoring.PROFILER_ID, "cost")

@@ -16,8 +16,8 @@ from typing import Any
 import attrs
 import trustme
 
-from huton.base.key_certificates import authorities_of
-from huton.base.keys import CLUSTER_KEY, encode_key
+from huton._util.security.key_certificates import authorities_of
+from huton._util.security.keys import CLUSTER_KEY, encode_key
 from huton.cli.client.http_client import HttpClient
 from huton.config import Address, load_client_tls
 from huton.errors import HutonError

@@ -23,24 +23,24 @@ import attrs
 
 import huton
 import huton.sync
-from huton.api.node import serve_shared_directory
-from huton.base.declined import DECLINED
+from huton._api.node import serve_shared_directory
+from huton._lmdb.mapped.layout import DATA_VERSION_MAX
+from huton._lmdb.mapped.publisher import ChangePublisher
+from huton._lmdb.mapped.tree import MappedTree
+from huton._lmdb.state import LmdbState
+from huton._lmdb.storage import LmdbStorage
+from huton._runtime.node.core import NodeCore
+from huton._runtime.node.direct_reads import DirectReads
+from huton._runtime.node.driver import ReplicaDriver
+from huton._runtime.node.system import _ThreadOffload
+from huton._runtime.rpc.mapped_reader import MappedReader, _PublishedState, _Subscription
+from huton._runtime.shared.directory import AGENT_FILE, SharedDirectory
+from huton._util.declined import DECLINED
+from huton.core.raft.core import Raft
+from huton.core.replica.applier import AppliedState
+from huton.core.replica.maintenance import LeaderMaintenance
+from huton.core.storage.overlay import Overlay
 from huton.errors import HutonError, NameTaken
-from huton.node.core import NodeCore
-from huton.node.direct_reads import DirectReads
-from huton.node.driver import ReplicaDriver
-from huton.node.system import _ThreadOffload
-from huton.raft.core import Raft
-from huton.replica.applier import AppliedState
-from huton.replica.maintenance import LeaderMaintenance
-from huton.rpc.mapped_reader import MappedReader, _PublishedState, _Subscription
-from huton.rpc.shared_directory import AGENT_FILE, SharedDirectory
-from huton.storage.lmdb import LmdbStorage
-from huton.storage.lmdb_state import LmdbState
-from huton.storage.mapped.layout import DATA_VERSION_MAX
-from huton.storage.mapped.publisher import ChangePublisher
-from huton.storage.mapped.tree import MappedTree
-from huton.storage.overlay import Overlay
 from tests.support.waiting import DEADLINE_S, wait_until
 
 

@@ -24,15 +24,15 @@ import trio
 
 import huton
 import huton.sync
-from huton.api.node import serve_shared_directory
-from huton.base.declined import DECLINED
+from huton._api.node import serve_shared_directory
+from huton._lmdb.mapped.publisher import ChangePublisher
+from huton._lmdb.state import LmdbState
+from huton._lmdb.storage import LmdbStorage
+from huton._runtime.node.direct_reads import DirectReads
+from huton._runtime.rpc.mapped_reader import MappedReader
+from huton._runtime.shared.directory import SharedDirectory
+from huton._util.declined import DECLINED
 from huton.errors import RequestError
-from huton.node.direct_reads import DirectReads
-from huton.rpc.mapped_reader import MappedReader
-from huton.rpc.shared_directory import SharedDirectory
-from huton.storage.lmdb import LmdbStorage
-from huton.storage.lmdb_state import LmdbState
-from huton.storage.mapped.publisher import ChangePublisher
 from tests.support.waiting import sleep_at_least, wait_until
 
 KEYS = ("k0", "k1", "k2")

@@ -9,7 +9,7 @@ import stat
 from collections.abc import Callable
 from itertools import count
 
-from huton.storage.mapped.layout import (
+from huton._lmdb.mapped.layout import (
     CHECKSUM_BYTES,
     HEADER_BYTES,
     RECORD_BYTES_MAX,
@@ -18,7 +18,7 @@ from huton.storage.mapped.layout import (
     decode_header,
     encode_header,
 )
-from huton.storage.mapped.publisher import SLACK_BYTES, VALUE_BYTES_MAX
+from huton._lmdb.mapped.publisher import SLACK_BYTES, VALUE_BYTES_MAX
 from tests.direct_reads.actors import Actor
 from tests.direct_reads.stage import GRACE_S, KEY, Stage
 from tests.support.waiting import sleep_at_least, wait_until

@@ -17,12 +17,12 @@ import trio
 import huton
 import huton.aio
 import huton.sync
-from huton.backend.remote.backend import RpcBackend
-from huton.base.declined import DECLINED
-from huton.kv.queries import CountQuery
-from huton.rpc.client import RpcClient
-from huton.rpc.client_protocol import PendingCalls
-from huton.rpc.shared_directory import OWNER_FILE
+from huton._runtime.backend.remote.backend import RpcBackend
+from huton._runtime.rpc.client import RpcClient
+from huton._runtime.rpc.client_protocol import PendingCalls
+from huton._runtime.shared.directory import OWNER_FILE
+from huton._util.declined import DECLINED
+from huton.core.kv.queries import CountQuery
 from tests.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S, wait_until
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from huton.eventloop.coroutines import CallbackFuture, gather_in_order, start_coroutine
+from huton._runtime.eventloop.coroutines import CallbackFuture, gather_in_order, start_coroutine
 
 
 class FakeResponder:

@@ -11,11 +11,9 @@ import pytest
 import trio
 import trio.testing
 
-from huton.config import Config
-from huton.errors import NoLeader, Overloaded, RequestError
-from huton.eventloop import poller
-from huton.eventloop.coroutines import CallbackFuture, InTask
-from huton.eventloop.reactor import (
+from huton._runtime.eventloop import poller
+from huton._runtime.eventloop.coroutines import CallbackFuture, InTask
+from huton._runtime.eventloop.reactor import (
     BURST_ITERATIONS_MAX,
     BURSTS_MAX,
     BUSY_SLICE_S,
@@ -24,8 +22,10 @@ from huton.eventloop.reactor import (
     Reactor,
     ReactorWakeup,
 )
-from huton.eventloop.thread_guard import Closed
-from huton.node.system import system_env
+from huton._runtime.eventloop.thread_guard import Closed
+from huton._runtime.node.system import system_env
+from huton.config import Config
+from huton.errors import NoLeader, Overloaded, RequestError
 from tests.node.cluster import local_cluster
 from tests.server.harness import open_servers, read_until
 from tests.support.waiting import until

@@ -7,12 +7,12 @@ import threading
 import pytest
 import trio
 
-from huton.base.pacing import pace
-from huton.eventloop import slices
-from huton.eventloop.slices import TaskRunner
-from huton.statemachine import StateReader
-from huton.storage.memory import MemoryState
-from huton.storage.overlay import Overlay
+from huton._runtime.eventloop import slices
+from huton._runtime.eventloop.slices import TaskRunner
+from huton._util.pacing import pace
+from huton.core.statemachine import StateReader
+from huton.core.storage.memory import MemoryState
+from huton.core.storage.overlay import Overlay
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

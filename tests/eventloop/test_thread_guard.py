@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from huton import Closed, Node, WrongThread, open_node
-from huton.api.bucket import Bucket
+from huton._api.bucket import Bucket
 from tests.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from huton.eventloop.timer import DeadlineTimer
+from huton._runtime.eventloop.timer import DeadlineTimer
 
 NS = 10**9
 

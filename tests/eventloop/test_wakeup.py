@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from huton.eventloop.wakeup import Wakeup
+from huton._runtime.eventloop.wakeup import Wakeup
 
 
 @pytest.mark.anyio

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import huton
-from huton.storage.mapped.closed import CLOSED_FILE
+from huton._lmdb.mapped.closed import CLOSED_FILE
 from tests.contrib.django.servers import User, kill_group, kill_node
 from tests.support.agents import free_addresses
 from tests.support.closed_directories import write_and_close
@@ -142,7 +142,7 @@ def environment():
     with public_directory() as path:
         run(path, "uv", "venv", "--no-project", "--python", "/usr/bin/python3", "venv")
         run(path, "uv", "pip", "install", "--python", "venv", "--reinstall-package", "huton", ROOT, "pyinstaller")
-        run(path, "venv/bin/python", "-c", "import huton.server.shared_process, huton.sync; huton.sync.DictView")
+        run(path, "venv/bin/python", "-c", "import huton._server.shared.process, huton.sync; huton.sync.DictView")
         yield path / "venv"
 
 

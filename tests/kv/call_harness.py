@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from huton.kv.commands import Command, CommandResult, decode_command, decode_result, encode_command
-from huton.kv.machine import KeyValueMachine
-from huton.kv.redis.calls import Call
-from huton.kv.redis.replies import decode_reply
-from huton.raft.types import DATA_VERSION
-from huton.statemachine import ApplyContext, ChangeRecord
-from huton.storage.overlay import Overlay
+from huton.core.kv.commands import Command, CommandResult, decode_command, decode_result, encode_command
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.redis.replies import decode_reply
+from huton.core.raft.types import DATA_VERSION
+from huton.core.statemachine import ApplyContext, ChangeRecord
+from huton.core.storage.overlay import Overlay
 from tests.kv.test_machine import DictState
 from tests.support.changes import all_changes
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from huton.backend.submit import submit, submit_transaction
-from huton.errors import CommandFailed
-from huton.kv.commands import (
+from huton._runtime.backend.submit import submit, submit_transaction
+from huton.core.kv.commands import (
     ENCODED_SWEEP,
     MARKS_SINCE,
     AddDecimal,
@@ -26,8 +25,9 @@ from huton.kv.commands import (
     TransactionCommand,
     encode_command,
 )
-from huton.kv.conditions import StayedAbsent
-from huton.kv.results import DeleteResult, RevisionResult
+from huton.core.kv.conditions import StayedAbsent
+from huton.core.kv.results import DeleteResult, RevisionResult
+from huton.errors import CommandFailed
 from tests.backend.fake_backend import FakeBackend, run_now
 
 TTL = 1_000

@@ -9,16 +9,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from huton.core.kv.backup import BackupReader, backup_blocks, restored_records
+from huton.core.kv.buckets import BucketUsage, bucket_usage
+from huton.core.kv.commands import Clear, Command, Delete, Set, SetSizeLimit, SetWithOptions, Sweep, encode_command
+from huton.core.kv.keyspace import KeyValue, count_keys, list_buckets, scan
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.kv.ttl import pack_time
+from huton.core.raft.types import DATA_VERSION
+from huton.core.statemachine import ApplyContext, StateReader
+from huton.core.storage.overlay import Overlay
 from huton.errors import CorruptRecord, FormatTooNew
-from huton.kv.backup import BackupReader, backup_blocks, restored_records
-from huton.kv.buckets import BucketUsage, bucket_usage
-from huton.kv.commands import Clear, Command, Delete, Set, SetSizeLimit, SetWithOptions, Sweep, encode_command
-from huton.kv.keyspace import KeyValue, count_keys, list_buckets, scan
-from huton.kv.machine import KeyValueMachine
-from huton.kv.ttl import pack_time
-from huton.raft.types import DATA_VERSION
-from huton.statemachine import ApplyContext, StateReader
-from huton.storage.overlay import Overlay
 from tests.storage.dict_state import DictState
 
 CLUSTER = b"cluster 00000001"

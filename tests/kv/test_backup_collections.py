@@ -8,9 +8,8 @@ from typing import Any
 
 import pytest
 
-from huton.errors import CorruptRecord, FormatTooNew
-from huton.kv import backup
-from huton.kv.backup import (
+from huton.core.kv import backup
+from huton.core.kv.backup import (
     BackupReader,
     BackupRecord,
     CollectionRecord,
@@ -19,14 +18,15 @@ from huton.kv.backup import (
     iter_backup_records,
     restored_records,
 )
-from huton.kv.buckets import bucket_usage
-from huton.kv.commands import SetSizeLimit
-from huton.kv.keyspace import count_keys, get_entry, get_record
-from huton.kv.trees import collection, tree
-from huton.kv.trees.audit import audit_collections
-from huton.kv.trees.bulk import open_collection
-from huton.kv.trees.scored import ScoredTree
-from huton.raft.types import DATA_VERSION
+from huton.core.kv.buckets import bucket_usage
+from huton.core.kv.commands import SetSizeLimit
+from huton.core.kv.keyspace import count_keys, get_entry, get_record
+from huton.core.kv.trees import collection, tree
+from huton.core.kv.trees.audit import audit_collections
+from huton.core.kv.trees.bulk import open_collection
+from huton.core.kv.trees.scored import ScoredTree
+from huton.core.raft.types import DATA_VERSION
+from huton.errors import CorruptRecord, FormatTooNew
 from tests.kv.call_harness import BUCKET, CallHarness
 
 SECOND = 10**9

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.kv.bucket_writer import BucketWriter
-from huton.raft.types import DATA_VERSION
-from huton.statemachine import COMMAND_CHANGES_BYTES_MAX, ApplyContext, ChangeBuffer
-from huton.storage.overlay import Overlay
+from huton.core.kv.bucket_writer import BucketWriter
+from huton.core.raft.types import DATA_VERSION
+from huton.core.statemachine import COMMAND_CHANGES_BYTES_MAX, ApplyContext, ChangeBuffer
+from huton.core.storage.overlay import Overlay
 from tests.storage.dict_state import DictState
 from tests.support.changes import all_changes
 

@@ -13,11 +13,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton import kv
-from huton.errors import CommandFailed, InvalidRequest, RemoteError
-from huton.kv import results
-from huton.kv import values as value_modules
-from huton.kv.commands import (
+from huton.core import kv
+from huton.core.kv import results
+from huton.core.kv import values as value_modules
+from huton.core.kv.commands import (
     BAD_COMMAND,
     COMMAND_BYTES_MAX,
     COMMAND_SINCE,
@@ -54,11 +53,20 @@ from huton.kv.commands import (
     encode_command,
     encode_result,
 )
-from huton.kv.conditions import AtRevision, ExpiryIs, LockHeld, RangeUnchanged, StayedAbsent, ValueIs
-from huton.kv.declarations import LogCommand, declared
-from huton.kv.limits import INTEGER_MAX, INTEGER_MIN
-from huton.kv.results import FailureResult, FoundKey, GetResult, LengthResult, LockResult, SumResult, TransactionResult
-from huton.raft.types import DATA_VERSION
+from huton.core.kv.conditions import AtRevision, ExpiryIs, LockHeld, RangeUnchanged, StayedAbsent, ValueIs
+from huton.core.kv.declarations import LogCommand, declared
+from huton.core.kv.limits import INTEGER_MAX, INTEGER_MIN
+from huton.core.kv.results import (
+    FailureResult,
+    FoundKey,
+    GetResult,
+    LengthResult,
+    LockResult,
+    SumResult,
+    TransactionResult,
+)
+from huton.core.raft.types import DATA_VERSION
+from huton.errors import CommandFailed, InvalidRequest, RemoteError
 
 names = st.binary(min_size=1, max_size=64)
 keys = st.binary(min_size=1, max_size=400)
@@ -256,7 +264,7 @@ def test_released_versions_keep_their_commands_and_tags() -> None:
 
 
 def test_every_module_with_operations_is_loaded() -> None:
-    """huton does not know the operations and commands of a module that ``huton.kv.values`` does not import."""
+    """huton does not know the operations and commands of a module that ``huton.core.kv.values`` does not import."""
     paths = Path(value_modules.__file__).parent.glob("*.py")
 
     declaring = [path.stem for path in paths if "(Operation, " in path.read_text() or "@command(" in path.read_text()]
@@ -264,8 +272,8 @@ def test_every_module_with_operations_is_loaded() -> None:
 
 
 def test_every_command_is_in_the_union() -> None:
-    """The decoder knows only the commands that ``huton.kv.commands`` imports."""
-    for module in walk_packages(kv.__path__, "huton.kv."):
+    """The decoder knows only the commands that ``huton.core.kv.commands`` imports."""
+    for module in walk_packages(kv.__path__, "huton.core.kv."):
         import_module(module.name)
 
     assert [kind for kind in declared(LogCommand) if kind not in COMMAND_SINCE or not issubclass(kind, Command)] == []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from huton.kv.commands import (
+from huton.core.kv.commands import (
     Acquire,
     Clear,
     Command,

@@ -2,10 +2,10 @@
 
 import pytest
 
-from huton.kv.queues.audit import audit_queues
-from huton.kv.queues.commands import DeleteJobs, PutJobs, TakeJobs
-from huton.kv.queues.reads import queue_counts, scan_queue_names
-from huton.kv.queues.state import IDLE_NS
+from huton.core.kv.queues.audit import audit_queues
+from huton.core.kv.queues.commands import DeleteJobs, PutJobs, TakeJobs
+from huton.core.kv.queues.reads import queue_counts, scan_queue_names
+from huton.core.kv.queues.state import IDLE_NS
 from tests.kv.call_harness import CallHarness
 
 

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from huton.kv.queues.audit import audit_queues
-from huton.kv.queues.commands import JobSettings, PutJobs, ReviveDeadJobs, SettleJobs, Settlement, TakeJobs
-from huton.kv.queues.fields import FAIR_TRIES_SINCE
-from huton.kv.queues.state import LEASE_EXPIRED, WORKER_BLOCKED
+from huton.core.kv.queues.audit import audit_queues
+from huton.core.kv.queues.commands import JobSettings, PutJobs, ReviveDeadJobs, SettleJobs, Settlement, TakeJobs
+from huton.core.kv.queues.fields import FAIR_TRIES_SINCE
+from huton.core.kv.queues.state import LEASE_EXPIRED, WORKER_BLOCKED
 from huton.sim.limits import LimitOptions
 from huton.sim.workloads.queues.model import QueuesModel
 from huton.sim.workloads.queues.stored import stored_queues

@@ -6,8 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from huton.errors import InvalidRequest
-from huton.kv.limits import (
+from huton.core.kv.limits import (
     INTEGER_MAX,
     INTEGER_MIN,
     KEYS_MAX,
@@ -22,6 +21,7 @@ from huton.kv.limits import (
     check_revision,
     check_value,
 )
+from huton.errors import InvalidRequest
 
 
 def test_limits_are_inclusive() -> None:

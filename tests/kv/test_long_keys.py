@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from huton.core.kv.commands import Set, SetSizeLimit
+from huton.core.kv.record_families import audit_state
+from huton.core.kv.redis.arguments import parse_scan_options
+from huton.core.statemachine import ChangeBuffer
 from huton.errors import CommandFailed
-from huton.kv.commands import Set, SetSizeLimit
-from huton.kv.record_families import audit_state
-from huton.kv.redis.arguments import parse_scan_options
-from huton.statemachine import ChangeBuffer
 from tests.kv.call_harness import CallHarness, make_call
 
 KEY = b"k" * 8192

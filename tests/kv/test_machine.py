@@ -12,8 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from huton.errors import CommandFailed, CompareFailed, InvalidRequest, NotAnInteger
-from huton.kv.commands import (
+from huton.core.kv.commands import (
     BAD_COMMAND,
     TTL_NS_MAX,
     ChangeResult,
@@ -37,7 +36,7 @@ from huton.kv.commands import (
     decode_result,
     encode_command,
 )
-from huton.kv.keyspace import (
+from huton.core.kv.keyspace import (
     KeyValue,
     count_keys,
     get_entry,
@@ -47,12 +46,13 @@ from huton.kv.keyspace import (
     scan,
     scan_with_expired,
 )
-from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, ExpireCondition
-from huton.kv.machine import KeyValueMachine
-from huton.kv.ttl import LONG_TTL_NS_MAX, pack_time, unpack_time
-from huton.raft.types import DATA_VERSION
-from huton.statemachine import ApplyContext
-from huton.storage.overlay import Overlay
+from huton.core.kv.limits import INTEGER_MAX, INTEGER_MIN, ExpireCondition
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.kv.ttl import LONG_TTL_NS_MAX, pack_time, unpack_time
+from huton.core.raft.types import DATA_VERSION
+from huton.core.statemachine import ApplyContext
+from huton.core.storage.overlay import Overlay
+from huton.errors import CommandFailed, CompareFailed, InvalidRequest, NotAnInteger
 from tests.storage.dict_state import DictState
 from tests.support.changes import all_changes
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from huton.kv import pushes
-from huton.kv.pushes import find_pushes, is_follow_up
-from huton.kv.redis.calls import Call
-from huton.kv.scratch import ScratchState
-from huton.kv.scripts.operation import ScriptCall
-from huton.raft.types import DATA_VERSION
-from huton.statemachine import ApplyContext
+from huton.core.kv import pushes
+from huton.core.kv.pushes import find_pushes, is_follow_up
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.scratch import ScratchState
+from huton.core.kv.scripts.operation import ScriptCall
+from huton.core.raft.types import DATA_VERSION
+from huton.core.statemachine import ApplyContext
 from tests.kv.call_harness import CallHarness
 
 

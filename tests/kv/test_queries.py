@@ -7,11 +7,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from huton.backend.submit import put
+from huton._runtime.backend.submit import put
+from huton.core.kv import queries
+from huton.core.kv.conditions import AtRevision
+from huton.core.kv.queries import Query, ReadContext, encode_query, evaluate_query
 from huton.errors import InvalidRequest
-from huton.kv import queries
-from huton.kv.conditions import AtRevision
-from huton.kv.queries import Query, ReadContext, encode_query, evaluate_query
 from tests.backend.fake_backend import FakeBackend, run_now
 
 INF = float("inf")

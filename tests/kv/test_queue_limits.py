@@ -8,17 +8,17 @@ from unittest import mock
 
 import pytest
 
+from huton.core.kv.commands import Sweep, encode_command, frees_space
+from huton.core.kv.queries import HoldersQuery, LimitsQuery, QueueCountsQuery, SlotHoldersQuery
+from huton.core.kv.queues import gate
+from huton.core.kv.queues import state as queue_state
+from huton.core.kv.queues.audit import audit_queues
+from huton.core.kv.queues.backup import iter_queue_records
+from huton.core.kv.queues.commands import ChangeLimits, DeleteJobs, TakeJobs
+from huton.core.kv.queues.limit_changes import Declare, Put, Release, Rules, Start
+from huton.core.kv.queues.repair import repair_queues
+from huton.core.kv.trees import tree
 from huton.errors import CommandFailed
-from huton.kv.commands import Sweep, encode_command, frees_space
-from huton.kv.queries import HoldersQuery, LimitsQuery, QueueCountsQuery, SlotHoldersQuery
-from huton.kv.queues import gate
-from huton.kv.queues import state as queue_state
-from huton.kv.queues.audit import audit_queues
-from huton.kv.queues.backup import iter_queue_records
-from huton.kv.queues.commands import ChangeLimits, DeleteJobs, TakeJobs
-from huton.kv.queues.limit_changes import Declare, Put, Release, Rules, Start
-from huton.kv.queues.repair import repair_queues
-from huton.kv.trees import tree
 from huton.sim.workloads.queues.limits import LIMITED_QUEUE as Q
 from huton.sim.workloads.queues.limits import LimitPromises, random_limit_command
 from tests.kv.call_harness import CallHarness

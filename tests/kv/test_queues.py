@@ -9,10 +9,9 @@ import attrs
 import msgspec
 import pytest
 
-from huton.access.policy import Permissions, Role
-from huton.errors import CommandFailed, CorruptRecord, PermissionDenied
-from huton.kv import backup, expiry
-from huton.kv.commands import (
+from huton.core.access.policy import Permissions, Role
+from huton.core.kv import backup, expiry
+from huton.core.kv.commands import (
     Clear,
     Increment,
     Set,
@@ -23,11 +22,11 @@ from huton.kv.commands import (
     encode_command,
     frees_space,
 )
-from huton.kv.conditions import LeaseHeld
-from huton.kv.coordination.turns import TURN_PREFIX
-from huton.kv.keyspace import get_value
-from huton.kv.limits import KEYS_MAX, TTL_NS_MAX
-from huton.kv.queries import (
+from huton.core.kv.conditions import LeaseHeld
+from huton.core.kv.coordination.turns import TURN_PREFIX
+from huton.core.kv.keyspace import get_value
+from huton.core.kv.limits import KEYS_MAX, TTL_NS_MAX
+from huton.core.kv.queries import (
     DeadJobsQuery,
     JobQuery,
     MarkQuery,
@@ -38,10 +37,10 @@ from huton.kv.queries import (
     encode_query,
     evaluate_query,
 )
-from huton.kv.queues import reads
-from huton.kv.queues.audit import audit_queues
-from huton.kv.queues.backup import RESTORE_ID_GAP, JobsRecord, LastJobIdRecord, MarkRecord, QueueHeadRecord
-from huton.kv.queues.commands import (
+from huton.core.kv.queues import reads
+from huton.core.kv.queues.audit import audit_queues
+from huton.core.kv.queues.backup import RESTORE_ID_GAP, JobsRecord, LastJobIdRecord, MarkRecord, QueueHeadRecord
+from huton.core.kv.queues.commands import (
     CreateMark,
     DeleteDeadJobs,
     DeleteJobs,
@@ -55,10 +54,11 @@ from huton.kv.queues.commands import (
     Settlement,
     TakeJobs,
 )
-from huton.kv.queues.fields import JOB_BYTES_MAX, PRIORITY_MAX
-from huton.kv.queues.reads import QueueCounts
-from huton.kv.queues.state import LEASE_EXPIRED, QUEUE_NAMESPACE, READY, read_queue
-from huton.kv.trees import tree
+from huton.core.kv.queues.fields import JOB_BYTES_MAX, PRIORITY_MAX
+from huton.core.kv.queues.reads import QueueCounts
+from huton.core.kv.queues.state import LEASE_EXPIRED, QUEUE_NAMESPACE, READY, read_queue
+from huton.core.kv.trees import tree
+from huton.errors import CommandFailed, CorruptRecord, PermissionDenied
 from tests.kv.call_harness import CallHarness
 from tests.kv.test_backup_collections import blocks_of, read, restore
 

@@ -14,16 +14,16 @@ from typing import Any, Final
 import pytest
 import trio
 
-from huton.kv.commands import Clear, Command, SetWithOptions, Sweep, encode_command
-from huton.kv.keyspace import KeyValue, count_keys, scan
-from huton.kv.limits import V9_LIMITS
-from huton.kv.machine import KeyValueMachine
-from huton.server.common.paging import KeyRange, read_page
-from huton.server.common.reply_budget import ReplyBudget
-from huton.server.redis.commands.keys import random_key
-from huton.statemachine import ApplyContext
-from huton.storage.memory import MemoryState
-from huton.storage.overlay import Overlay
+from huton._server.common.paging import KeyRange, read_page
+from huton._server.common.reply_budget import ReplyBudget
+from huton._server.redis.commands.keys import random_key
+from huton.core.kv.commands import Clear, Command, SetWithOptions, Sweep, encode_command
+from huton.core.kv.keyspace import KeyValue, count_keys, scan
+from huton.core.kv.limits import V9_LIMITS
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.statemachine import ApplyContext
+from huton.core.storage.memory import MemoryState
+from huton.core.storage.overlay import Overlay
 
 FEW: Final = 1_000
 MANY: Final = int(os.environ.get("KEYS", "10000"))

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from huton.core.kv.commands import ChangeResult, encode_command, frees_space
+from huton.core.kv.receipts import RECEIPT_TTL_NS, PopWithReceipt, SettleReceipts, scan_receipts
+from huton.core.kv.redis.replies import decode_reply
+from huton.core.kv.values.pops import SEARCHED_ELEMENTS_MAX, PutBack, find_popped
 from huton.errors import CommandFailed
-from huton.kv.commands import ChangeResult, encode_command, frees_space
-from huton.kv.receipts import RECEIPT_TTL_NS, PopWithReceipt, SettleReceipts, scan_receipts
-from huton.kv.redis.replies import decode_reply
-from huton.kv.values.pops import SEARCHED_ELEMENTS_MAX, PutBack, find_popped
 from tests.kv.call_harness import BUCKET, CallHarness, make_call
 from tests.kv.test_backup_collections import blocks_of, read, restore
 

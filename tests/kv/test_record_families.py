@@ -8,25 +8,25 @@ from random import Random
 
 import pytest
 
-from huton.bootstrap.salvage import repair_state
+from huton.core.bootstrap.salvage import repair_state
+from huton.core.kv.backup import iter_backup_records
+from huton.core.kv.backup_schedule import ClaimBackup
+from huton.core.kv.commands import Clear, Set, SetSizeLimit
+from huton.core.kv.coordination.locks import Acquire
+from huton.core.kv.coordination.rate_limits import Hit
+from huton.core.kv.coordination.semaphores import AcquirePermit
+from huton.core.kv.queues.backup import JobsRecord
+from huton.core.kv.queues.commands import JobSettings, PurgeQueue, PutJobs, SettleJobs, Settlement, TakeJobs
+from huton.core.kv.receipts import PopWithReceipt
+from huton.core.kv.record_families import RECORD_FAMILIES, RecordFamily, audit_state
+from huton.core.kv.scripts.operation import ScriptCall
+from huton.core.kv.size_limit import read_account
+from huton.core.kv.timeline import BeginTimeline
+from huton.core.kv.trees import tree
+from huton.core.kv.values.keys import MarkAbsent
+from huton.core.replica.revisions import revision_record
+from huton.core.storage.overlay import Overlay
 from huton.errors import CorruptRecord
-from huton.kv.backup import iter_backup_records
-from huton.kv.backup_schedule import ClaimBackup
-from huton.kv.commands import Clear, Set, SetSizeLimit
-from huton.kv.coordination.locks import Acquire
-from huton.kv.coordination.rate_limits import Hit
-from huton.kv.coordination.semaphores import AcquirePermit
-from huton.kv.queues.backup import JobsRecord
-from huton.kv.queues.commands import JobSettings, PurgeQueue, PutJobs, SettleJobs, Settlement, TakeJobs
-from huton.kv.receipts import PopWithReceipt
-from huton.kv.record_families import RECORD_FAMILIES, RecordFamily, audit_state
-from huton.kv.scripts.operation import ScriptCall
-from huton.kv.size_limit import read_account
-from huton.kv.timeline import BeginTimeline
-from huton.kv.trees import tree
-from huton.kv.values.keys import MarkAbsent
-from huton.replica.revisions import revision_record
-from huton.storage.overlay import Overlay
 from tests.kv.call_harness import BUCKET, CallHarness
 from tests.kv.test_backup_collections import blocks_of, read, restore
 from tests.storage.dict_state import DictState
@@ -40,7 +40,7 @@ Records = dict[bytes, bytes]
 def records(monkeypatch: pytest.MonkeyPatch) -> Records:
     """A state with records of every kind."""
     monkeypatch.setattr(tree, "PAGE_ENTRIES_MAX", 4)
-    monkeypatch.setattr("huton.kv.size_limit.STEP_KEYS_MAX", 1)
+    monkeypatch.setattr("huton.core.kv.size_limit.STEP_KEYS_MAX", 1)
     world = CallHarness(version=1)
     world.apply(Set(b"old", b"key", b"value"))
     world.version = CallHarness().version

@@ -4,16 +4,24 @@ from __future__ import annotations
 
 import pytest
 
-from huton.backend.leases.job_ledger import Isolation, Ledger
-from huton.kv.commands import Command, Set, TransactionCommand, encode_command
-from huton.kv.coordination.locks import Acquire, AcquireAttempt, ForceRelease, Release, ReleasePart, Renew, Withdraw
-from huton.kv.coordination.semaphores import AcquirePermit, ForceReleasePermit, ReleasePermit, RenewPermit
-from huton.kv.machine import KeyValueMachine
-from huton.kv.queues.commands import DeleteJobs, JobSettings, PurgeQueue, PutJobs, SettleJobs, Settlement, TakeJobs
-from huton.kv.renewals import RenewalForecast
-from huton.kv.results import decode_result
-from huton.kv.scratch import ScratchState
-from huton.statemachine import ApplyContext
+from huton._runtime.backend.leases.job_ledger import Isolation, Ledger
+from huton.core.kv.commands import Command, Set, TransactionCommand, encode_command
+from huton.core.kv.coordination.locks import (
+    Acquire,
+    AcquireAttempt,
+    ForceRelease,
+    Release,
+    ReleasePart,
+    Renew,
+    Withdraw,
+)
+from huton.core.kv.coordination.semaphores import AcquirePermit, ForceReleasePermit, ReleasePermit, RenewPermit
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.kv.queues.commands import DeleteJobs, JobSettings, PurgeQueue, PutJobs, SettleJobs, Settlement, TakeJobs
+from huton.core.kv.renewals import RenewalForecast
+from huton.core.kv.results import decode_result
+from huton.core.kv.scratch import ScratchState
+from huton.core.statemachine import ApplyContext
 from tests.storage.dict_state import DictState
 
 S = 10**9

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
-from huton.kv.scratch import ScratchState
-from huton.storage.overlay import Overlay
+from huton.core.kv.scratch import ScratchState
+from huton.core.storage.overlay import Overlay
 from tests.kv.test_machine import DictState
 
 

@@ -6,10 +6,9 @@ from random import Random
 
 import pytest
 
-from huton.errors import CommandFailed, ValueTooLarge
-from huton.kv import size_limit
-from huton.kv.buckets import BucketUsage, bucket_usage
-from huton.kv.commands import (
+from huton.core.kv import size_limit
+from huton.core.kv.buckets import BucketUsage, bucket_usage
+from huton.core.kv.commands import (
     ENCODED_SWEEP,
     Append,
     Clear,
@@ -23,13 +22,14 @@ from huton.kv.commands import (
     TransactionCommand,
     encode_command,
 )
-from huton.kv.conditions import AtRevision
-from huton.kv.keyspace import get_value, scan
-from huton.kv.size_limit import BATCH_KEYS, EVICTED_KEYS_MAX, KEY_OVERHEAD_BYTES, STEP_KEYS_MAX
-from huton.raft.types import DATA_VERSION
+from huton.core.kv.conditions import AtRevision
+from huton.core.kv.keyspace import get_value, scan
+from huton.core.kv.size_limit import BATCH_KEYS, EVICTED_KEYS_MAX, KEY_OVERHEAD_BYTES, STEP_KEYS_MAX
+from huton.core.raft.types import DATA_VERSION
+from huton.core.statemachine import ApplyContext
+from huton.errors import CommandFailed, ValueTooLarge
 from huton.sim.checks.size_limits import CacheObserver
 from huton.sim.workloads.cache import CACHE_BUCKET, draw_cache_commands
-from huton.statemachine import ApplyContext
 from tests.kv.test_machine import MS, MachineHarness
 from tests.support.changes import all_changes
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from huton.base import pacing
+from huton._util import pacing
+from huton.core.kv.backup import CollectionRecord
+from huton.core.kv.keyspace import get_entry
+from huton.core.kv.limits import INTEGER_MAX
+from huton.core.kv.redis.calls import evaluate_call
+from huton.core.kv.redis.replies import decode_reply
+from huton.core.kv.trees.audit import audit_collections
+from huton.core.kv.trees.groups import Group
+from huton.core.kv.work import WorkMeter
 from huton.errors import CommandFailed
-from huton.kv.backup import CollectionRecord
-from huton.kv.keyspace import get_entry
-from huton.kv.limits import INTEGER_MAX
-from huton.kv.redis.calls import evaluate_call
-from huton.kv.redis.replies import decode_reply
-from huton.kv.trees.audit import audit_collections
-from huton.kv.trees.groups import Group
-from huton.kv.work import WorkMeter
 from tests.kv.call_harness import BUCKET, CallHarness, make_call
 from tests.kv.test_backup_collections import SECOND, blocks_of, read, restore
 

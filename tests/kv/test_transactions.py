@@ -10,8 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.errors import CommandFailed, CompareFailed, NotAnInteger
-from huton.kv.commands import (
+from huton.core.kv.commands import (
     BAD_COMMAND,
     AddDecimal,
     Append,
@@ -31,10 +30,10 @@ from huton.kv.commands import (
     TransactionCommand,
     encode_command,
 )
-from huton.kv.conditions import AtRevision, Condition, ExpiryIs, RangeUnchanged, ValueIs
-from huton.kv.keyspace import count_keys, get_entry, get_value, list_buckets, scan
-from huton.kv.limits import V9_KEYS_MAX
-from huton.kv.results import (
+from huton.core.kv.conditions import AtRevision, Condition, ExpiryIs, RangeUnchanged, ValueIs
+from huton.core.kv.keyspace import count_keys, get_entry, get_value, list_buckets, scan
+from huton.core.kv.limits import V9_KEYS_MAX
+from huton.core.kv.results import (
     NOT_A_NUMBER,
     RESULT_TOO_LONG,
     VALUE_TOO_LONG,
@@ -51,6 +50,7 @@ from huton.kv.results import (
     decode_result,
     encode_result,
 )
+from huton.errors import CommandFailed, CompareFailed, NotAnInteger
 from tests.kv.test_machine import MachineHarness, bounds, keys, names, values
 
 

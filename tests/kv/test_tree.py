@@ -8,18 +8,18 @@ from random import Random
 
 import pytest
 
-from huton.kv import expiry
-from huton.kv.redis.call_context import CallContext, CallEnvironment
-from huton.kv.scratch import ScratchState
-from huton.kv.trees import tree as tree_module
-from huton.kv.trees.audit import audit_collections
-from huton.kv.trees.collection import HASH, LIST, SORTED_SET, CollectionType
-from huton.kv.trees.pages import INLINE_BYTES_MAX
-from huton.kv.trees.scored import ScoredTree
-from huton.kv.trees.tree import Tree
-from huton.kv.work import WorkMeter
-from huton.raft.types import DATA_VERSION
-from huton.statemachine import ApplyContext
+from huton.core.kv import expiry
+from huton.core.kv.redis.call_context import CallContext, CallEnvironment
+from huton.core.kv.scratch import ScratchState
+from huton.core.kv.trees import tree as tree_module
+from huton.core.kv.trees.audit import audit_collections
+from huton.core.kv.trees.collection import HASH, LIST, SORTED_SET, CollectionType
+from huton.core.kv.trees.pages import INLINE_BYTES_MAX
+from huton.core.kv.trees.scored import ScoredTree
+from huton.core.kv.trees.tree import Tree
+from huton.core.kv.work import WorkMeter
+from huton.core.raft.types import DATA_VERSION
+from huton.core.statemachine import ApplyContext
 from tests.kv.call_harness import BUCKET, CallHarness
 
 Entries = list[tuple[bytes, bytes]]

@@ -6,17 +6,17 @@ from random import Random
 
 import pytest
 
+from huton.core.kv.commands import Clear, Command, decode_command
+from huton.core.kv.redis.command_table import TABLE
+from huton.core.kv.trees.audit import audit_collections
+from huton.core.statemachine import ApplyContext
 from huton.errors import CommandFailed
-from huton.kv.commands import Clear, Command, decode_command
-from huton.kv.redis.command_table import TABLE
-from huton.kv.trees.audit import audit_collections
 from huton.sim.limits import LimitOptions, lowered_limits
 from huton.sim.option_types import MS
 from huton.sim.workloads.datatypes.actions import GROUPS, Actor
 from huton.sim.workloads.datatypes.generator import BUCKETS, SYNTAX, CommandGenerator, command_names
 from huton.sim.workloads.datatypes.observer import ModelObserver
 from huton.sim.workloads.datatypes.store import MODELS
-from huton.statemachine import ApplyContext
 from tests.kv.call_harness import CallHarness
 
 DEEP_TREES = LimitOptions(tree_page_entries=3, tree_removed_at_once=2, sweep_keys=3, scan_whole_elements=1)
@@ -76,7 +76,7 @@ def test_production_pages_give_the_replies_of_the_model() -> None:
 
 @pytest.mark.slow
 def test_bit_commands_give_the_replies_of_the_model(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("huton.kv.values.bits.CHUNK_BYTES", 3)
+    monkeypatch.setattr("huton.core.kv.values.bits.CHUNK_BYTES", 3)
     run_random_commands(5, 400, elements=10, groups=(*["bitmap"] * 6, "string", "key"))
 
 

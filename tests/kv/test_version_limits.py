@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from huton.backend.submit import submit
+from huton._runtime.backend.submit import submit
+from huton.core.kv.commands import Command, Delete, Set, TransactionCommand, encode_command
+from huton.core.kv.limits import LIMITS
+from huton.core.kv.receipts import PopWithReceipt
+from huton.core.kv.values.pops import Popped, PutBack
+from huton.core.wire.rpc import RPC_VERSION, check_reply_size
 from huton.errors import CommandFailed, InvalidRequest
-from huton.kv.commands import Command, Delete, Set, TransactionCommand, encode_command
-from huton.kv.limits import LIMITS
-from huton.kv.receipts import PopWithReceipt
-from huton.kv.values.pops import Popped, PutBack
-from huton.wire.rpc import RPC_VERSION, check_reply_size
 from tests.backend.fake_backend import FakeBackend, run_now
 from tests.kv.call_harness import BUCKET, CallHarness, make_call
 from tests.kv.scripts.harness import Scripts, operation

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from huton.core.kv.preview import try_operations
+from huton.core.kv.results import RESULT_TOO_LONG, FailureResult
+from huton.core.kv.scratch import ScratchState
+from huton.core.kv.scripts.operation import ScriptCall
+from huton.core.kv.values.keys import Get
+from huton.core.kv.values.strings import Overwrite
+from huton.core.kv.work import TOO_MUCH_WORK
 from huton.errors import CommandFailed, InvalidRequest
-from huton.kv.preview import try_operations
-from huton.kv.results import RESULT_TOO_LONG, FailureResult
-from huton.kv.scratch import ScratchState
-from huton.kv.scripts.operation import ScriptCall
-from huton.kv.values.keys import Get
-from huton.kv.values.strings import Overwrite
-from huton.kv.work import TOO_MUCH_WORK
 from tests.kv.call_harness import BUCKET, CallHarness, make_call
 
 pytestmark = pytest.mark.usefixtures("low_limits")

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import trio
 
 import huton
-from huton.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
+from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
 from tests.lifecycle.world import Machine, World
 from tests.support.archives import extract
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import huton
-from huton.archive import plan
+from huton.core.archive import plan
 from tests.lifecycle.model import Setup
 
 pytestmark = pytest.mark.slow

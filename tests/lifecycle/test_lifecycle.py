@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import huton
-from huton.archive import plan
+from huton.core.archive import plan
 from tests.lifecycle.model import SAMPLES, WITHOUT_TIMELINES, Setup, State, check_history, draw_history, read_state
 from tests.lifecycle.world import Machine
 

@@ -27,9 +27,10 @@ import trio.testing
 from click.testing import CliRunner
 
 import huton
+from huton._runtime import backups, object_store
+from huton._runtime.backups import directory
+from huton._runtime.node import system
 from huton.cli.main import main
-from huton.node import backups, system
-from huton.node.backups import directory, object_store
 
 PREFIX = "shop/"
 URL = f"s3://bucket/{PREFIX[:-1]}"

@@ -10,9 +10,9 @@ from typing import Any
 import click
 import redis
 
+from huton.core.kv.redis.replies import FailureReply, error_text
+from huton.core.lua import LuaError, LuaSyntaxError, Runtime, compile_chunk, standard_globals
 from huton.errors import CommandFailed
-from huton.kv.redis.replies import FailureReply, error_text
-from huton.lua import LuaError, LuaSyntaxError, Runtime, compile_chunk, standard_globals
 from tests.conformance.servers import open_redis
 from tests.kv.scripts.harness import Scripts
 from tests.lua.programs import Generator, cmsgpack_program, mutate

@@ -26,11 +26,11 @@ import attrs
 import pytest
 import trio
 
-from huton.api.node import Node
-from huton.api.open import open_node
+from huton._api.node import Node
+from huton._api.open import open_node
+from huton._runtime.eventloop.env import Env
 from huton.config import Address, Config
 from huton.errors import MemberRemoved
-from huton.eventloop.env import Env
 from tests.support.ports import worker_ports
 from tests.support.steady_clock import SteadyClock
 from tests.support.waiting import DEADLINE_S, until
@@ -190,7 +190,7 @@ async def local_cluster(
         cluster = LocalCluster(directory, configs, nursery)
         with pytest.MonkeyPatch.context() as patch:
             if steady and size > 1:  # The direct reads of a sole member compare its clock with the system clock.
-                patch.setattr("huton.api.embedded.system_env", cluster.clock.env)
+                patch.setattr("huton._api.embedded.system_env", cluster.clock.env)
             if start:
                 await cluster.start()
             yield cluster

@@ -25,13 +25,13 @@ import pytest
 import trio
 
 import huton
-from huton.archive.lineage import list_backups
-from huton.backend import backup_scheduler
-from huton.base.object_url import parse_object_url
+from huton._runtime import object_store
+from huton._runtime.backups import scheduler as backup_scheduler
+from huton._runtime.backups.restore_source import OWNER
+from huton._runtime.backups.target import StoredBackups
+from huton._util.object_url import parse_object_url
 from huton.cli.client.http_client import HttpClient
-from huton.node.backups import object_store
-from huton.node.backups.restore_source import OWNER
-from huton.node.backups.target import StoredBackups
+from huton.core.archive.lineage import list_backups
 from tests.support.agents import free_addresses
 from tests.support.command import huton as run_command
 from tests.support.s3 import BUCKET, KEY_ID, SECRET, FaultyProxy, open_bucket, run_s3_server
@@ -46,9 +46,9 @@ OLD_NAME: Final = "huton-00000000-20200101T000000Z-1.backup"
 LATER_NAME: Final = "huton-00000000-20210101T000000Z-2.backup"
 
 PATIENT_HUTON: Final = f"""
-import runpy, huton.node.backups.object_store
-huton.node.backups.object_store.REQUEST_TIMEOUT_S = {10 * DEADLINE_S}
-huton.node.backups.object_store.RETRY_PERIOD_S = huton.node.backups.object_store.RETRIES_MAX = 0
+import runpy, huton._runtime.object_store
+huton._runtime.object_store.REQUEST_TIMEOUT_S = {10 * DEADLINE_S}
+huton._runtime.object_store.RETRY_PERIOD_S = huton._runtime.object_store.RETRIES_MAX = 0
 runpy.run_module("huton", run_name="__main__")
 """
 """The ``huton`` command, with S3 requests that do not time out during a test, and are not repeated."""

@@ -9,13 +9,13 @@ import attrs
 import pytest
 import trio
 
-from huton.api.node import Node
-from huton.api.open import open_node
+from huton._api.node import Node
+from huton._api.open import open_node
+from huton._runtime.eventloop.env import Clock
+from huton._runtime.node.bootstrap import _escape_unprintable
+from huton._runtime.node.system import system_env
 from huton.config import Config
 from huton.errors import NameTaken, NoLeader, WrongCluster
-from huton.eventloop.env import Clock
-from huton.node.bootstrap import _escape_unprintable
-from huton.node.system import system_env
 from tests.node.cluster import free_address, local_cluster
 from tests.support.steady_clock import SteadyClock
 from tests.support.waiting import DEADLINE_S, until
@@ -60,7 +60,7 @@ async def test_only_one_of_three_nodes_bootstraps(tmp_path: Path, monkeypatch: p
     addresses = {name: free_address() for name in ("a", "b", "c")}
     ended, clock = {}, SteadyClock()
     # Node a must not be taken for dead if it starts late.
-    monkeypatch.setattr("huton.bootstrap.single_node.PEER_TIMEOUT_NS", 3 * DEADLINE_S * 10**9)
+    monkeypatch.setattr("huton.core.bootstrap.single_node.PEER_TIMEOUT_NS", 3 * DEADLINE_S * 10**9)
 
     async def run(name: str) -> None:
         config = Config(name=name, data_dir=tmp_path / name, bind=addresses[name], peers=addresses.values(), expect=1)
@@ -138,7 +138,7 @@ async def test_node_with_the_name_of_a_member_causes_no_election(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # On a busy machine, the leader may find its disk slow and transfer leadership.
-    monkeypatch.setattr("huton.raft.leader_transfer.SLOW_DISK_DIVISOR", 0)
+    monkeypatch.setattr("huton.core.raft.leader_transfer.SLOW_DISK_DIVISOR", 0)
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         member = cluster.node("n2")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from huton.node.checkpoint_pacing import BATCH_CHANGES, PacedChanges
+from huton._runtime.node.checkpoint_pacing import BATCH_CHANGES, PacedChanges
 
 
 def test_paced_changes_pause_between_batches_and_can_be_iterated_twice() -> None:

@@ -7,15 +7,15 @@ import attrs
 import pytest
 
 from huton import open_node
-from huton.backend.submit import submit
-from huton.kv.commands import Acquire
-from huton.kv.coordination.semaphores import AcquirePermit
-from huton.kv.queues.commands import TakeJobs
-from huton.kv.results import LockResult, TakeResult
-from huton.node import direct_reads
-from huton.node.clock_store import ClockStore
-from huton.node.system import system_env
-from huton.system.boot_clock import boot_clock_ns
+from huton._runtime.backend.submit import submit
+from huton._runtime.node import direct_reads
+from huton._runtime.node.clock_store import ClockStore
+from huton._runtime.node.system import system_env
+from huton._util.system.boot_clock import boot_clock_ns
+from huton.core.kv.commands import Acquire
+from huton.core.kv.coordination.semaphores import AcquirePermit
+from huton.core.kv.queues.commands import TakeJobs
+from huton.core.kv.results import LockResult, TakeResult
 from tests.node.cluster import local_cluster, single_node_config
 from tests.support.waiting import DEADLINE_S, asleep_at_least
 

@@ -12,13 +12,13 @@ import trio
 from click.testing import CliRunner
 
 import huton
+from huton._lmdb.mapped.closed import load_closed_state
+from huton._runtime.node import compaction
+from huton._runtime.node.recovery.startup import _log_bytes_kept_alone
+from huton._util.system import files
 from huton.cli import main
 from huton.config import make_directory_config
 from huton.errors import AdminRequestRefused, NotUpgraded, OutcomeUnknown
-from huton.node import compaction
-from huton.node.recovery.startup import _log_bytes_kept_alone
-from huton.storage.mapped.closed import load_closed_state
-from huton.system import files
 from tests.node.cluster import local_cluster, single_node_config
 from tests.support.closed_directories import write_and_close
 from tests.support.waiting import DEADLINE_S, until
@@ -101,7 +101,7 @@ async def test_the_command_sweeps_and_compacts_a_closed_directory(tmp_path):
 
 
 async def test_members_compact_in_turn_while_they_serve(tmp_path, monkeypatch):
-    monkeypatch.setattr("huton.storage.compaction.STEP_BYTES", 10_000)
+    monkeypatch.setattr("huton._lmdb.compaction.STEP_BYTES", 10_000)
     async with local_cluster(tmp_path, checkpoint_bytes=2000, view_age_max=5 * DEADLINE_S) as cluster:
         await cluster.ready()
         node, written, done = cluster.node("n1"), {b"%03d" % number: bytes(1000) for number in range(100)}, trio.Event()

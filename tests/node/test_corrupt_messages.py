@@ -12,9 +12,8 @@ import msgspec
 import pytest
 import trio
 
-from huton.api.node import Node
-from huton.errors import FrameError
-from huton.raft.messages import (
+from huton._api.node import Node
+from huton.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     PreVote,
@@ -24,7 +23,7 @@ from huton.raft.messages import (
     Stored,
     TimeoutNow,
 )
-from huton.raft.types import (
+from huton.core.raft.types import (
     DATA_VERSION,
     Configuration,
     Entry,
@@ -36,10 +35,9 @@ from huton.raft.types import (
     RequestId,
     Term,
 )
-from huton.replica.sessions.encoding import encode_batch
-from huton.sim.model.corrupt_messages import find_int_fields
-from huton.storage.interface import ClusterInfo, Identity
-from huton.wire import (
+from huton.core.replica.sessions.encoding import encode_batch
+from huton.core.storage.interface import ClusterInfo, Identity
+from huton.core.wire import (
     Addresses,
     AdminQueryProgress,
     AdminReply,
@@ -70,6 +68,8 @@ from huton.wire import (
     encode_message,
     encode_snapshot_message,
 )
+from huton.errors import FrameError
+from huton.sim.model.corrupt_messages import find_int_fields
 from tests.node.cluster import LocalCluster, local_cluster
 from tests.storage.harness import open_lmdb_storage
 from tests.support.waiting import DEADLINE_S

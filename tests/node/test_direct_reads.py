@@ -14,10 +14,10 @@ import trio
 import trio.testing
 
 import huton
-from huton.base.declined import DECLINED
+from huton._lmdb.mapped.layout import CHANGES_FILE
+from huton._runtime.node.core import NodeCore
+from huton._util.declined import DECLINED
 from huton.errors import InvalidRequest, NameTaken
-from huton.node.core import NodeCore
-from huton.storage.mapped.layout import CHANGES_FILE
 from tests.node.cluster import free_address, local_cluster, single_node_config
 from tests.support.waiting import until
 
@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 READER = """
 import pathlib, sys
-from huton.rpc.mapped_reader import MappedReader
+from huton._runtime.rpc.mapped_reader import MappedReader
 reader = MappedReader(pathlib.Path(sys.argv[1]))
 for _ in sys.stdin:
     print(reader.try_get(b"b", b"a", None), flush=True)

@@ -15,10 +15,10 @@ import pytest
 import trio
 
 import huton
-from huton.api.node import make_server_context
+from huton._api.node import make_server_context
+from huton._server.http.routes import _public_obstacle
 from huton.config import make_directory_config
-from huton.raft.effects import Removed
-from huton.server.http.routes import _public_obstacle
+from huton.core.raft.effects import Removed
 from tests.node.cluster import LocalCluster, free_address, local_cluster
 from tests.server.harness import read_until
 from tests.support.fake_dns import NAME, FakeDns
@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
 
 @pytest.fixture(autouse=True)
 def dns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeDns:
-    monkeypatch.setattr("huton.bootstrap.survey.NO_PEERS_WAIT_NS", 0)
+    monkeypatch.setattr("huton.core.bootstrap.survey.NO_PEERS_WAIT_NS", 0)
     return FakeDns(tmp_path / "dns", monkeypatch)
 
 
@@ -168,7 +168,7 @@ async def test_two_clusters_under_one_name_raise_an_alarm_and_get_no_new_member(
     tmp_path: Path, dns: FakeDns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only one of the two lists the other."""
-    monkeypatch.setattr("huton.bootstrap.survey.SECOND_CLUSTER_WAIT_NS", 1 << 60)
+    monkeypatch.setattr("huton.core.bootstrap.survey.SECOND_CLUSTER_WAIT_NS", 1 << 60)
     async with fleet(tmp_path, "abc") as cluster:
         a, b = (f"127.0.0.{number}:{cluster.configs['a'].peers[0].port}" for number in (2, 3))
         for name, address in (("a", a), ("b", b)):
@@ -205,7 +205,7 @@ async def page_has(address: huton.Address, path: str, text: str) -> bool:
 async def test_a_node_that_nobody_can_reach_names_its_port(
     tmp_path: Path, dns: FakeDns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("huton.peers.peers.DIAL_BACK_TIMEOUT_NS", 0)
+    monkeypatch.setattr("huton.core.peers.peers.DIAL_BACK_TIMEOUT_NS", 0)
     dns.publish(2)
     async with fleet(tmp_path, "ab") as cluster:
         await cluster.start("a")

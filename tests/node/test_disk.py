@@ -9,9 +9,9 @@ import trio
 import trio.testing
 
 import huton
-from huton.node import system
-from huton.node.disk import DiskDriver
-from huton.storage.lmdb import LmdbStorage
+from huton._lmdb.storage import LmdbStorage
+from huton._runtime.node import system
+from huton._runtime.node.disk import DiskDriver
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.anyio]

@@ -14,12 +14,12 @@ import attrs
 import pytest
 import trio
 
-from huton.api.node import Node
-from huton.api.open import open_node
+from huton._api.node import Node
+from huton._api.open import open_node
+from huton._runtime.node.system import system_env
 from huton.config import Config
+from huton.core.storage.interface import FreeSpace, Storage
 from huton.errors import OutcomeUnknown, StorageFull
-from huton.node.system import system_env
-from huton.storage.interface import FreeSpace, Storage
 from tests.node.cluster import local_cluster, single_node_config
 from tests.node.test_clock_store import HOUR, Machine
 from tests.support.waiting import DEADLINE_S, sleep_at_least, until

@@ -12,8 +12,8 @@ import trio
 import trio.testing
 
 import huton
+from huton._runtime.node.system import system_env
 from huton.config import make_directory_config
-from huton.node.system import system_env
 
 
 class Clock:

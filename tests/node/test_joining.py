@@ -12,14 +12,14 @@ import attrs
 import pytest
 import trio
 
-from huton.api.open import open_node
+from huton._api.open import open_node
+from huton._lmdb.storage import open_lmdb_storage
+from huton._runtime.node.admin import AdminRequests, MembershipAdmin
 from huton.config import Config
+from huton.core.raft import leader_transfer
+from huton.core.raft.types import MemberRole, NodeId
+from huton.core.storage.interface import ClusterInfo
 from huton.errors import AdminRequestRefused, ConfigError, InvalidRequest, MemberRemoved, NameTaken
-from huton.node.admin import AdminRequests, MembershipAdmin
-from huton.raft import leader_transfer
-from huton.raft.types import MemberRole, NodeId
-from huton.storage.interface import ClusterInfo
-from huton.storage.lmdb import open_lmdb_storage
 from tests.node.cluster import LocalCluster, free_address, local_cluster
 from tests.support.waiting import DEADLINE_S, asleep_at_least, until
 
@@ -28,8 +28,8 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 @pytest.fixture(autouse=True)
 def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("huton.node.system.CONNECT_TIMEOUT_S", DEADLINE_S)
-    monkeypatch.setattr("huton.node.admin.SHUTDOWN_TRANSFER_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._runtime.node.system.CONNECT_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._runtime.node.admin.SHUTDOWN_TRANSFER_TIMEOUT_S", DEADLINE_S)
 
 
 def add_joining_node(cluster: LocalCluster, name: str, *seeds: str, **settings: object) -> None:

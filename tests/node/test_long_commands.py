@@ -13,11 +13,11 @@ import pytest
 import trio
 
 import huton
-from huton.base.pacing import pace
+from huton._runtime.rpc.client_protocol import PendingCalls
+from huton._util.pacing import pace
 from huton.config import Address
-from huton.kv.commands import Increment
-from huton.kv.queries import ScanQuery
-from huton.rpc.client_protocol import PendingCalls
+from huton.core.kv.commands import Increment
+from huton.core.kv.queries import ScanQuery
 from tests.support.agents import free_addresses
 from tests.support.waiting import DEADLINE_S, sleep_at_least, until
 
@@ -71,7 +71,7 @@ def kept_alive(monkeypatch: pytest.MonkeyPatch) -> trio.Event:
 async def test_probes_and_keep_alives_continue_during_a_long_command(
     node: huton.Node, http_address: Address, kept_alive: trio.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("huton.server.common.listener.AUTH_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._server.common.listener.AUTH_TIMEOUT_S", DEADLINE_S)
     async with huton.connect(str(node.address), request_timeout=DEADLINE_S) as client:
         async with prolonged(Increment, "apply", partial(client.bucket("b").increment, b"n")):
             await kept_alive.wait()

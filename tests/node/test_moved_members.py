@@ -9,10 +9,10 @@ import attrs
 import pytest
 import trio
 
-from huton.api.open import open_node
+from huton._api.open import open_node
+from huton._runtime.node import readiness
+from huton.core.peers import clone_detection
 from huton.errors import DuplicateMember, OutdatedCopy
-from huton.node import readiness
-from huton.peers import clone_detection
 from tests.node.cluster import free_address, local_cluster
 from tests.support.waiting import until
 

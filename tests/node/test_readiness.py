@@ -13,8 +13,8 @@ import trio
 
 import huton
 from huton import Config, open_node
-from huton.bootstrap import discovery
-from huton.node.readiness import LOG_INTERVAL_NS, ReadinessLogger
+from huton._runtime.node.readiness import LOG_INTERVAL_NS, ReadinessLogger
+from huton.core.bootstrap import discovery
 from tests.node.cluster import free_address, single_node_config
 from tests.support.waiting import until, wait_until
 

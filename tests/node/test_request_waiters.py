@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.node.request_waiters import (
+from huton._runtime.node.request_waiters import (
     BATCH_READERS_MIN,
     BATCH_WAIT_NS,
     ReadBatcher,
 )
-from huton.raft.types import RequestId
+from huton.core.raft.types import RequestId
 from tests.node.cluster import local_cluster
 from tests.support.waiting import until
 
@@ -38,7 +38,7 @@ def test_reads_wait_for_the_request_in_flight_only_if_there_are_many() -> None:
 @pytest.mark.real_time
 @pytest.mark.anyio
 async def test_queued_reads_do_not_wait_forever_for_an_unanswered_request(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("huton.node.request_waiters.BATCH_WAIT_NS", 300_000_000)
+    monkeypatch.setattr("huton._runtime.node.request_waiters.BATCH_WAIT_NS", 300_000_000)
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         await cluster.stop("n2", "n3")

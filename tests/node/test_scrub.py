@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from huton.node.scrub import PAUSE_NS, PAUSES_BETWEEN_SCRUBS, scrub
+from huton._runtime.node.scrub import PAUSE_NS, PAUSES_BETWEEN_SCRUBS, scrub
 
 
 def test_scrub_continues_after_each_pause_and_rests_after_the_last_page() -> None:

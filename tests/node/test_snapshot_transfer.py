@@ -13,15 +13,15 @@ import attrs
 import pytest
 import trio
 
-from huton.api.node import Node
-from huton.api.open import open_node
+from huton._api.node import Node
+from huton._api.open import open_node
+from huton._runtime.node import snapshot_transfer
 from huton.config import Address, Config
-from huton.node import snapshot_transfer
-from huton.peers import Peers
-from huton.raft.messages import AppendEntries
-from huton.raft.types import Configuration, Index, Member, NodeId, Snapshot, Term
-from huton.storage.interface import ClusterInfo, Identity
-from huton.wire import (
+from huton.core.peers import Peers
+from huton.core.raft.messages import AppendEntries
+from huton.core.raft.types import Configuration, Index, Member, NodeId, Snapshot, Term
+from huton.core.storage.interface import ClusterInfo, Identity
+from huton.core.wire import (
     Frame,
     FrameKind,
     FrameReader,
@@ -36,7 +36,7 @@ from huton.wire import (
     encode_message,
     encode_snapshot_message,
 )
-from huton.wire.snapshots import SNAPSHOT_FORMAT, SNAPSHOT_RESUME_SINCE
+from huton.core.wire.snapshots import SNAPSHOT_FORMAT, SNAPSHOT_RESUME_SINCE
 from tests.node.cluster import LocalCluster, local_cluster, local_contents, wait_caught_up, write
 from tests.storage.harness import entry, open_lmdb_storage, persist, persist_term
 from tests.support.waiting import DEADLINE_S, until
@@ -52,7 +52,7 @@ PEER = NodeId("peer#" + "5" * 32)
 @pytest.fixture(autouse=True)
 def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_transfer, "OFFER_TIMEOUT_S", DEADLINE_S)
-    monkeypatch.setattr("huton.peers.incoming.HANDSHAKE_TIMEOUT_NS", DEADLINE_S * 10**9)
+    monkeypatch.setattr("huton.core.peers.incoming.HANDSHAKE_TIMEOUT_NS", DEADLINE_S * 10**9)
 
 
 # ------------------------------------------------------------------ lagging followers

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 import huton.sync
-from huton.eventloop import slices
-from huton.kv.commands import Increment, encode_command
-from huton.node import system
-from huton.replica.sole_member import SoleMember
-from huton.storage.journal import Journal
+from huton._lmdb.journal import Journal
+from huton._runtime.eventloop import slices
+from huton._runtime.node import system
+from huton.core.kv.commands import Increment, encode_command
+from huton.core.replica.sole_member import SoleMember
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 
 pytestmark = pytest.mark.real_time

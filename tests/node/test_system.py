@@ -14,9 +14,8 @@ import pytest
 import trio
 import trio.testing
 
-from huton.config import Config
-from huton.eventloop.env import Env
-from huton.node.system import (
+from huton._runtime.eventloop.env import Env
+from huton._runtime.node.system import (
     ACCEPT_BATCH_MAX,
     AVERAGE_WINDOW_CALLS,
     INLINE_AVERAGE_NS_MAX,
@@ -25,6 +24,7 @@ from huton.node.system import (
     THREADS_MAX,
     system_env,
 )
+from huton.config import Config
 from tests.support.waiting import DEADLINE_S, asleep_at_least, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -35,8 +35,8 @@ LARGE = b"0123456789abcdef" * (1 << 20)
 
 @pytest.fixture(autouse=True)
 def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("huton.node.system.CONNECT_TIMEOUT_S", DEADLINE_S)
-    monkeypatch.setattr("huton.node.system.USER_TIMEOUT_MS", 2 * DEADLINE_S * 1000)
+    monkeypatch.setattr("huton._runtime.node.system.CONNECT_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._runtime.node.system.USER_TIMEOUT_MS", 2 * DEADLINE_S * 1000)
 
 
 def make_env(*, may_block: bool = False) -> Env:
@@ -162,7 +162,7 @@ async def test_vanished_client_is_dropped_after_two_minutes() -> None:
 
 async def test_longer_send_timeout_tolerates_a_slow_receiver(monkeypatch: pytest.MonkeyPatch) -> None:
     """A snapshot receiver stops reading while it syncs. With the default timeout, the connection is dropped."""
-    monkeypatch.setattr("huton.node.system.USER_TIMEOUT_MS", 300)
+    monkeypatch.setattr("huton._runtime.node.system.USER_TIMEOUT_MS", 300)
     for patient in (False, True):
         async with connected() as (near, far), trio.open_nursery() as nursery:
             if patient:

@@ -8,11 +8,11 @@ import pytest
 import trio
 import trio.testing
 
-from huton.node.disk import DiskDriver
-from huton.node.system import system_clock
-from huton.node.timers import COALESCE_NS, STALL_GRACE_NS, STALL_THRESHOLD_NS, ReplicaTimers
-from huton.raft.types import Role
-from huton.storage.interface import FreeSpace
+from huton._runtime.node.disk import DiskDriver
+from huton._runtime.node.system import system_clock
+from huton._runtime.node.timers import COALESCE_NS, STALL_GRACE_NS, STALL_THRESHOLD_NS, ReplicaTimers
+from huton.core.raft.types import Role
+from huton.core.storage.interface import FreeSpace
 from tests.storage.harness import entry, persist
 
 NOTHING = SimpleNamespace(deadline=lambda: None)
@@ -80,7 +80,9 @@ async def test_tasks_run_before_timeouts_after_a_stall(late_ns: int, expected: l
     async def checkpoint() -> None:
         order.append("task")
 
-    monkeypatch.setattr("huton.node.timers.trio", SimpleNamespace(lowlevel=SimpleNamespace(checkpoint=checkpoint)))
+    monkeypatch.setattr(
+        "huton._runtime.node.timers.trio", SimpleNamespace(lowlevel=SimpleNamespace(checkpoint=checkpoint))
+    )
     reactor = SimpleNamespace(run_iteration=lambda action: action())
     timers = make_timers(reactor, lambda: order.append("deadline"))
     timers._timer = SimpleNamespace(wait=wait)

@@ -15,10 +15,10 @@ import trio
 import trio.testing
 import trustme
 
-from huton.api.open import open_node
+from huton._api.open import open_node
+from huton._runtime.node.transport.connections import tls_failure_reason
 from huton.config import Config, Tls, load_tls
 from huton.errors import ConfigError
-from huton.node.transport.connections import tls_failure_reason
 from tests.node.cluster import LocalCluster, free_address, local_cluster
 from tests.support.waiting import DEADLINE_S, until
 

@@ -11,12 +11,12 @@ import trio
 from click.testing import CliRunner, Result
 from trio.lowlevel import cancel_shielded_checkpoint
 
-from huton.api.node import Node
-from huton.api.open import open_node
+from huton._api.node import Node
+from huton._api.open import open_node
+from huton._lmdb.storage import LmdbStorage
 from huton.cli import main
 from huton.cli.client.local_node import LocalNodeClient
 from huton.errors import MemberRemoved
-from huton.storage.lmdb import LmdbStorage
 from tests.node.cluster import LocalCluster, free_address, local_cluster
 from tests.support.waiting import DEADLINE_S, until
 
@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
 
 @pytest.fixture(autouse=True)
 def _long_handover_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("huton.node.admin.VOTE_HANDOVER_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._runtime.node.admin.VOTE_HANDOVER_TIMEOUT_S", DEADLINE_S)
 
 
 async def add(cluster: LocalCluster, *names: str) -> None:
@@ -106,7 +106,9 @@ async def test_new_node_is_ready_only_after_it_has_replaced_a_silent_voter(
 ) -> None:
     async with local_cluster(tmp_path, autopilot=True) as cluster:
         await cluster.ready()
-        monkeypatch.setattr("huton.node.admin.AdminRequests._hand_over_vote", staticmethod(cancel_shielded_checkpoint))
+        monkeypatch.setattr(
+            "huton._runtime.node.admin.AdminRequests._hand_over_vote", staticmethod(cancel_shielded_checkpoint)
+        )
         await cluster.stop("n3")
 
         await add(cluster, "n4")

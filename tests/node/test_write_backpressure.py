@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from huton.api.open import open_node
+from huton._api.open import open_node
 from tests.node.cluster import local_cluster, single_node_config
 from tests.support.waiting import DEADLINE_S
 

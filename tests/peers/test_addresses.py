@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from huton.peers import AddressBook
-from huton.raft.types import Member, NodeId
-from huton.wire import MemberAddress
+from huton.core.peers import AddressBook
+from huton.core.raft.types import Member, NodeId
+from huton.core.wire import MemberAddress
 
 ME, OTHER = Member(NodeId("a#1"), "a:1"), Member(NodeId("b#2"), "b:1")
 

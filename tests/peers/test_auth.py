@@ -7,11 +7,9 @@ from collections.abc import Callable
 import attrs
 import pytest
 
-from huton.errors import FrameError, NotCertified
-from huton.peers import PeerAuth, PeerConnection
-from huton.peers.auth import HandshakeSide
-from huton.sim.tcp.streams import SimSocket
-from huton.wire import (
+from huton.core.peers import PeerAuth, PeerConnection
+from huton.core.peers.auth import HandshakeSide
+from huton.core.wire import (
     Challenge,
     Frame,
     FrameKind,
@@ -23,6 +21,8 @@ from huton.wire import (
     encode_frame,
     encode_handshake,
 )
+from huton.errors import FrameError, NotCertified
+from huton.sim.tcp.streams import SimSocket
 from tests.peers.world import CLUSTER, SECOND, PeerWorld
 
 OPTION = "--peer-secret-file"

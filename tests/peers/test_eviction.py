@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from huton.peers.eviction import FLOOD_WINDOW_NS, GRACE_NS, PendingConnections
+from huton.core.peers.eviction import FLOOD_WINDOW_NS, GRACE_NS, PendingConnections
 
 
 def full_port(capacity: int) -> PendingConnections[int]:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from huton.core.peers.connections import DEFAULT_WARNING_KIND
+from huton.core.raft.messages import PreVote, RequestVoteReply
+from huton.core.raft.types import Index, Member, NodeId, Term
+from huton.core.wire import PROTOCOL_VERSION_MAX, PeerMessage
 from huton.errors import DuplicateMember, OutdatedCopy, WrongCluster
-from huton.peers.connections import DEFAULT_WARNING_KIND
-from huton.raft.messages import PreVote, RequestVoteReply
-from huton.raft.types import Index, Member, NodeId, Term
-from huton.wire import PROTOCOL_VERSION_MAX, PeerMessage
 from tests.peers.world import CLUSTER, SECOND, FakeDisk, FakeNode, PeerWorld
 
 SEEDS = range(1, 11)

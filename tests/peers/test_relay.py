@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from huton.raft.messages import AppendEntriesReply
+from huton.core.raft.messages import AppendEntriesReply
 from tests.peers.world import CLUSTER, SECOND, FakeNode, PeerWorld
 
 APART = frozenset("ab")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from huton.peers import UNAUTHENTICATED_MAX
-from huton.peers.incoming import CONNECTIONS_PER_NODE_MAX, NON_MEMBERS_MAX
-from huton.raft.types import DATA_VERSION, NodeId
+from huton.core.peers import UNAUTHENTICATED_MAX
+from huton.core.peers.incoming import CONNECTIONS_PER_NODE_MAX, NON_MEMBERS_MAX
+from huton.core.raft.types import DATA_VERSION, NodeId
+from huton.core.wire import FrameKind, Hello, encode_frame, encode_handshake
 from huton.sim.tcp.streams import SimSocket
-from huton.wire import FrameKind, Hello, encode_frame, encode_handshake
 from tests.peers.world import CLUSTER, PeerWorld
 
 MORE = 40

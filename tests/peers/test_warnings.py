@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from huton.peers import PeerReport
-from huton.raft.types import NodeId
-from huton.wire import FrameKind, Hello, encode_frame, encode_handshake
+from huton.core.peers import PeerReport
+from huton.core.raft.types import NodeId
+from huton.core.wire import FrameKind, Hello, encode_frame, encode_handshake
 from tests.peers.world import SECOND, PeerWorld
 
 FORGED = Hello(

@@ -5,14 +5,14 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable
 
+from huton.core.peers import AddressBook, PeerAuth, Peers
+from huton.core.raft.messages import AppendEntriesReply
+from huton.core.raft.types import Index, Member, NodeId, Term
+from huton.core.wire import AdminMessage, BootstrapMessage, DurableState, Hello, PeerMessage, ProcessId
 from huton.errors import DuplicateMember, OutdatedCopy, RemoteError
-from huton.peers import AddressBook, PeerAuth, Peers
-from huton.raft.messages import AppendEntriesReply
-from huton.raft.types import Index, Member, NodeId, Term
 from huton.sim.rng import UINT64_RANGE, KeyedRandom
 from huton.sim.tcp.peer_driver import PeerDriver
 from huton.sim.tcp.streams import SimTcp
-from huton.wire import AdminMessage, BootstrapMessage, DurableState, Hello, PeerMessage, ProcessId
 
 SECOND = 1_000_000_000
 CLUSTER = b"c" * 16

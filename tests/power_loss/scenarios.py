@@ -13,13 +13,13 @@ import trio
 from click.testing import CliRunner
 
 import huton.sync
+from huton._lmdb import compaction as storage_compaction
+from huton._runtime.node import compaction
+from huton._runtime.node.recovery.rejoin import required_cluster_id, set_data_aside
+from huton._runtime.node.system import system_env
 from huton.cli import main
 from huton.config import Config
-from huton.kv.keyspace import scan
-from huton.node import compaction
-from huton.node.recovery.rejoin import required_cluster_id, set_data_aside
-from huton.node.system import system_env
-from huton.storage import compaction as storage_compaction
+from huton.core.kv.keyspace import scan
 from tests.power_loss.disk import ACKNOWLEDGEMENT
 from tests.support.agents import free_addresses
 from tests.support.waiting import DEADLINE_S, wait_until

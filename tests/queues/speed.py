@@ -75,7 +75,7 @@ def open_setups(directory: Path, compiled: str | None) -> Iterator[Sequence[Setu
 
 
 def _compiled_command(python: str) -> Sequence[str]:
-    probe = (python, "-P", "-c", "import huton.raft.core as core; assert not core.__file__.endswith('.py')")
+    probe = (python, "-P", "-c", "import huton.core.raft.core as core; assert not core.__file__.endswith('.py')")
     try:
         subprocess.run(probe, check=True, capture_output=True)
     except (OSError, subprocess.CalledProcessError):

@@ -10,11 +10,11 @@ from typing import Final, TypedDict, TypeVar, Unpack
 
 import attrs
 
-from huton.raft import Raft
-from huton.raft.configurations import decode_configuration
-from huton.raft.effects import Apply, Effect, Persist, Send
-from huton.raft.events import Applied, Persisted, Propose, ReadIndex, Receive, Timeout
-from huton.raft.messages import (
+from huton.core.raft import Raft
+from huton.core.raft.configurations import decode_configuration
+from huton.core.raft.effects import Apply, Effect, Persist, Send
+from huton.core.raft.events import Applied, Persisted, Propose, ReadIndex, Receive, Timeout
+from huton.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     Message,
@@ -23,7 +23,7 @@ from huton.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
-from huton.raft.types import (
+from huton.core.raft.types import (
     Configuration,
     Entry,
     EntryKind,

@@ -12,8 +12,8 @@ from typing import Unpack
 
 import attrs
 
-from huton.raft import Raft
-from huton.raft.effects import (
+from huton.core.raft import Raft
+from huton.core.raft.effects import (
     Apply,
     CatchUp,
     ChangeFinished,
@@ -32,7 +32,7 @@ from huton.raft.effects import (
     SendSnapshot,
     SnapshotRestored,
 )
-from huton.raft.events import (
+from huton.core.raft.events import (
     Applied,
     CaughtUp,
     ChangeMembers,
@@ -49,8 +49,8 @@ from huton.raft.events import (
     Timeout,
     TransferLeadership,
 )
-from huton.raft.messages import AppendEntriesReply, Message, PreVote, PreVoteReply, RequestVote, RequestVoteReply
-from huton.raft.types import (
+from huton.core.raft.messages import AppendEntriesReply, Message, PreVote, PreVoteReply, RequestVote, RequestVoteReply
+from huton.core.raft.types import (
     INTERNAL_REQUEST_ID,
     Configuration,
     Entry,

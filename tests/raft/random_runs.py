@@ -11,9 +11,9 @@ from collections.abc import Callable
 from random import Random
 from typing import cast
 
-from huton.raft.effects import Persist, PersistSnapshot
-from huton.raft.events import DiskSpaceChanged, PeerUnreachable
-from huton.raft.types import EntryKind, NodeId, Role
+from huton.core.raft.effects import Persist, PersistSnapshot
+from huton.core.raft.events import DiskSpaceChanged, PeerUnreachable
+from huton.core.raft.types import EntryKind, NodeId, Role
 from tests.raft.harness import ELECTION_NS, Settings
 from tests.raft.minicluster import Cluster, Server
 

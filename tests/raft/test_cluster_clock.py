@@ -3,13 +3,13 @@
 import attrs
 import pytest
 
-from huton.raft import Raft
-from huton.raft.cluster_clock import GAP_NS_MAX, TOLERANCE_NS, ClusterClock
-from huton.raft.effects import ReadReady
-from huton.raft.events import Receive, Timeout
-from huton.raft.messages import RequestVoteReply
-from huton.raft.types import HardState, RaftConfig, Role
-from huton.replica.clock_record import changed_record, restore_clock
+from huton.core.raft import Raft
+from huton.core.raft.cluster_clock import GAP_NS_MAX, TOLERANCE_NS, ClusterClock
+from huton.core.raft.effects import ReadReady
+from huton.core.raft.events import Receive, Timeout
+from huton.core.raft.messages import RequestVoteReply
+from huton.core.raft.types import HardState, RaftConfig, Role
+from huton.core.replica.clock_record import changed_record, restore_clock
 from tests.raft import harness
 from tests.raft.harness import ELECTION_NS, N1, N2, N3, NOW, complete_persists, of_type
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.raft.configurations import ConfigurationHistory, decode_configuration, encode_configuration
-from huton.raft.types import Configuration, Index, Member, MemberRole, NodeId
+from huton.core.raft.configurations import ConfigurationHistory, decode_configuration, encode_configuration
+from huton.core.raft.types import Configuration, Index, Member, MemberRole, NodeId
 
 MEMBERS = st.builds(Member, st.text(max_size=9).map(NodeId), st.text(max_size=9), st.sampled_from(MemberRole))
 CONFIGURATIONS = st.builds(Configuration, st.lists(MEMBERS, min_size=1, max_size=5).map(tuple), st.integers(1, 65535))

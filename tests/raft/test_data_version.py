@@ -5,11 +5,11 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from huton.raft import Raft
-from huton.raft.configurations import decode_configuration
-from huton.raft.effects import Persist
-from huton.raft.events import Receive, Timeout
-from huton.raft.types import EntryKind, Index, NodeId
+from huton.core.raft import Raft
+from huton.core.raft.configurations import decode_configuration
+from huton.core.raft.effects import Persist
+from huton.core.raft.events import Receive, Timeout
+from huton.core.raft.types import EntryKind, Index, NodeId
 from tests.raft.harness import HEARTBEAT_NS, N2, N3, NOW, make_leader, of_type, success_reply
 
 ABSENT_NS = 600 * 10**9

@@ -10,17 +10,17 @@ from pathlib import Path
 
 import pytest
 
-import huton.raft
-from huton.raft.events import Timeout
+import huton.core.raft
+from huton.core.raft.events import Timeout
 from tests.raft.harness import BOOTED_AT, ELECTION_NS, NOW, make_raft
 from tests.raft.random_runs import digest
 
-RAFT_DIR = Path(huton.raft.__file__).parent
+RAFT_DIR = Path(huton.core.raft.__file__).parent
 REPO_ROOT = Path(__file__).parents[2]
 ALLOWED_IMPORTS = {"__future__", "attr", "attrs", "bisect", "collections", "enum", "huton", "typing"}
 """The modules that the core may import. None of them provides time, randomness or I/O."""
 
-ALLOWED_HUTON_IMPORTS = {"huton.errors", "huton.base.lazy_exports", "huton.base.version"}
+ALLOWED_HUTON_IMPORTS = {"huton.errors", "huton._util.lazy_exports", "huton._util.version"}
 
 
 @pytest.mark.parametrize("module", sorted(RAFT_DIR.glob("*.py")), ids=lambda path: path.stem)
@@ -34,7 +34,7 @@ def test_core_imports_no_time_randomness_or_io(module: Path) -> None:
             names = [node.module or ""]
         for name in names:
             assert name.split(".")[0] in ALLOWED_IMPORTS
-            assert not name.startswith("huton") or name in ALLOWED_HUTON_IMPORTS or name.startswith("huton.raft")
+            assert not name.startswith("huton") or name in ALLOWED_HUTON_IMPORTS or name.startswith("huton.core.raft")
 
 
 def test_the_same_events_give_the_same_effects() -> None:

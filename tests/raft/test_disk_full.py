@@ -5,14 +5,14 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from huton.raft.effects import Apply, FailureReason, Persist, ProposalUndecided, RequestRejected
-from huton.raft.events import Checkpointed, DiskSpaceChanged, PersistDeferred, Persisted, Propose, Receive
-from huton.raft.log import MARK_BYTES
-from huton.raft.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
-from huton.raft.types import INTERNAL_REQUEST_ID, Entry, EntryKind, Index, MemberRole, NodeId, Role, Term
-from huton.replica.comparison.scan import SCAN_ENTRY
-from huton.replica.disk_queue import DiskQueue, free_space_after
-from huton.storage.interface import FreeSpace
+from huton.core.raft.effects import Apply, FailureReason, Persist, ProposalUndecided, RequestRejected
+from huton.core.raft.events import Checkpointed, DiskSpaceChanged, PersistDeferred, Persisted, Propose, Receive
+from huton.core.raft.log import MARK_BYTES
+from huton.core.raft.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
+from huton.core.raft.types import INTERNAL_REQUEST_ID, Entry, EntryKind, Index, MemberRole, NodeId, Role, Term
+from huton.core.replica.comparison.scan import SCAN_ENTRY
+from huton.core.replica.disk_queue import DiskQueue, free_space_after
+from huton.core.storage.interface import FreeSpace
 from tests.raft.harness import (
     ELECTION_NS,
     N1,

@@ -9,12 +9,20 @@ from collections.abc import Callable
 
 import pytest
 
-from huton.raft import Raft
-from huton.raft.durability import DEFERRED_SENDS_MAX
-from huton.raft.effects import Apply, Committed, FailureReason, Persist, ProposalUndecided, ReadLog, RequestRejected
-from huton.raft.events import LogRead, Persisted, PersistFailed, Timeout
-from huton.raft.messages import AppendEntriesReply, PreVote, PreVoteReply, RequestVote, RequestVoteReply
-from huton.raft.types import HardState, RequestId, Role, Term
+from huton.core.raft import Raft
+from huton.core.raft.durability import DEFERRED_SENDS_MAX
+from huton.core.raft.effects import (
+    Apply,
+    Committed,
+    FailureReason,
+    Persist,
+    ProposalUndecided,
+    ReadLog,
+    RequestRejected,
+)
+from huton.core.raft.events import LogRead, Persisted, PersistFailed, Timeout
+from huton.core.raft.messages import AppendEntriesReply, PreVote, PreVoteReply, RequestVote, RequestVoteReply
+from huton.core.raft.types import HardState, RequestId, Role, Term
 from tests.raft.harness import (
     BOOTED_AT,
     ELECTION_NS,

@@ -9,11 +9,11 @@ from collections.abc import Callable
 
 import pytest
 
-from huton.raft import Raft
-from huton.raft.effects import Persist, RoleChanged
-from huton.raft.events import PeerRestarted, PeerUnreachable, Persisted, Receive, Timeout
-from huton.raft.messages import AppendEntries, PreVote, PreVoteReply, RequestVote, RequestVoteReply
-from huton.raft.types import HardState, NodeId, Role, Term
+from huton.core.raft import Raft
+from huton.core.raft.effects import Persist, RoleChanged
+from huton.core.raft.events import PeerRestarted, PeerUnreachable, Persisted, Receive, Timeout
+from huton.core.raft.messages import AppendEntries, PreVote, PreVoteReply, RequestVote, RequestVoteReply
+from huton.core.raft.types import HardState, NodeId, Role, Term
 from tests.raft.harness import (
     BOOTED_AT,
     ELECTION_NS,

@@ -5,12 +5,12 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from huton.raft import Raft
-from huton.raft.configurations import encode_configuration
-from huton.raft.effects import Apply, Effect, ReadReady
-from huton.raft.events import DiskSpaceChanged, PersistDeferred, Propose, Receive, Timeout
-from huton.raft.messages import Stored
-from huton.raft.types import Entry, EntryKind, Index, NodeId, RequestId, Role, Term
+from huton.core.raft import Raft
+from huton.core.raft.configurations import encode_configuration
+from huton.core.raft.effects import Apply, Effect, ReadReady
+from huton.core.raft.events import DiskSpaceChanged, PersistDeferred, Propose, Receive, Timeout
+from huton.core.raft.messages import Stored
+from huton.core.raft.types import Entry, EntryKind, Index, NodeId, RequestId, Role, Term
 from tests.raft.harness import (
     ELECTION_NS,
     N2,

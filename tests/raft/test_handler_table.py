@@ -6,11 +6,10 @@ from typing import get_args, get_origin
 
 import pytest
 
-from huton.errors import SafetyViolation
-from huton.raft import Raft, events, messages
-from huton.raft.core import HANDLERS, ROLE_COLUMN
-from huton.raft.effects import Apply, Persist
-from huton.raft.events import (
+from huton.core.raft import Raft, events, messages
+from huton.core.raft.core import HANDLERS, ROLE_COLUMN
+from huton.core.raft.effects import Apply, Persist
+from huton.core.raft.events import (
     Applied,
     CaughtUp,
     ChangeMembers,
@@ -30,8 +29,9 @@ from huton.raft.events import (
     Timeout,
     TransferLeadership,
 )
-from huton.raft.messages import Stored, TimeoutNow
-from huton.raft.types import Index, RequestId, Role, Term
+from huton.core.raft.messages import Stored, TimeoutNow
+from huton.core.raft.types import Index, RequestId, Role, Term
+from huton.errors import SafetyViolation
 from tests.raft.harness import (
     N1,
     N2,

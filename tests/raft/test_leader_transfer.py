@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from huton.raft.effects import ChangeFinished, Committed, FailureReason
-from huton.raft.messages import TimeoutNow
-from huton.raft.types import Role
+from huton.core.raft.effects import ChangeFinished, Committed, FailureReason
+from huton.core.raft.messages import TimeoutNow
+from huton.core.raft.types import Role
 from tests.raft.harness import ELECTION_NS, HEARTBEAT_NS, N1, N2, N3, N4, MemberRole, member_of
 from tests.raft.minicluster import Cluster, InFlightMessage
 from tests.raft.test_membership import done, make_cluster, reason, run_heartbeats

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from huton.raft import Raft
-from huton.raft.events import PeerUnreachable, Receive, Timeout
-from huton.raft.messages import PreVoteReply, RequestVote, TimeoutNow
-from huton.raft.types import DATA_VERSION, HardState, RaftConfig, Role
+from huton.core.raft import Raft
+from huton.core.raft.events import PeerUnreachable, Receive, Timeout
+from huton.core.raft.messages import PreVoteReply, RequestVote, TimeoutNow
+from huton.core.raft.types import DATA_VERSION, HardState, RaftConfig, Role
 from tests.raft.harness import (
     ELECTION_NS,
     HEARTBEAT_NS,

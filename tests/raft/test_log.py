@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from huton.raft.log import RaftLog
-from huton.raft.types import Entry, EntryKind, HardState, Index, RecoveredState, Snapshot, Term, TermRun
+from huton.core.raft.log import RaftLog
+from huton.core.raft.types import Entry, EntryKind, HardState, Index, RecoveredState, Snapshot, Term, TermRun
 from tests.raft.harness import configuration_of, entries_of, entry_of, runs_of
 
 HUGE = 1 << 40

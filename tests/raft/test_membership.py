@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from huton.raft.effects import ChangeFinished, FailureReason, RequestRejected
-from huton.raft.events import PeerUnreachable
-from huton.raft.types import HardState, MemberRole, NodeId, RequestId, Role, Term
+from huton.core.raft.effects import ChangeFinished, FailureReason, RequestRejected
+from huton.core.raft.events import PeerUnreachable
+from huton.core.raft.types import HardState, MemberRole, NodeId, RequestId, Role, Term
 from tests.raft.harness import HEARTBEAT_NS, N1, N2, N3, N4, N5, member_of
 from tests.raft.minicluster import Cluster
 

@@ -11,12 +11,12 @@ from collections.abc import Callable
 
 import pytest
 
+from huton.core.raft import Raft
+from huton.core.raft.effects import Apply, Committed, Persist
+from huton.core.raft.events import Receive, Timeout
+from huton.core.raft.messages import AppendEntries, AppendEntriesReply, Message, RequestVote, RequestVoteReply
+from huton.core.raft.types import EntryKind, HardState, NodeId, Role, Term
 from huton.errors import SafetyViolation
-from huton.raft import Raft
-from huton.raft.effects import Apply, Committed, Persist
-from huton.raft.events import Receive, Timeout
-from huton.raft.messages import AppendEntries, AppendEntriesReply, Message, RequestVote, RequestVoteReply
-from huton.raft.types import EntryKind, HardState, NodeId, Role, Term
 from tests.raft.harness import (
     BOOTED_AT,
     ELECTION_NS,

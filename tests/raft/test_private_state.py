@@ -7,7 +7,7 @@ import huton
 
 PACKAGE = Path(huton.__file__).parent
 
-ALLOWED = ("raft/", "sim/", "testing/real_nodes/", "testing/event_log.py")
+ALLOWED = ("core/raft/", "sim/", "testing/real_nodes/", "testing/event_log.py")
 """The core, the simulations, and the log that passes each step on to the simulator's recorder."""
 
 PRIVATE = re.compile(r"raft\.state\b|\bRaftState\b")
@@ -15,7 +15,7 @@ PRIVATE = re.compile(r"raft\.state\b|\bRaftState\b")
 
 def test_only_the_core_and_the_simulator_use_the_raft_state() -> None:
     names = [path.relative_to(PACKAGE).as_posix() for path in sorted(PACKAGE.rglob("*.py"))]
-    assert "replica/replica.py" in names
+    assert "core/replica/replica.py" in names
     uses = [
         f"{name}:{number}"
         for name in names

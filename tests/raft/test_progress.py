@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.raft.progress import Inflights, Progress, ProgressState
-from huton.raft.types import Index
+from huton.core.raft.progress import Inflights, Progress, ProgressState
+from huton.core.raft.types import Index
 
 
 def make_progress(*, next_index: int = 5, match_index: int = 0, messages: int = 3, bytes_max: int = 100) -> Progress:

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.raft.quorum import acknowledged_by_majority, majority, vote_result
-from huton.raft.types import NodeId
+from huton.core.raft.quorum import acknowledged_by_majority, majority, vote_result
+from huton.core.raft.types import NodeId
 
 VOTERS = st.integers(1, 9).map(lambda size: tuple(NodeId(f"n{number}") for number in range(size)))
 NON_VOTER = NodeId("non-voter")

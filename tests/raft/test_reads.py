@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
-from huton.raft import Raft
-from huton.raft.effects import Effect, FailureReason, Persist, ReadReady, RequestRejected
-from huton.raft.events import Persisted, Timeout
-from huton.raft.messages import AppendEntriesReply
-from huton.raft.reads import READS_MAX
-from huton.raft.types import Index, NodeId, RequestId, Role
+from huton.core.raft import Raft
+from huton.core.raft.effects import Effect, FailureReason, Persist, ReadReady, RequestRejected
+from huton.core.raft.events import Persisted, Timeout
+from huton.core.raft.messages import AppendEntriesReply
+from huton.core.raft.reads import READS_MAX
+from huton.core.raft.types import Index, NodeId, RequestId, Role
 from tests.raft.harness import (
     ELECTION_NS,
     HEARTBEAT_NS,

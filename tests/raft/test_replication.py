@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from huton.raft.effects import (
+from huton.core.raft.effects import (
     Apply,
     Committed,
     Effect,
@@ -19,7 +19,7 @@ from huton.raft.effects import (
     ReadLog,
     RequestRejected,
 )
-from huton.raft.events import (
+from huton.core.raft.events import (
     Applied,
     CommitLearned,
     LogRead,
@@ -29,10 +29,10 @@ from huton.raft.events import (
     Receive,
     Timeout,
 )
-from huton.raft.log import DELIVERED_BYTES_MAX
-from huton.raft.messages import AppendEntries, AppendEntriesReply
-from huton.raft.replication import proposal_capacity_bytes
-from huton.raft.types import Entry, EntryKind, Index, NodeId, RequestId, Role, Term
+from huton.core.raft.log import DELIVERED_BYTES_MAX
+from huton.core.raft.messages import AppendEntries, AppendEntriesReply
+from huton.core.raft.replication import proposal_capacity_bytes
+from huton.core.raft.types import Entry, EntryKind, Index, NodeId, RequestId, Role, Term
 from tests.raft.harness import (
     ELECTION_NS,
     HEARTBEAT_NS,

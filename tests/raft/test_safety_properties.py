@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from huton.raft.effects import Committed, ProposalUndecided, ReadReady, RequestRejected
-from huton.raft.types import Role
+from huton.core.raft.effects import Committed, ProposalUndecided, ReadReady, RequestRejected
+from huton.core.raft.types import Role
 from tests.raft.random_runs import heal, random_run
 
 SEEDS = st.integers(0, 2**32 - 1)

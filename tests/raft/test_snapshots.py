@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 import pytest
 
-from huton.raft import Raft
-from huton.raft.effects import Effect, SendSnapshot
-from huton.raft.events import Checkpointed, PeerRestarted, PeerUnreachable, SnapshotSent, Timeout
-from huton.raft.types import HardState, RaftConfig, Term
+from huton.core.raft import Raft
+from huton.core.raft.effects import Effect, SendSnapshot
+from huton.core.raft.events import Checkpointed, PeerRestarted, PeerUnreachable, SnapshotSent, Timeout
+from huton.core.raft.types import HardState, RaftConfig, Term
 from tests.raft.harness import (
     ELECTION_NS,
     HEARTBEAT_NS,

@@ -11,8 +11,8 @@ from hypothesis import HealthCheck, Phase, assume, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 
-from huton.raft.quorum import majority
-from huton.raft.types import MemberRole, NodeId, Role
+from huton.core.raft.quorum import majority
+from huton.core.raft.types import MemberRole, NodeId, Role
 from tests.raft.harness import N1, N2, N3, N4, member_of
 from tests.raft.minicluster import Cluster
 
@@ -100,7 +100,7 @@ def test_safety_holds_for_any_order_of_events() -> None:
 @pytest.mark.slow
 def test_injected_bug_shrinks_to_a_short_script(monkeypatch: pytest.MonkeyPatch) -> None:
     """The injected bug makes the majority one vote too small."""
-    monkeypatch.setattr("huton.raft.quorum.majority", lambda voters: max(1, majority(voters) - 1))
+    monkeypatch.setattr("huton.core.raft.quorum.majority", lambda voters: max(1, majority(voters) - 1))
 
     with pytest.raises(AssertionError) as caught:
         run_state_machine_as_test(

@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.raft import Raft
-from huton.raft.effects import DropSnapshot, Effect, MessageRefused, Persist
-from huton.raft.events import Event, Propose, Receive, SnapshotReceived, Timeout
-from huton.raft.messages import TimeoutNow
-from huton.raft.types import Entry, EntryKind, Index, RequestId, Term
-from huton.raft.validation import COUNT_BITS, NUMBER_BITS, is_implausible_jump
+from huton.core.raft import Raft
+from huton.core.raft.effects import DropSnapshot, Effect, MessageRefused, Persist
+from huton.core.raft.events import Event, Propose, Receive, SnapshotReceived, Timeout
+from huton.core.raft.messages import TimeoutNow
+from huton.core.raft.types import Entry, EntryKind, Index, RequestId, Term
+from huton.core.raft.validation import COUNT_BITS, NUMBER_BITS, is_implausible_jump
 from tests.raft.harness import (
     ELECTION_NS,
     N2,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from huton.raft.types import DATA_VERSION
+from huton.core.raft.types import DATA_VERSION
 from tests.support.releases import RELEASED, released_python, releases
 from tests.support.waiting import DEADLINE_S
 

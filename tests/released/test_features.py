@@ -22,8 +22,8 @@ import pytest
 import redis
 
 import huton.sync
+from huton.core.raft.types import DATA_VERSION
 from huton.errors import LockTaken
-from huton.raft.types import DATA_VERSION
 from tests.node.cluster import free_address
 from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S, wait_until

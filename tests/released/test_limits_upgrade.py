@@ -12,7 +12,7 @@ from itertools import accumulate
 
 import pytest
 
-from huton.raft.types import DATA_VERSION
+from huton.core.raft.types import DATA_VERSION
 from tests.cluster.test_upgrade import data_version, replace, start
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.releases import released_python

@@ -15,13 +15,13 @@ from typing import Any, get_args
 
 import pytest
 
-from huton.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command
-from huton.kv.conditions import Condition
-from huton.kv.redis import calls
-from huton.kv.redis.command_table import TABLE
-from huton.kv.scripts import redis_api
-from huton.lua.library.builtin import Builtin
-from huton.replica.sessions.encoding import decode_commands
+from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command
+from huton.core.kv.conditions import Condition
+from huton.core.kv.redis import calls
+from huton.core.kv.redis.command_table import TABLE
+from huton.core.kv.scripts import redis_api
+from huton.core.lua.library.builtin import Builtin
+from huton.core.replica.sessions.encoding import decode_commands
 from tests.released.log.inventory import constants, lua_functions
 from tests.released.log.replay import Member, first_difference, read_index, read_section
 from tests.support.releases import RELEASED

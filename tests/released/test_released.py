@@ -32,18 +32,18 @@ import attrs
 import pytest
 import trio
 
-from huton.api.node import Node, make_server_context
-from huton.api.open import open_node
-from huton.backend.submit import submit
+from huton._api.node import Node, make_server_context
+from huton._api.open import open_node
+from huton._runtime.backend.submit import submit
+from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
+from huton.core.kv.commands import Release, Renew
+from huton.core.kv.coordination.locks import get_lock, scan_locks
+from huton.core.kv.results import ChangeResult, LockResult
+from huton.core.raft.types import DATA_VERSION
+from huton.core.replica import ClientWrite
+from huton.core.replica.sessions.client import ClientSession
+from huton.core.replica.write_types import SessionOver
 from huton.errors import FormatTooNew, SessionExpired
-from huton.kv.commands import Release, Renew
-from huton.kv.coordination.locks import get_lock, scan_locks
-from huton.kv.results import ChangeResult, LockResult
-from huton.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
-from huton.raft.types import DATA_VERSION
-from huton.replica import ClientWrite
-from huton.replica.sessions.client import ClientSession
-from huton.replica.write_types import SessionOver
 from tests.node.cluster import LocalCluster, free_address, single_node_config, wait_caught_up
 from tests.released.wall_clock import DAY_S, set_wall_clock
 from tests.support.archives import extract
@@ -164,7 +164,7 @@ async def test_released_directory_keeps_its_data_and_accepts_writes(
         assert await node.bucket(NEW_BUCKET).set(b"k", b"3") > expected["applied"] + 2
         check_contents(node, expected)
     with monkeypatch.context() as older:
-        older.setattr("huton.storage.directory.DATA_VERSION", 1)
+        older.setattr("huton._lmdb.directory.DATA_VERSION", 1)
         with pytest.raises(FormatTooNew, match="up to 1"):
             async with open_node(config):
                 pass

@@ -6,9 +6,9 @@ from random import Random
 
 import attrs
 
-from huton.raft.effects import Persist
-from huton.raft.events import PeerRestarted, Persisted, Timeout
-from huton.raft.types import (
+from huton.core.raft.effects import Persist
+from huton.core.raft.events import PeerRestarted, Persisted, Timeout
+from huton.core.raft.types import (
     ZERO_INDEX,
     ZERO_TERM,
     Configuration,
@@ -21,7 +21,7 @@ from huton.raft.types import (
     Role,
     Snapshot,
 )
-from huton.replica import (
+from huton.core.replica import (
     Answer,
     Checkpoint,
     CheckpointPersisted,
@@ -35,8 +35,8 @@ from huton.replica import (
     Submit,
     SubmitReads,
 )
-from huton.statemachine import ApplyContext, StateWriter
-from huton.wire import PeerMessage
+from huton.core.statemachine import ApplyContext, StateWriter
+from huton.core.wire import PeerMessage
 from tests.storage.dict_state import DictState
 
 MS = 1_000_000

@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
-from huton.raft.events import DiskSpaceChanged
-from huton.raft.log import RaftLog
-from huton.raft.types import Entry, EntryKind, Index, NodeId, RaftConfig, RequestId, Term
-from huton.replica import CheckpointPersisted, ReplicaConfig, Submit
-from huton.replica.applier import AppliedState
-from huton.replica.sessions.encoding import NO_SESSION, encode_batch
+from huton.core.raft.events import DiskSpaceChanged
+from huton.core.raft.log import RaftLog
+from huton.core.raft.types import Entry, EntryKind, Index, NodeId, RaftConfig, RequestId, Term
+from huton.core.replica import CheckpointPersisted, ReplicaConfig, Submit
+from huton.core.replica.applier import AppliedState
+from huton.core.replica.sessions.encoding import NO_SESSION, encode_batch
 from tests.replica.cluster import Cluster, RecordingMachine, recovered_state_of
 from tests.storage.dict_state import DictState
 

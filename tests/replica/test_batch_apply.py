@@ -9,20 +9,20 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from huton.core.kv.commands import Clear, Delete, Expire, Set, SetSizeLimit, SetWithOptions, encode_command
+from huton.core.kv.limits import LIMITS
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.trees import tree
+from huton.core.raft.types import DATA_VERSION
+from huton.core.replica.change_history import ChangeHistory
+from huton.core.replica.revisions import Revisions
+from huton.core.replica.rolling_hash import RollingHash
+from huton.core.replica.sessions.encoding import REGISTER_SESSION, encode_batch
+from huton.core.replica.sessions.table import SessionTable
+from huton.core.storage.memory import MemoryState
+from huton.core.storage.overlay import Overlay
 from huton.errors import CorruptRecord
-from huton.kv.commands import Clear, Delete, Expire, Set, SetSizeLimit, SetWithOptions, encode_command
-from huton.kv.limits import LIMITS
-from huton.kv.machine import KeyValueMachine
-from huton.kv.redis.calls import Call
-from huton.kv.trees import tree
-from huton.raft.types import DATA_VERSION
-from huton.replica.change_history import ChangeHistory
-from huton.replica.revisions import Revisions
-from huton.replica.rolling_hash import RollingHash
-from huton.replica.sessions.encoding import REGISTER_SESSION, encode_batch
-from huton.replica.sessions.table import SessionTable
-from huton.storage.memory import MemoryState
-from huton.storage.overlay import Overlay
 from tests.replica.cluster import recovered_state_of
 from tests.support.changes import all_changes
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from huton.raft.events import PeerUnreachable
-from huton.replica import census
-from huton.replica.subscribers import Subscriber
-from huton.wire.census import CensusKind, CensusQuery
+from huton.core.raft.events import PeerUnreachable
+from huton.core.replica import census
+from huton.core.replica.subscribers import Subscriber
+from huton.core.wire.census import CensusKind, CensusQuery
 from tests.replica.cluster import Cluster
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 
-from huton.replica.change_history import ChangeHistory
+from huton.core.replica.change_history import ChangeHistory
 
 
 def test_garbage_collector_does_not_visit_the_changes_of_finished_segments() -> None:

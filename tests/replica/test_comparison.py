@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from huton.raft.events import ChangeMembers, DiskSpaceChanged, PeerUnreachable, Timeout
-from huton.raft.types import DATA_VERSION, Member, MemberRole
-from huton.replica import Replica
-from huton.replica.applier import HOLDER_KEY, AppliedState
-from huton.replica.comparison import scan
-from huton.replica.rolling_hash import RollingHash
-from huton.storage.memory import MemoryState
-from huton.storage.overlay import Overlay
-from huton.wire.comparison import COMPARISON_SINCE, StateReport
+from huton.core.raft.events import ChangeMembers, DiskSpaceChanged, PeerUnreachable, Timeout
+from huton.core.raft.types import DATA_VERSION, Member, MemberRole
+from huton.core.replica import Replica
+from huton.core.replica.applier import HOLDER_KEY, AppliedState
+from huton.core.replica.comparison import scan
+from huton.core.replica.rolling_hash import RollingHash
+from huton.core.storage.memory import MemoryState
+from huton.core.storage.overlay import Overlay
+from huton.core.wire.comparison import COMPARISON_SINCE, StateReport
 from tests.replica.cluster import MS, Cluster, recovered_state_of
 
 PAIR = recovered_state_of(("a", "b"), DATA_VERSION).snapshot.configuration

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from huton.raft.events import PeerUnreachable
-from huton.raft.messages import AppendEntries
-from huton.raft.types import NodeId
-from huton.replica import Receive
+from huton.core.raft.events import PeerUnreachable
+from huton.core.raft.messages import AppendEntries
+from huton.core.raft.types import NodeId
+from huton.core.replica import Receive
 from tests.replica.cluster import MS, Cluster
 
 

@@ -10,15 +10,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from huton.raft.effects import DropSnapshot, Persist, PersistSnapshot
-from huton.raft.events import DiskSpaceChanged, PersistDeferred, Persisted
-from huton.raft.types import Configuration, Entry, EntryKind, HardState, Index, Snapshot, Term
-from huton.replica import Checkpoint
-from huton.replica.comparison.scan import SCAN_ENTRY
-from huton.replica.disk_queue import DiskQueue, checkpoint_fits, free_space_after
-from huton.storage.checkpoint_batch import CheckpointBatch
-from huton.storage.interface import FreeSpace, LogBounds
-from huton.storage.invariants import check_batch
+from huton.core.raft.effects import DropSnapshot, Persist, PersistSnapshot
+from huton.core.raft.events import DiskSpaceChanged, PersistDeferred, Persisted
+from huton.core.raft.types import Configuration, Entry, EntryKind, HardState, Index, Snapshot, Term
+from huton.core.replica import Checkpoint
+from huton.core.replica.comparison.scan import SCAN_ENTRY
+from huton.core.replica.disk_queue import DiskQueue, checkpoint_fits, free_space_after
+from huton.core.storage.checkpoint_batch import CheckpointBatch
+from huton.core.storage.interface import FreeSpace, LogBounds
+from huton.core.storage.invariants import check_batch
 
 FREE_SPACE = FreeSpace(log=1 << 30, state=1 << 30, state_used=0, disk=1 << 31, reserve=2_000_000, page=4096)
 NO_FREE_SPACE = attrs.evolve(FREE_SPACE, log=-1, state=-1, disk=0)

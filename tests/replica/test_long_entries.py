@@ -7,22 +7,22 @@ from typing import Any
 
 import pytest
 
-from huton.base.pacing import pace
+from huton._runtime.eventloop import slices
+from huton._util.pacing import pace
+from huton.core.kv.commands import Acquire, Increment, Renew, Set, encode_command
+from huton.core.kv.keyspace import get_value
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.kv.renewals import RenewalForecast
+from huton.core.kv.results import decode_result
+from huton.core.raft.events import PeerUnreachable
+from huton.core.raft.types import COMMAND, Entry, NodeId
+from huton.core.replica import ApplySlice, LocalReadReady, LongRequest, Submit
+from huton.core.replica.long_entries import Lookahead
+from huton.core.replica.patience import LARGE_ENTRY_BYTES
+from huton.core.replica.sessions.encoding import REGISTER_SESSION, encode_batch
+from huton.core.statemachine import ApplyContext, StateWriter
+from huton.core.wire.forwarding import LongWork
 from huton.errors import OutcomeUnknown
-from huton.eventloop import slices
-from huton.kv.commands import Acquire, Increment, Renew, Set, encode_command
-from huton.kv.keyspace import get_value
-from huton.kv.machine import KeyValueMachine
-from huton.kv.renewals import RenewalForecast
-from huton.kv.results import decode_result
-from huton.raft.events import PeerUnreachable
-from huton.raft.types import COMMAND, Entry, NodeId
-from huton.replica import ApplySlice, LocalReadReady, LongRequest, Submit
-from huton.replica.long_entries import Lookahead
-from huton.replica.patience import LARGE_ENTRY_BYTES
-from huton.replica.sessions.encoding import REGISTER_SESSION, encode_batch
-from huton.statemachine import ApplyContext, StateWriter
-from huton.wire.forwarding import LongWork
 from tests.replica.cluster import MS, Cluster
 
 LONG = encode_command(Set(b"b", b"long", b"v"))

@@ -8,15 +8,15 @@ from itertools import count as numbers
 
 import pytest
 
-from huton.kv.commands import ENCODED_SWEEP, Clear, Command, Set, SetWithOptions, encode_command, frees_space
-from huton.kv.keyspace import HAS_CLEARED_KEY, count_keys
-from huton.kv.machine import KeyValueMachine
-from huton.raft.effects import Persist
-from huton.raft.events import DiskSpaceChanged, Persisted, Timeout
-from huton.raft.types import NodeId, RaftConfig, RequestId
-from huton.replica import Answer, Checkpoint, CheckpointPersisted, Event, Replica, ReplicaConfig, Submit
-from huton.replica.sessions.encoding import decode_commands
-from huton.storage.memory import MemoryState
+from huton.core.kv.commands import ENCODED_SWEEP, Clear, Command, Set, SetWithOptions, encode_command, frees_space
+from huton.core.kv.keyspace import HAS_CLEARED_KEY, count_keys
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.raft.effects import Persist
+from huton.core.raft.events import DiskSpaceChanged, Persisted, Timeout
+from huton.core.raft.types import NodeId, RaftConfig, RequestId
+from huton.core.replica import Answer, Checkpoint, CheckpointPersisted, Event, Replica, ReplicaConfig, Submit
+from huton.core.replica.sessions.encoding import decode_commands
+from huton.core.storage.memory import MemoryState
 from tests.replica.cluster import MS, recovered_state_of
 
 SECOND = 1000 * MS

@@ -5,10 +5,10 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from huton.raft.events import Timeout
-from huton.raft.messages import AppendEntries, PreVote, PreVoteReply
-from huton.raft.types import Configuration, Index, MemberRole, NodeId, RaftConfig, Term
-from huton.replica import PeerReachable, Receive, Replica, ReplicaConfig, Send
+from huton.core.raft.events import Timeout
+from huton.core.raft.messages import AppendEntries, PreVote, PreVoteReply
+from huton.core.raft.types import Configuration, Index, MemberRole, NodeId, RaftConfig, Term
+from huton.core.replica import PeerReachable, Receive, Replica, ReplicaConfig, Send
 from tests.replica.cluster import MS, Cluster, RecordingMachine, recovered_state_of
 from tests.storage.dict_state import DictState
 

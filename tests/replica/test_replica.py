@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from huton.errors import CommandFailed, NoLeader, OutcomeUnknown, Overloaded
-from huton.raft.effects import Persist, PersistSnapshot
-from huton.raft.events import DiskSpaceChanged, PeerUnreachable, Persisted, PersistFailed, SnapshotReceived, Timeout
-from huton.raft.messages import AppendEntriesReply
-from huton.raft.types import Index, NodeId, RequestId, Role, Snapshot
-from huton.replica import (
+from huton.core.raft.effects import Persist, PersistSnapshot
+from huton.core.raft.events import (
+    DiskSpaceChanged,
+    PeerUnreachable,
+    Persisted,
+    PersistFailed,
+    SnapshotReceived,
+    Timeout,
+)
+from huton.core.raft.messages import AppendEntriesReply
+from huton.core.raft.types import Index, NodeId, RequestId, Role, Snapshot
+from huton.core.replica import (
     CheckpointPersisted,
     LocalReadReady,
     Overtaken,
@@ -18,8 +24,9 @@ from huton.replica import (
     SnapshotPersisted,
     Submit,
 )
-from huton.statemachine import RESERVED_PREFIX
-from huton.wire import ForwardReads, ForwardWrites, OutcomeStatus, WriteAnswers, WriteOutcome
+from huton.core.statemachine import RESERVED_PREFIX
+from huton.core.wire import ForwardReads, ForwardWrites, OutcomeStatus, WriteAnswers, WriteOutcome
+from huton.errors import CommandFailed, NoLeader, OutcomeUnknown, Overloaded
 from tests.replica.cluster import Cluster
 from tests.storage.dict_state import DictState
 

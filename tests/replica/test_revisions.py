@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from huton.core.replica.revisions import Revisions
+from huton.core.storage.memory import MemoryState
 from huton.errors import CorruptRecord
-from huton.replica.revisions import Revisions
-from huton.storage.memory import MemoryState
 
 
 def restored(changes, *, index, version):

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from huton.raft.effects import Persist, Send
-from huton.raft.messages import AppendEntries
-from huton.raft.types import RequestId
-from huton.replica import Submit
+from huton.core.raft.effects import Persist, Send
+from huton.core.raft.messages import AppendEntries
+from huton.core.raft.types import RequestId
+from huton.core.replica import Submit
 from huton.sim.model.member import END_OF_BATCH
 from tests.node.cluster import local_cluster
 from tests.replica.cluster import Cluster

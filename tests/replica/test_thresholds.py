@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from huton.raft.events import Timeout
-from huton.raft.types import DATA_VERSION
-from huton.replica.autopilot.controller import Autopilot
-from huton.replica.comparison.controller import REPEAT_INTERVALS
-from huton.replica.driver_interface import AutopilotConfig
-from huton.wire.autopilot import Phase, PhaseReport
-from huton.wire.comparison import StateReport
+from huton.core.raft.events import Timeout
+from huton.core.raft.types import DATA_VERSION
+from huton.core.replica.autopilot.controller import Autopilot
+from huton.core.replica.comparison.controller import REPEAT_INTERVALS
+from huton.core.replica.driver_interface import AutopilotConfig
+from huton.core.wire.autopilot import Phase, PhaseReport
+from huton.core.wire.comparison import StateReport
 from tests.replica.cluster import MS, Cluster
 
 INTERVAL_MS = 100

@@ -6,12 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.errors import CommandFailed
-from huton.replica.change_history import ChangeHistory
-from huton.replica.revisions import Revisions
-from huton.replica.sessions.encoding import NO_SESSION, encode_batch
-from huton.replica.sessions.table import SessionTable
-from huton.replica.watchers import (
+from huton.core.replica.change_history import ChangeHistory
+from huton.core.replica.revisions import Revisions
+from huton.core.replica.sessions.encoding import NO_SESSION, encode_batch
+from huton.core.replica.sessions.table import SessionTable
+from huton.core.replica.watchers import (
     COALESCE_NS,
     COALESCE_THRESHOLD_NS,
     QUEUED_BATCHES_MAX,
@@ -19,8 +18,9 @@ from huton.replica.watchers import (
     Watcher,
     Watchers,
 )
-from huton.statemachine import CHANGE_OVERHEAD_BYTES, ApplyContext, StateWriter
-from huton.storage.overlay import Overlay
+from huton.core.statemachine import CHANGE_OVERHEAD_BYTES, ApplyContext, StateWriter
+from huton.core.storage.overlay import Overlay
+from huton.errors import CommandFailed
 from tests.storage.dict_state import DictState
 
 PROGRESS_INTERVAL_NS = 5_000_000_000

@@ -28,94 +28,137 @@ MODULES: Final = sorted(PACKAGE.rglob("*.py"))
 
 IO_MODULES: Final = (
     # The simulator has its own storage.
-    *("storage/lmdb.py", "storage/directory.py", "storage/borrowing.py", "storage/lmdb_map.py"),
-    "storage/mapped/closed.py",
+    *("_lmdb/storage.py", "_lmdb/directory.py", "_lmdb/borrowing.py", "_lmdb/map.py"),
+    "_lmdb/mapped/closed.py",
     # Configuration and system access: the simulator uses only their types.
-    *("backend/interface.py", "config.py", "base/tls.py", "eventloop/env.py", "base/text.py", "base/cli_output.py"),
-    *("base/settings_table.py", "base/durations.py", "base/version.py"),
-    *(f"system/{path.name}" for path in (PACKAGE / "system").glob("*.py")),
-    *("base/object_url.py", "base/keys.py", "base/secret_files.py"),
+    *(
+        "_runtime/backend/interface.py",
+        "config.py",
+        "_util/security/tls.py",
+        "_runtime/eventloop/env.py",
+        "_util/text.py",
+        "_util/cli_output.py",
+    ),
+    *("_util/settings_table.py", "_util/durations.py", "_util/version.py"),
+    *(f"_util/system/{path.name}" for path in (PACKAGE / "_util/system").glob("*.py")),
+    *("_util/object_url.py", "_util/security/keys.py", "_util/security/secret_files.py"),
     # The socket code for Redis and HTTP clients: again only the types are used.
     *(
-        "server/common/lingering_close.py",
-        "server/common/listener.py",
-        "server/common/request_budget.py",
-        "server/common/reply_budget.py",
+        "_server/common/lingering_close.py",
+        "_server/common/listener.py",
+        "_server/common/request_budget.py",
+        "_server/common/reply_budget.py",
     ),
-    *("server/redis/client_io.py", "server/redis/server.py"),
+    *("_server/redis/client_io.py", "_server/redis/server.py"),
     # ``Bucket`` imports these for ``watch`` and ``mirror``, which the simulator does not call.
-    *("api/watch.py", "api/mirror.py", "api/codecs.py", "api/interrupt_cleanup.py", "backend/simulation_hook.py"),
-    *("api/values/pydantic_models.py", "api/values/waivers.py", "base/fork_safety.py", "eventloop/thread_guard.py"),
+    *(
+        "_api/watch.py",
+        "_api/mirror.py",
+        "_api/codecs.py",
+        "_api/interrupt_cleanup.py",
+        "_runtime/backend/simulation_hook.py",
+    ),
+    *(
+        "_api/values/pydantic_models.py",
+        "_api/values/waivers.py",
+        "_util/fork_safety.py",
+        "_runtime/eventloop/thread_guard.py",
+    ),
     # ``Queue`` and ``Transaction`` import these for their trio tasks and codecs, which the simulator does not run.
     *(
-        "backend/blocking.py",
-        "api/coded_bucket.py",
-        "backend/leases/lock_tasks.py",
-        "backend/write_behind.py",
-        "eventloop/wakeup.py",
-        "node/logs/errors.py",
+        "_runtime/backend/blocking.py",
+        "_api/coded_bucket.py",
+        "_runtime/backend/leases/lock_tasks.py",
+        "_runtime/backend/write_behind.py",
+        "_runtime/eventloop/wakeup.py",
+        "_runtime/node/logs/errors.py",
     ),
-    *("api/queues/consumer.py", "api/queues/periodic.py", "api/queues/slots.py", "api/queues/worker.py"),
+    *("_api/queues/consumer.py", "_api/queues/periodic.py", "_api/queues/slots.py", "_api/queues/worker.py"),
     # The simulator uses ``Job`` and ``ending_after``, but not the block and the waits that need trio.
-    *("api/queues/job.py", "api/queues/failures.py", "api/queues/child_signals.py"),
+    *("_api/queues/job.py", "_api/queues/failures.py", "_api/queues/child_signals.py"),
     # The simulator has its own pacer, and uses only ``DirectRunner``, so it needs neither the clock nor the threads.
-    *("base/pacing.py", "eventloop/slices.py"),
+    *("_util/pacing.py", "_runtime/eventloop/slices.py"),
     # These modules use ``datetime.timedelta``, which is not a clock.
-    "backend/ttl.py",
-    "api/arguments.py",
+    "_runtime/backend/ttl.py",
+    "_api/arguments.py",
     # These use ``datetime`` only to format and parse given times.
-    *("archive/catalog.py", "archive/lineage.py"),
+    *("core/archive/catalog.py", "core/archive/lineage.py"),
 )
 
 SIMULATED: Final = sorted(
     path
     for place in (
-        *("raft", "kv", "replica", "peers", "bootstrap", "wire", "sim", "storage", "access", "archive", "lua"),
-        *("server/redis", "server/common", "rpc/client_protocol.py", "rpc/server_protocol.py", "rpc/errors.py"),
-        *("rpc/failover.py", "rpc/handshake.py", "rpc/known_members.py", "backend/transactions/read_set.py"),
         *(
-            "api/collections",
-            "backend/waiting/message_cursor.py",
-            "backend/transactions/pending_operations.py",
-            "api/publishing.py",
+            "core/raft",
+            "core/kv",
+            "core/replica",
+            "core/peers",
+            "core/bootstrap",
+            "core/wire",
+            "sim",
+            "_lmdb",
+            "core/storage",
+            "core/access",
+            "core/archive",
+            "core/lua",
         ),
-        *("backend/waiting/waiters.py", "api/transactions.py", "api/queues/arguments.py"),
         *(
-            "backend/leases/job_ledger.py",
-            "api/queues/queue.py",
-            "api/queues/status.py",
-            "backend/waiting/group_waiter.py",
-            "backend/waiting/job_waiter.py",
+            "_server/redis",
+            "_server/common",
+            "_runtime/rpc/client_protocol.py",
+            "_runtime/rpc/server_protocol.py",
+            "_runtime/rpc/errors.py",
         ),
-        *("api/queues/transaction_queue.py", "backend/subscriber_counts.py", "runs/announcements.py"),
         *(
-            "statemachine/context.py",
-            "statemachine/protocols.py",
-            "base/address.py",
-            "base/declined.py",
-            "base/lazy_exports.py",
-            "base/log_limiter.py",
-            "base/public.py",
-            "base/signatures.py",
+            "_runtime/rpc/failover.py",
+            "_runtime/rpc/handshake.py",
+            "_runtime/rpc/known_members.py",
+            "_runtime/backend/transactions/read_set.py",
+        ),
+        *(
+            "_api/collections",
+            "_runtime/backend/waiting/message_cursor.py",
+            "_runtime/backend/transactions/pending_operations.py",
+            "_api/publishing.py",
+        ),
+        *("_runtime/backend/waiting/waiters.py", "_api/transactions.py", "_api/queues/arguments.py"),
+        *(
+            "_runtime/backend/leases/job_ledger.py",
+            "_api/queues/queue.py",
+            "_api/queues/status.py",
+            "_runtime/backend/waiting/group_waiter.py",
+            "_runtime/backend/waiting/job_waiter.py",
+        ),
+        *("_api/queues/transaction_queue.py", "_runtime/backend/subscriber_counts.py", "_runtime/worker_channels.py"),
+        *(
+            "core/statemachine/context.py",
+            "core/statemachine/protocols.py",
+            "_util/address.py",
+            "_util/declined.py",
+            "_util/lazy_exports.py",
+            "_util/log_limiter.py",
+            "_util/public.py",
+            "_util/signatures.py",
             "errors.py",
-            "backend/changes.py",
-            "backend/waiting/watch_cursor.py",
-            "backend/submit.py",
-            "api/bucket.py",
-            "api/bucket_view.py",
-            "api/iteration.py",
-            "backend/key_conditions.py",
-            "api/transaction_bucket.py",
-            "backend/replica_backend.py",
-            "backend/monitoring/metrics.py",
-            "api/rate_limits.py",
-            "backend/restricted.py",
-            "backend/monitoring/status.py",
-            "backend/monitoring/connection_stats.py",
-            "backend/leases/lock_lease.py",
-            "backend/fencing.py",
-            "backend/transactions/transaction_buffer.py",
-            "eventloop/coroutines.py",
+            "_moved.py",
+            "_runtime/backend/changes.py",
+            "_runtime/backend/waiting/watch_cursor.py",
+            "_runtime/backend/submit.py",
+            "_api/bucket.py",
+            "_api/bucket_view.py",
+            "_api/iteration.py",
+            "_runtime/backend/key_conditions.py",
+            "_api/transaction_bucket.py",
+            "_runtime/backend/replica_backend.py",
+            "_runtime/backend/monitoring/metrics.py",
+            "_api/rate_limits.py",
+            "_runtime/backend/restricted.py",
+            "_runtime/backend/monitoring/status.py",
+            "_runtime/backend/monitoring/connection_stats.py",
+            "_runtime/backend/leases/lock_lease.py",
+            "_runtime/backend/fencing.py",
+            "_runtime/backend/transactions/transaction_buffer.py",
+            "_runtime/eventloop/coroutines.py",
         ),
     )
     for path in (sorted((PACKAGE / place).rglob("*.py")) or [PACKAGE / place])
@@ -331,7 +374,7 @@ def test_every_module_that_the_simulator_loads_is_checked() -> None:
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=ROOT)
     loaded = {Path(name) for name in result.stdout.split()}
 
-    assert PACKAGE / "server/redis/commands/strings.py" in loaded
+    assert PACKAGE / "_server/redis/commands/strings.py" in loaded
     known = {*SIMULATED, *(PACKAGE / name for name in IO_MODULES)}
     assert sorted(path for path in loaded - known if path.name != "__init__.py") == []
 
@@ -617,8 +660,8 @@ def test_compiled_modules_are_found_from_pyproject() -> None:
     """``is_among`` supports only the simple hatch patterns that pyproject.toml uses."""
     compiled = names(COMPILED)
 
-    assert {"huton/kv/keyspace.py", "huton/raft/log.py", "huton/storage/overlay.py"} <= set(compiled)
-    assert not {"huton/raft/__init__.py", "huton/raft/types.py", "huton/storage/lmdb_state.py"} & set(compiled)
+    assert {"huton/core/kv/keyspace.py", "huton/core/raft/log.py", "huton/core/storage/overlay.py"} <= set(compiled)
+    assert not {"huton/core/raft/__init__.py", "huton/core/raft/types.py", "huton/_lmdb/state.py"} & set(compiled)
 
 
 # ------------------------------------------------------- public exports
@@ -669,11 +712,11 @@ HEAVY_IMPORTS: Final = ("trio", "lmdb", "h11", "click", "msgspec", "hypothesis")
     [
         ("import huton", ()),
         ("from huton import Config, OutcomeUnknown", ()),
-        ("from huton.raft import Raft", ()),
-        ("import huton.statemachine", ()),
-        ("from huton.replica import Replica", ("msgspec",)),
+        ("from huton.core.raft import Raft", ()),
+        ("import huton.core.statemachine", ()),
+        ("from huton.core.replica import Replica", ("msgspec",)),
         ("import huton.sim.world", ("trio", "msgspec")),
-        ("import huton.storage.lmdb", ("lmdb", "msgspec")),
+        ("import huton._lmdb.storage", ("lmdb", "msgspec")),
     ],
 )
 def test_an_import_loads_no_more_than_it_needs(statement: str, loaded: Sequence[str]) -> None:

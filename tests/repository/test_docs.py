@@ -35,11 +35,11 @@ from typing import Final
 import attrs
 import pytest
 
+from huton._server.redis.command_table import listed_commands
 from huton.cli.client.http_client import HttpClient, Unreachable
 from huton.config import load_client_tls, parse_address
+from huton.core.raft.core import HANDLERS
 from huton.errors import HutonError
-from huton.raft.core import HANDLERS
-from huton.server.redis.command_table import listed_commands
 from huton.sim.exhaust.scopes import SCOPES
 from tests.support.agents import free_addresses
 from tests.support.long_timeouts import long_timeout_variables
@@ -456,7 +456,7 @@ def test_no_link_is_broken(page: str) -> None:
 
 @pytest.mark.parametrize("page", LINKED)
 def test_every_file_that_a_page_names_is_there(page: str) -> None:
-    """A page may name a file as `huton/raft/reads.py`, or a definition as `huton/raft/reads.py::start_read_round`."""
+    """A page may name a file as `huton/core/raft/reads.py`, or a definition as `huton/core/raft/reads.py::start_read_round`."""
     text = (ROOT / page).read_text()
     for path, name in re.findall(r"`((?:huton|docs|tests|examples|sim)/[\w./-]*)(?:::(\w+))?`", text):
         file = ROOT / path
@@ -553,9 +553,9 @@ def test_the_page_on_new_commands_has_all_places() -> None:
         if not path.startswith(
             (
                 "huton/sim/",
-                "huton/kv/scripts/",
-                "huton/backend/transactions/transaction_buffer.py",
-                "huton/kv/values/key_commands.py",
+                "huton/core/kv/scripts/",
+                "huton/_runtime/backend/transactions/transaction_buffer.py",
+                "huton/core/kv/values/key_commands.py",
             )
         )
     )

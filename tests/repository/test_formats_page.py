@@ -17,15 +17,15 @@ import lmdb
 import msgspec
 import pytest
 
-from huton.kv.backup import BackupReader, backup_blocks, restored_records
-from huton.kv.conditions import Condition
-from huton.kv.results import CommandResult
-from huton.peers.handshake import error_from_refusal
-from huton.raft.types import DATA_VERSION, HardState, Index, NodeId, Snapshot, Term
-from huton.storage.journal import JOURNAL_BYTES, JOURNAL_SINCE
-from huton.storage.layout import encode_entry, entry_key
-from huton.wire import admin, bootstrap, frames, handshake, messages, relay, rpc, snapshots
-from huton.wire.codec import Codec
+from huton._lmdb.journal import JOURNAL_BYTES, JOURNAL_SINCE
+from huton.core.kv.backup import BackupReader, backup_blocks, restored_records
+from huton.core.kv.conditions import Condition
+from huton.core.kv.results import CommandResult
+from huton.core.peers.handshake import error_from_refusal
+from huton.core.raft.types import DATA_VERSION, HardState, Index, NodeId, Snapshot, Term
+from huton.core.storage.layout import encode_entry, entry_key
+from huton.core.wire import admin, bootstrap, frames, handshake, messages, relay, rpc, snapshots
+from huton.core.wire.codec import Codec
 from tests.storage import harness
 from tests.storage.dict_state import DictState
 from tests.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, entry, persist

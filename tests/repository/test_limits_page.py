@@ -1,6 +1,6 @@
 """The manual gives the value of each limit, and the values are those of the code.
 
-A comment after a value names its source: ``8 MiB<!-- huton/raft/types.py::RaftConfig.inflight_bytes_max -->``.
+A comment after a value names its source: ``8 MiB<!-- huton/core/raft/types.py::RaftConfig.inflight_bytes_max -->``.
 """
 
 from __future__ import annotations

@@ -56,6 +56,7 @@ def test_only_the_listed_modules_use_frames_or_private_names():
     trees = {path.relative_to(PACKAGE).as_posix(): parse(path) for path in MODULES}
     trees = {name: tree for name, tree in trees.items() if not name.startswith("testing/runtime/")}
     own = {name for tree in trees.values() for name in defined_names(tree)}
+    own |= {path.stem for path in PACKAGE.rglob("_*")}
 
     found = {f"{name}: {' '.join(names)}" for name, tree in trees.items() if (names := tricks(tree, own))}
 

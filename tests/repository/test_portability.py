@@ -1,4 +1,4 @@
-"""Only ``huton/system/`` makes calls that differ between systems.
+"""Only ``huton/_util/system/`` makes calls that differ between systems.
 
 Ruff's table of banned names cannot express this rule, because many modules are exempt from that whole table.
 """
@@ -17,7 +17,12 @@ from tests.repository.test_conventions import MODULES, PACKAGE, offences_in, pos
 REPLACEMENTS: Final = ("file_locks", "identity", "socket_patches", "sockets", "trio_sockets")
 """These modules imitate ``fcntl``, ``os``, ``select`` and ``socket`` for simulated programs."""
 
-EXEMPT: Final = ("system", "bench", "testing/real_nodes", *(f"testing/runtime/{name}.py" for name in REPLACEMENTS))
+EXEMPT: Final = (
+    "_util/system",
+    "bench",
+    "testing/real_nodes",
+    *(f"testing/runtime/{name}.py" for name in REPLACEMENTS),
+)
 """The benchmarks and the simulation of real nodes do not run on Windows."""
 
 PORTABLE_NAMES: Final = {
@@ -76,7 +81,7 @@ def offences(tree: ast.AST) -> list[str]:
 
 @pytest.mark.slow
 def test_only_one_package_depends_on_the_system() -> None:
-    """Move a reported call to ``huton/system/``. If it behaves the same everywhere, add it to ``PORTABLE_NAMES``."""
+    """Move a reported call to ``huton/_util/system/``. If it behaves the same everywhere, add it to ``PORTABLE_NAMES``."""
     checked = [path for path in MODULES if not any(path.is_relative_to(PACKAGE / place) for place in EXEMPT)]
 
     assert offences_in([path for path in checked if WORTH_PARSING.search(path.read_text())], offences) == []

@@ -12,7 +12,7 @@ from typing import Final
 import pytest
 
 from huton import open_node
-from huton.base.address import parse_address
+from huton._util.address import parse_address
 from huton.cli import main
 from tests.node.cluster import single_node_config
 
@@ -189,7 +189,7 @@ def test_nothing_is_unpickled() -> None:
     # The failure reports of ``huton.testing`` read pickles without importing what they name.
     exceptions = [
         ROOT / "huton" / name
-        for name in ("api/codecs.py", "contrib/django/encoding.py", "tasks/values.py", "testing/call_format.py")
+        for name in ("_api/codecs.py", "contrib/django/encoding.py", "tasks/_calls/values.py", "testing/call_format.py")
     ]
     for path in (ROOT / "huton").rglob("*.py"):
         allowed = {"pickle"} if path in exceptions else set()
@@ -216,9 +216,9 @@ def content_of(directory: Path) -> bytes:
 
 def test_documented_limits_match_the_code() -> None:
     """SECURITY.md quotes the limits for unauthenticated connections and large requests."""
-    from huton.server.common.listener import AUTH_TIMEOUT_S, UNAUTHENTICATED_MAX
-    from huton.server.common.request_budget import REQUEST_BYTES_MAX
-    from huton.server.redis.resp import UNAUTHENTICATED_BYTES_MAX
+    from huton._server.common.listener import AUTH_TIMEOUT_S, UNAUTHENTICATED_MAX
+    from huton._server.common.request_budget import REQUEST_BYTES_MAX
+    from huton._server.redis.resp import UNAUTHENTICATED_BYTES_MAX
 
     text = " ".join(security_claims())
     assert text.count(f"slots and {UNAUTHENTICATED_MAX} more") == text.count(f"has {AUTH_TIMEOUT_S:g} seconds") == 2

@@ -30,9 +30,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 import huton
 import huton.aio
 import huton.sync
+from huton._lmdb.mapped.closed import CLOSED_FILE
+from huton._runtime.shared.directory import OWNER_FILE, SharedDirectory
 from huton.cli.agent_process import free_addresses
-from huton.rpc.shared_directory import OWNER_FILE, SharedDirectory
-from huton.storage.mapped.closed import CLOSED_FILE
 from tests.routes.clients import (
     NO_RESULT,
     AsyncClient,

@@ -8,7 +8,7 @@ from io import BytesIO
 import pytest
 
 import huton
-from huton.kv.backup import BackupReader
+from huton.core.kv.backup import BackupReader
 from tests.support.waiting import DEADLINE_S
 
 __all__ = ["check_node"]

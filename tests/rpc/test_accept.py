@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 import huton
+from huton._runtime.shared.directory import LOG_FILE, SOCKET_FILE, SharedDirectory, inspection_socket_location
 from huton.cli.client.local_node import LocalNodeClient
-from huton.rpc.shared_directory import LOG_FILE, SOCKET_FILE, SharedDirectory, inspection_socket_location
 from tests.rpc.test_shared import make_config, owner_pid
 from tests.support.waiting import DEADLINE_S, wait_until
 

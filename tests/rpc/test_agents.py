@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import huton
-from huton.rpc.shared_directory import AGENT_FILE, OWNER_FILE
+from huton._runtime.shared.directory import AGENT_FILE, OWNER_FILE
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time

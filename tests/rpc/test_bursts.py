@@ -10,10 +10,10 @@ import pytest
 
 import huton
 import huton.sync
-from huton.kv.queries import ValueQuery, encode_query
-from huton.rpc import server
-from huton.wire import FrameReader
-from huton.wire.rpc import ClientChallenge, ClientHello, QueryRequest, decode_client_frame, encode_client_frame
+from huton._runtime.rpc import server
+from huton.core.kv.queries import ValueQuery, encode_query
+from huton.core.wire import FrameReader
+from huton.core.wire.rpc import ClientChallenge, ClientHello, QueryRequest, decode_client_frame, encode_client_frame
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
@@ -22,8 +22,8 @@ pytestmark = pytest.mark.real_time
 def test_unauthenticated_clients_use_all_slots_and_lock_out_no_client(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("huton.backend.remote.handlers.rpc_clients_max", lambda: 8)
-    monkeypatch.setattr("huton.rpc.server.AUTH_TIMEOUT_S", 600.0)
+    monkeypatch.setattr("huton._runtime.backend.remote.handlers.rpc_clients_max", lambda: 8)
+    monkeypatch.setattr("huton._runtime.rpc.server.AUTH_TIMEOUT_S", 600.0)
     token = "a token of the tests"
     config = huton.Config(
         name="one", data_dir=tmp_path, bind="127.0.0.1:0", expect=1, client_token=token, request_timeout=DEADLINE_S

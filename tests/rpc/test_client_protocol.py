@@ -5,10 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from huton.errors import CompareFailed, NoLeader, NotUpgraded, OutcomeUnknown, SessionExpired
-from huton.rpc.client_protocol import SESSION_IDLE_NS, Loan, PendingCalls
-from huton.wire import FRAME_BYTES_MAX, FrameReader
-from huton.wire.rpc import (
+from huton._runtime.rpc.client_protocol import SESSION_IDLE_NS, Loan, PendingCalls
+from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.rpc import (
     BeginSession,
     ClientMessage,
     ClientReply,
@@ -17,6 +16,7 @@ from huton.wire.rpc import (
     WriteRequest,
     decode_client_frame,
 )
+from huton.errors import CompareFailed, NoLeader, NotUpgraded, OutcomeUnknown, SessionExpired
 
 TIMEOUT = 5_000
 

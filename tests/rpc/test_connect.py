@@ -14,8 +14,8 @@ import pytest
 import trio
 
 import huton
-from huton.wire import FRAME_BYTES_MAX, FrameReader
-from huton.wire.rpc import ClientHello, ClientReply, NodeRequest, decode_client_frame, encode_client_frame
+from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.rpc import ClientHello, ClientReply, NodeRequest, decode_client_frame, encode_client_frame
 from tests.node.test_tls import make_tls
 from tests.rpc.contract import check_node
 from tests.rpc.test_failover_nodes import connect
@@ -124,7 +124,7 @@ def test_non_member_certificate_is_enough_without_other_restrictions(tmp_path: P
 
 def test_remote_clients_have_their_own_connection_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Further clients are refused, and the connected ones keep working."""
-    monkeypatch.setattr("huton.backend.remote.handlers.rpc_clients_max", lambda: 2)
+    monkeypatch.setattr("huton._runtime.backend.remote.handlers.rpc_clients_max", lambda: 2)
     config = make_config(tmp_path)
     with huton.sync.open_node(config) as node, ExitStack() as stack:
         node.wait_ready()
@@ -188,7 +188,7 @@ def test_older_member_refuses_only_newer_calls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The client does not send calls that the member does not support, and other calls still work."""
-    monkeypatch.setattr("huton.rpc.server.RPC_VERSION", 1)
+    monkeypatch.setattr("huton._runtime.rpc.server.RPC_VERSION", 1)
     config = make_config(tmp_path)
     with huton.sync.open_node(config) as node, connect(str(node.address)) as far:
         far.wait_ready()
@@ -201,7 +201,7 @@ def test_older_member_refuses_only_newer_calls(
 
 def test_a_view_on_an_older_member_refuses_collections(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The view stays open for the reads that the member supports."""
-    monkeypatch.setattr("huton.rpc.server.RPC_VERSION", 2)
+    monkeypatch.setattr("huton._runtime.rpc.server.RPC_VERSION", 2)
     config = make_config(tmp_path)
     with huton.sync.open_node(config) as node, connect(str(node.address)) as far:
         far.wait_ready()
@@ -213,7 +213,7 @@ def test_a_view_on_an_older_member_refuses_collections(tmp_path: Path, monkeypat
 
 def test_oversized_watch_batch_is_never_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Earlier batches are delivered, and then every call raises."""
-    monkeypatch.setattr("huton.backend.remote.handlers.BATCH_BYTES_MAX", 1_000)
+    monkeypatch.setattr("huton._runtime.backend.remote.handlers.BATCH_BYTES_MAX", 1_000)
     config = make_config(tmp_path)
     with huton.sync.open_node(config) as node, connect(str(node.address)) as far:
         bucket = far.bucket("b")

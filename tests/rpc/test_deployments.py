@@ -5,12 +5,12 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from huton._runtime.shared.config import describe_deployment, describe_settings
+from huton._runtime.shared.deployments import RESTART_GRACE_S, SETTLE_S, DataVersionHold, Deployment, DeploymentChoice
+from huton._runtime.shared.legacy import inherit_settings
 from huton.config import make_directory_config
+from huton.core.raft.types import DATA_VERSION
 from huton.errors import ConfigError
-from huton.raft.types import DATA_VERSION
-from huton.rpc.deployments import RESTART_GRACE_S, SETTLE_S, DataVersionHold, Deployment, DeploymentChoice
-from huton.rpc.legacy import inherit_settings
-from huton.rpc.shared_config import describe_deployment, describe_settings
 
 
 def deployment(installation: str = "old", **settings: object) -> Deployment:

@@ -9,12 +9,11 @@ import attrs
 import msgspec
 import pytest
 
-from huton.errors import NotCertified, OutcomeUnknown
-from huton.rpc.client_protocol import PendingCalls
-from huton.rpc.failover import DIAL_TIMEOUT_NS, TICK_NS, Failover, MemberLink
-from huton.rpc.known_members import KnownMembers
-from huton.wire import FRAME_BYTES_MAX, FrameReader
-from huton.wire.rpc import (
+from huton._runtime.rpc.client_protocol import PendingCalls
+from huton._runtime.rpc.failover import DIAL_TIMEOUT_NS, TICK_NS, Failover, MemberLink
+from huton._runtime.rpc.known_members import KnownMembers
+from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.rpc import (
     BeginSession,
     ClientHello,
     ClientMessage,
@@ -27,6 +26,7 @@ from huton.wire.rpc import (
     decode_client_frame,
     encode_client_frame,
 )
+from huton.errors import NotCertified, OutcomeUnknown
 
 SECOND = 1_000_000_000
 

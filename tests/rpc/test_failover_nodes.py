@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 import huton
-from huton.kv.commands import (
+from huton._runtime.rpc import failover
+from huton.core.kv.commands import (
     Append,
     Command,
     CompareAndSet,
@@ -22,9 +23,8 @@ from huton.kv.commands import (
     TransactionCommand,
     encode_command,
 )
-from huton.rpc import failover
-from huton.wire import FRAME_BYTES_MAX, FrameReader
-from huton.wire.rpc import (
+from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.rpc import (
     BeginSession,
     ClientHello,
     ClientMessage,
@@ -74,7 +74,7 @@ class Nodes:
 @pytest.fixture
 def nodes(tmp_path: Path, steady_clock: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
     """Clients run on a steady clock too, so that a stall does not move them to another member."""
-    monkeypatch.setattr("huton.backend.remote.open.system_clock", SteadyClock)
+    monkeypatch.setattr("huton._runtime.backend.remote.open.system_clock", SteadyClock)
     with closing(Nodes(tmp_path)) as started:
         yield started
 

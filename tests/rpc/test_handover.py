@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 import huton
-from huton.rpc import shared_directory
-from huton.rpc.shared_directory import HANDOVER_FILE, LOG_FILE, SharedDirectory
+from huton._runtime.shared import directory as shared_directory
+from huton._runtime.shared.directory import HANDOVER_FILE, LOG_FILE, SharedDirectory
 from tests.rpc.test_shared import owner_pid
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.workers.server import node_processes
@@ -105,7 +105,7 @@ def test_node_stays_if_its_successor_fails(
     with socket.create_server(("127.0.0.1", 0)) as taken, open_directory(tmp_path) as old:
         first = owner_pid(tmp_path)
         if reason == "exited":
-            code = "import huton.server.shared_process as m; m.system_env = lambda *_, **__: os._exit(1); m.main()"
+            code = "import huton._server.shared.process as m; m.system_env = lambda *_, **__: os._exit(1); m.main()"
             monkeypatch.setattr(shared_directory, "NODE_PROCESS_CODE", code)
         with open_directory(tmp_path, bind=f"127.0.0.1:{taken.getsockname()[1]}"), busy(old):
             wait_until(lambda: "keeps its previous code and settings" in caplog.text)

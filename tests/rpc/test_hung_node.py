@@ -16,12 +16,12 @@ from pathlib import Path
 import pytest
 
 import huton
-from huton.backend.remote import open as remote_open
+from huton._runtime.backend.remote import open as remote_open
+from huton._runtime.shared import directory as shared_directory
+from huton._runtime.shared.directory import LOG_FILE
+from huton._server.shared.watchdog import HANG_TIMEOUT_S, INTERVAL_S, RECOVERY_S, Silence, _find_storage_waits
+from huton._util.system.process_usage import Activity, read_activity
 from huton.config import make_directory_config
-from huton.rpc import shared_directory
-from huton.rpc.shared_directory import LOG_FILE
-from huton.server.shared_watchdog import HANG_TIMEOUT_S, INTERVAL_S, RECOVERY_S, Silence, _find_storage_waits
-from huton.system.process_usage import Activity, read_activity
 from tests.rpc.test_handover import open_directory
 from tests.rpc.test_shared import owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
@@ -35,13 +35,15 @@ needs_proc = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 # Only the first node process runs this. It has a fault once the file of that name exists beside its directory.
 NODE = """
 import os, pathlib, sys, threading, time
-from huton.base.pacing import pace
-from huton.kv.machine import KeyValueMachine
-from huton.node.system import _ThreadOffload
-from huton.rpc import shared_directory
-from huton.server import agent, shared_process, shared_watchdog
-from huton.storage import journal
-from huton.storage.lmdb import LmdbStorage
+from huton._util.pacing import pace
+from huton.core.kv.machine import KeyValueMachine
+from huton._runtime.node.system import _ThreadOffload
+from huton._runtime.shared import directory as shared_directory
+from huton._server import agent
+from huton._server.shared import process as shared_process
+from huton._server.shared import watchdog as shared_watchdog
+from huton._lmdb import journal
+from huton._lmdb.storage import LmdbStorage
 
 first = os.getpid()
 
@@ -56,7 +58,7 @@ def before(owner, name, fault, action):
 
 def deadlock_in_storage():
     lock = threading.Lock()
-    exec("with lock, lock: pass", {{"__name__": "huton.storage.faulty", "lock": lock}})
+    exec("with lock, lock: pass", {{"__name__": "huton._lmdb.faulty", "lock": lock}})
 
 def stop_at_breakpoint():
     import pdb
@@ -98,7 +100,7 @@ def watch(watchdog, real=shared_watchdog.Watchdog.watch):
 
 shared_watchdog.Watchdog.watch = watch
 shared_directory.NODE_PROCESS_CODE = (
-    "import os, pathlib; from huton.server.shared_process import main;"
+    "import os, pathlib; from huton._server.shared.process import main;"
     "pathlib.Path({directory!r}, 'standby').write_text(str(os.getpid())); main()"
 )
 if pathlib.Path({directory!r}, "no fork").exists():
@@ -256,7 +258,7 @@ def test_a_forked_standby_does_not_restart_a_node_that_crashes_while_it_starts(
     data: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     code = (
-        "import os, sys; from huton.server import shared_process as it;"
+        "import os, sys; from huton._server import shared_process as it;"
         "it._SharedNodeProcess._prepare = lambda *_: (print('crash', flush=True), os._exit(1)); it.main()"
     )
     monkeypatch.setattr(shared_directory, "NODE_PROCESS_CODE", code)

@@ -14,17 +14,17 @@ from zlib import crc32
 
 import pytest
 
-from huton.base.declined import DECLINED, Declined
-from huton.kv.keyspace import BUCKET_COUNT, bucket_key, numbered_prefix, pack_header
-from huton.kv.queries import DIRECT_RECORDS_MAX, EntriesQuery, PageQuery, ReadContext, ScanQuery
-from huton.raft.types import DATA_VERSION, Index, Snapshot, Term
-from huton.rpc import mapped_reader
-from huton.rpc.mapped_reader import MappedReader
-from huton.storage.lmdb_env import create_environment
-from huton.storage.lmdb_state import LmdbState
-from huton.storage.mapped import layout
-from huton.storage.mapped.publisher import VALUE_BYTES_MAX, ChangePublisher
-from huton.storage.overlay import Overlay
+from huton._lmdb.env import create_environment
+from huton._lmdb.mapped import layout
+from huton._lmdb.mapped.publisher import VALUE_BYTES_MAX, ChangePublisher
+from huton._lmdb.state import LmdbState
+from huton._runtime.rpc import mapped_reader
+from huton._runtime.rpc.mapped_reader import MappedReader
+from huton._util.declined import DECLINED, Declined
+from huton.core.kv.keyspace import BUCKET_COUNT, bucket_key, numbered_prefix, pack_header
+from huton.core.kv.queries import DIRECT_RECORDS_MAX, EntriesQuery, PageQuery, ReadContext, ScanQuery
+from huton.core.raft.types import DATA_VERSION, Index, Snapshot, Term
+from huton.core.storage.overlay import Overlay
 from tests.storage.harness import CLUSTER_INFO
 
 PREFIX = numbered_prefix(1)
@@ -185,7 +185,7 @@ def test_reader_rejects_another_value_with_the_same_checksum(
         (store.publish if is_published else store.publisher._rewrite_records)()
         return os.pread(fd, size, offset)
 
-    monkeypatch.setattr("huton.system.files.pread", read_after_rewrite)
+    monkeypatch.setattr("huton._util.system.files.pread", read_after_rewrite)
 
     assert store.get(b"a") is DECLINED
 
@@ -285,7 +285,7 @@ def test_publisher_withdraws_after_a_disk_error_until_the_next_checkpoint(
 
     assert store.get(b"a") is None
     with monkeypatch.context() as patch:
-        patch.setattr("huton.system.files.pwrite", fail)
+        patch.setattr("huton._util.system.files.pwrite", fail)
         store.write({b"a": b"1"})
     store.write({b"b": b"2"})
     assert store.get(b"a") is DECLINED
@@ -325,10 +325,10 @@ def test_closed_reader_declines(store: Store) -> None:
 
 @pytest.mark.real_time
 def test_reader_imports_neither_raft_nor_lmdb() -> None:
-    program = "import sys, huton.rpc.mapped_reader; print(*sys.modules)"
+    program = "import sys, huton._runtime.rpc.mapped_reader; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
 
-    assert not {"huton.raft", "lmdb"} & set(modules)
+    assert not {"huton.core.raft", "lmdb"} & set(modules)
 
 
 def test_key_that_expired_during_a_suspend_is_left_to_the_node(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,7 +17,7 @@ import attrs
 import pytest
 
 import huton
-from huton.rpc.shared_directory import OWNER_FILE, SOCKET_FILE
+from huton._runtime.shared.directory import OWNER_FILE, SOCKET_FILE
 from tests.rpc.contract import check_node
 from tests.support.waiting import DEADLINE_S, wait_until
 

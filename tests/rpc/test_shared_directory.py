@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from huton._runtime.shared.directory import SOCKET_FILE, SharedDirectory, inspection_socket_location
 from huton.errors import StorageError
-from huton.rpc.shared_directory import SOCKET_FILE, SharedDirectory, inspection_socket_location
 
 pytestmark = pytest.mark.real_time
 

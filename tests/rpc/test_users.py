@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 import huton
-from huton.rpc.shared_directory import inspection_socket_location
-from huton.storage.permissions import inherit_access_recursively
+from huton._lmdb.permissions import inherit_access_recursively
+from huton._runtime.shared.directory import inspection_socket_location
 from tests.rpc.test_shared import make_config, owner_pid
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -113,7 +113,7 @@ def test_a_directory_that_is_not_shared_stays_private(path: Path) -> None:
 @pytest.mark.parametrize("first", [0, OTHER])
 def test_members_of_the_group_connect_and_take_over(path: Path, first: int) -> None:
     try:
-        if run_as(SERVICE, "-c", "import huton.server.shared_process; print('ok')") != "ok":
+        if run_as(SERVICE, "-c", "import huton._server.shared.process; print('ok')") != "ok":
             pytest.skip("other users cannot import huton")
     except PermissionError:
         pytest.skip("other users cannot run this Python")

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from huton._runtime.rpc.server_protocol import _check_values
+from huton.core.kv.commands import TransactionCommand
+from huton.core.kv.queues.commands import PutJobs
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.scripts.operation import ScriptCall
 from huton.errors import InvalidRequest
-from huton.kv.commands import TransactionCommand
-from huton.kv.queues.commands import PutJobs
-from huton.kv.redis.calls import Call
-from huton.kv.scripts.operation import ScriptCall
-from huton.rpc.server_protocol import _check_values
 
 
 @pytest.mark.parametrize(

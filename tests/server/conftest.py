@@ -9,22 +9,22 @@ import pytest
 from tests.support.waiting import DEADLINE_S
 
 SERVER_TIMEOUTS = (
-    "huton.rpc.server.AUTH_TIMEOUT_S",
-    "huton.server.common.lingering_close.IDLE_TIMEOUT_S",
-    "huton.server.common.lingering_close.LINGER_TIMEOUT_S",
-    "huton.server.common.listener.AUTH_TIMEOUT_S",
-    "huton.server.common.listener.HANDSHAKE_TIMEOUT_S",
-    "huton.server.common.listener.SEND_TIMEOUT_S",
-    "huton.server.common.reply_budget.SLOW_CLIENT_TIMEOUT_S",
-    "huton.server.common.request_budget.IDLE_TIMEOUT_S",
-    "huton.server.http.routes.READY_TIMEOUT_S",
-    "huton.server.http.server.AUTH_TIMEOUT_S",
-    "huton.server.http.server.IDLE_TIMEOUT_S",
-    "huton.server.http.server.REQUEST_TIMEOUT_S",
-    "huton.server.http.server.SEND_TIMEOUT_S",
-    "huton.server.redis.client_io.PARTIAL_COMMAND_TIMEOUT_S",
-    "huton.server.redis.client_io.SLOW_CLIENT_TIMEOUT_S",
-    "huton.server.redis.server.AUTH_TIMEOUT_S",
+    "huton._runtime.rpc.server.AUTH_TIMEOUT_S",
+    "huton._server.common.lingering_close.IDLE_TIMEOUT_S",
+    "huton._server.common.lingering_close.LINGER_TIMEOUT_S",
+    "huton._server.common.listener.AUTH_TIMEOUT_S",
+    "huton._server.common.listener.HANDSHAKE_TIMEOUT_S",
+    "huton._server.common.listener.SEND_TIMEOUT_S",
+    "huton._server.common.reply_budget.SLOW_CLIENT_TIMEOUT_S",
+    "huton._server.common.request_budget.IDLE_TIMEOUT_S",
+    "huton._server.http.routes.READY_TIMEOUT_S",
+    "huton._server.http.server.AUTH_TIMEOUT_S",
+    "huton._server.http.server.IDLE_TIMEOUT_S",
+    "huton._server.http.server.REQUEST_TIMEOUT_S",
+    "huton._server.http.server.SEND_TIMEOUT_S",
+    "huton._server.redis.client_io.PARTIAL_COMMAND_TIMEOUT_S",
+    "huton._server.redis.client_io.SLOW_CLIENT_TIMEOUT_S",
+    "huton._server.redis.server.AUTH_TIMEOUT_S",
 )
 
 

@@ -21,13 +21,13 @@ import trio
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from huton.api.node import Node, make_server_context
+from huton._api.node import Node, make_server_context
+from huton._runtime.node.system import system_env
+from huton._server.http.server import serve_http
+from huton._server.redis.server import serve_resp
 from huton.cli.client.http_client import HttpClient
 from huton.config import Address
 from huton.errors import RequestError
-from huton.node.system import system_env
-from huton.server.http.server import serve_http
-from huton.server.redis.server import serve_resp
 from tests.node.cluster import LocalCluster, local_cluster
 from tests.support.waiting import DEADLINE_S, until
 

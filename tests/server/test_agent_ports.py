@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from huton._server.agent import ListenAddresses
+from huton._server.agent_ports import PortExposure, log_port_exposures, peer_port_exposure
 from huton.config import Address, Config
 from huton.errors import ConfigError
-from huton.server.agent import ListenAddresses
-from huton.server.agent_ports import PortExposure, log_port_exposures, peer_port_exposure
 
 HERE, EVERYWHERE = Address("127.0.0.1", 1), Address("0.0.0.0", 1)
 

@@ -11,12 +11,12 @@ import pytest
 import redis
 import trustme
 
+from huton._server.common import listener
+from huton._server.redis import client_io as resp_client
+from huton._server.redis import resp as resp_protocol
+from huton._server.redis import server as resp
 from huton.config import load_client_tls, load_server_tls
 from huton.errors import ConfigError, InvalidRequest
-from huton.server.common import listener
-from huton.server.redis import client_io as resp_client
-from huton.server.redis import resp as resp_protocol
-from huton.server.redis import server as resp
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.support.waiting import DEADLINE_S
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.kv.commands import COMMAND_SINCE, TransactionCommand
-from huton.kv.redis.calls import Call
-from huton.raft.types import DATA_VERSION
+from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand
+from huton.core.kv.redis.calls import Call
+from huton.core.raft.types import DATA_VERSION
 from tests.server.harness import open_servers, read_until
 
 pytestmark = pytest.mark.real_time

@@ -13,9 +13,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
+from huton._server.tls_reload import read_revocations
 from huton.config import Tls, load_tls
 from huton.errors import ConfigError
-from huton.server.tls_reload import read_revocations
 from tests.base.test_tls import handshake
 
 AUTHORITY = trustme.CA()

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.server.systemd import notify
+from huton._server.systemd import notify
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, asleep_at_least
 

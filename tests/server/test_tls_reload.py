@@ -21,12 +21,12 @@ import trio
 import trustme
 
 from huton import sync
+from huton._runtime.node.system import system_env
+from huton._server import tls_reload
+from huton._server.tls_reload import CertificateFiles, CertificateReloader
 from huton.cli.client.http_client import HttpClient
 from huton.config import Address, Config, load_client_tls
 from huton.errors import HutonError
-from huton.node.system import system_env
-from huton.server import tls_reload
-from huton.server.tls_reload import CertificateFiles, CertificateReloader
 from tests.base.test_tls import handshake
 from tests.server.test_revoked_certificates import AUTHORITY, member, tls_of, write_list
 from tests.support.agents import free_addresses

@@ -10,10 +10,10 @@ import redis
 from click.testing import CliRunner
 
 import huton
+from huton._runtime.rpc.errors import decode_error, error_reply
+from huton._runtime.runs.records import describe_error
+from huton._server.http.messages import to_http_problem
 from huton.cli.main import main
-from huton.rpc.errors import decode_error, error_reply
-from huton.runs.records import describe_error
-from huton.server.http.messages import to_http_problem
 from huton.tasks.errors import replayed_failure
 from tests.server.harness import in_thread, open_servers
 from tests.support.agents import free_addresses

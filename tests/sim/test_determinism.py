@@ -27,7 +27,7 @@ INJECTED_NONDETERMINISM = {
         "names = list({*world.serving_members()})",
     ),
     "a set's order, in the core": (
-        "raft/replication.py",
+        "core/raft/replication.py",
         "state.commit_index\n    for peer, progress in state.progress.items():",
         "state.commit_index\n    for peer, progress in [(id, state.progress[id]) for id in {*state.progress}]:",
     ),

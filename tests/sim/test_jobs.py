@@ -7,9 +7,9 @@ from typing import Final
 
 import pytest
 
-from huton.api.queues.job import Job
-from huton.api.queues.queue import Queue
-from huton.api.queues.transaction_queue import TransactionQueue
+from huton._api.queues.job import Job
+from huton._api.queues.queue import Queue
+from huton._api.queues.transaction_queue import TransactionQueue
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import SECOND
 from huton.sim.world import World

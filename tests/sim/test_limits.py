@@ -11,7 +11,7 @@ import attrs
 import pytest
 
 import huton
-from huton.kv import expiry
+from huton.core.kv import expiry
 from huton.sim.limits import CONSTANTS, LimitOptions, lowered_limits
 from huton.sim.profile import load_profile
 
@@ -88,7 +88,9 @@ def test_lowered_constants_exist_and_are_not_final() -> None:
 
 def test_every_size_limit_can_be_lowered() -> None:
     """A new limit in the core, the replica or the state machine needs an option or a reason."""
-    paths = [path for name in ("raft", "replica", "kv", "statemachine") for path in (PACKAGE / name).rglob("*.py")]
+    paths = [
+        path for name in ("raft", "replica", "kv", "statemachine") for path in (PACKAGE / "core" / name).rglob("*.py")
+    ]
     limits = {name for path in paths for name in LIMIT.findall(path.read_text())}
 
     assert sorted(limits - {constant for _, _, constant in CONSTANTS} - NOT_LOWERED) == []

@@ -399,7 +399,7 @@ def test_fail_fast_stops_at_the_first(unsafe_package: Path) -> None:
 def test_liveness_violation_exits_with_3(patch_package: PackagePatcher) -> None:
     """A cluster that ignores granted pre-votes is safe, but never elects a leader."""
     old = "    if reply.granted and reply.term != state.current_term + 1:\n"
-    copy = patch_package("raft/election.py", old, "    if reply.granted:\n")
+    copy = patch_package("core/raft/election.py", old, "    if reply.granted:\n")
     done = run_cli_in_copy(copy, "run", "--seed", "5", *SMALL_RUN_ARGS)
 
     assert done.returncode == 3, done.stdout + done.stderr

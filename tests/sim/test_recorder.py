@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from huton.raft.events import Applied, Persisted
-from huton.raft.types import Role
+from huton.core.raft.events import Applied, Persisted
+from huton.core.raft.types import Role
 from huton.sim.recorder import StepRecorder
 from huton.sim.runner import simulate
 from huton.sim.schedule import SECOND

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from huton.raft.types import DATA_VERSION
+from huton.core.raft.types import DATA_VERSION
 from huton.sim.options import SECOND, NetworkOptions, WorkloadOptions
 from huton.sim.runner import simulate
 from tests.sim.worlds import calm_schedule

@@ -14,11 +14,11 @@ from typing import Final
 
 import attrs
 
+from huton._runtime.node.system import USER_TIMEOUT_MS
 from huton.config import Address
+from huton.core.wire import FrameReader
+from huton.core.wire.handshake import Hello, decode_handshake, member_name
 from huton.errors import RemoteError
-from huton.node.system import USER_TIMEOUT_MS
-from huton.wire import FrameReader
-from huton.wire.handshake import Hello, decode_handshake, member_name
 
 __all__ = ["Links", "Pair"]
 

@@ -15,7 +15,7 @@ import attrs
 
 import huton
 from huton.cli.agent_process import stop_on_exit
-from huton.raft import core
+from huton.core.raft import core
 from tests.soak.clients import Client, HttpClient, RedisClient, deflate, operation
 from tests.soak.cluster import Cluster, Member
 from tests.soak.connections import RedisConnection, Refused, UnknownOutcome

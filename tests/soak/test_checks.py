@@ -10,10 +10,10 @@ from types import SimpleNamespace
 import pytest
 
 from huton.config import Address
-from huton.raft.types import NodeId
+from huton.core.raft.types import NodeId
+from huton.core.wire import FrameKind, encode_frame
+from huton.core.wire.handshake import Hello, encode_handshake
 from huton.sim.consistency.history import Operation
-from huton.wire import FrameKind, encode_frame
-from huton.wire.handshake import Hello, encode_handshake
 from tests.soak.cluster import serving
 from tests.soak.growth import Sample, check_growth
 from tests.soak.histories import Increment, Window, check_window, unsettled

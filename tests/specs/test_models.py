@@ -14,8 +14,8 @@ RAFT = (SPECS_DIR / "Raft.tla").read_text()
 
 
 def test_every_action_is_a_handler() -> None:
-    """Each lowercase action in Raft.tla has a function of the same name in huton/raft/."""
-    code = "\n".join(path.read_text() for path in (ROOT / "huton" / "raft").glob("*.py"))
+    """Each lowercase action in Raft.tla has a function of the same name in huton/core/raft/."""
+    code = "\n".join(path.read_text() for path in (ROOT / "huton/core/raft").glob("*.py"))
     actions = re.findall(r"^([a-z][a-z_]+)\(n\b.*\) ==$", RAFT, re.MULTILINE)
 
     assert len(actions) >= 12

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from huton.raft import quorum
+from huton.core.raft import quorum
 from specs.single_steps.inputs import run
 from specs.single_steps.world import Violation
 

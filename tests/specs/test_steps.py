@@ -7,7 +7,7 @@ import re
 import pytest
 from click.testing import CliRunner
 
-from huton.raft.types import Configuration
+from huton.core.raft.types import Configuration
 from huton.sim.recorder import SoleCommit
 from huton.sim.schedule import SECOND
 from specs.__main__ import main

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from huton.statemachine import CHANGE_OVERHEAD_BYTES, COMMAND_CHANGES_BYTES_MAX, OMITTED, ChangeBuffer, ChangeRecord
+from huton.core.statemachine import (
+    CHANGE_OVERHEAD_BYTES,
+    COMMAND_CHANGES_BYTES_MAX,
+    OMITTED,
+    ChangeBuffer,
+    ChangeRecord,
+)
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from huton.storage.interface import PinnedState
+from huton.core.storage.interface import PinnedState
 
 __all__ = ["DictState", "scan_dict"]
 

@@ -10,8 +10,10 @@ from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING, Protocol
 
-from huton.raft.effects import Persist
-from huton.raft.types import (
+from huton._lmdb import storage as lmdb
+from huton._lmdb.storage import LmdbStorage
+from huton.core.raft.effects import Persist
+from huton.core.raft.types import (
     DATA_VERSION,
     Configuration,
     Entry,
@@ -23,10 +25,8 @@ from huton.raft.types import (
     Snapshot,
     Term,
 )
-from huton.storage import lmdb
-from huton.storage.interface import ClusterInfo, Identity, Storage
-from huton.storage.lmdb import LmdbStorage
-from huton.storage.memory import MemoryStorage
+from huton.core.storage.interface import ClusterInfo, Identity, Storage
+from huton.core.storage.memory import MemoryStorage
 
 if TYPE_CHECKING:
     import pytest
@@ -112,8 +112,8 @@ class LossySyncOs:
 
     def install(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Receive the storage's writes and syncs."""
-        monkeypatch.setattr("huton.system.files.pwrite", self.pwrite)
-        monkeypatch.setattr("huton.system.fsync.os", self)
+        monkeypatch.setattr("huton._util.system.files.pwrite", self.pwrite)
+        monkeypatch.setattr("huton._util.system.fsync.os", self)
         monkeypatch.delattr("fcntl.F_FULLFSYNC", raising=False)
 
     def _is_target_file(self, fd: int) -> bool:

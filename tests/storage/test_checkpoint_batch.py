@@ -7,7 +7,7 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.storage.checkpoint_batch import CHUNK_KEYS, CheckpointBatch
+from huton.core.storage.checkpoint_batch import CHUNK_KEYS, CheckpointBatch
 
 VALUES = st.none() | st.binary(max_size=3)
 

@@ -15,12 +15,13 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
+from huton._lmdb import compaction
+from huton._lmdb import map as lmdb_map
+from huton._lmdb.env import LmdbEnvironment
+from huton._lmdb.storage import LmdbStorage
+from huton._util.system import files, fsync
+from huton.core.raft.types import HardState
 from huton.errors import CorruptRecord, NoSpace, StorageError
-from huton.raft.types import HardState
-from huton.storage import compaction, lmdb_map
-from huton.storage.lmdb import LmdbStorage
-from huton.storage.lmdb_env import LmdbEnvironment
-from huton.system import files, fsync
 from tests.storage.harness import CLUSTER_INFO, LmdbDisk, entry, persist, snapshot_at
 
 KEYS = [b"k%d" % number for number in range(8)] + [b"k4" * 300 + b"%d" % number for number in range(3)]
@@ -182,7 +183,7 @@ def test_a_damaged_record_is_not_copied(tmp_path):
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs holes in files")
 def test_the_log_returns_its_free_pages_and_can_use_them_again(tmp_path, monkeypatch):
-    monkeypatch.setattr("huton.storage.compaction.SPARE_PAGES", 16)
+    monkeypatch.setattr("huton._lmdb.compaction.SPARE_PAGES", 16)
     large = [entry(1, bytes([number]) * 100_000) for number in range(1, 31)]
     with closing(LmdbDisk(tmp_path / "data")) as disk:
         storage = create(disk)

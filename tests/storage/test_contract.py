@@ -11,10 +11,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from huton.core.raft.types import Configuration, EntryKind, HardState, Index, NodeId, Snapshot, Term, TermRun
+from huton.core.statemachine import StateReader
+from huton.core.storage.interface import ClusterInfo, Storage
 from huton.errors import CorruptRecord, SafetyViolation, WrongIdentity
-from huton.raft.types import Configuration, EntryKind, HardState, Index, NodeId, Snapshot, Term, TermRun
-from huton.statemachine import StateReader
-from huton.storage.interface import ClusterInfo, Storage
 from tests.storage.harness import (
     CLUSTER_INFO,
     IDENTITY,

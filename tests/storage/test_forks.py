@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from huton._lmdb.directory import DataDirectory
+from huton._lmdb.storage import LmdbStorage
 from huton.errors import DirectoryLocked, WrongProcess
-from huton.storage.directory import DataDirectory
-from huton.storage.lmdb import LmdbStorage
 from tests.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, open_lmdb_storage, snapshot_at
 from tests.support.forking import FORKS, forked_child
 

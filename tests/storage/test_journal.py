@@ -15,12 +15,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from huton._lmdb.journal import JOURNAL_BYTES, JOURNAL_SINCE, PREALLOCATE_CHUNK_BYTES, RANDOM_MARK_SINCE
+from huton._lmdb.storage import LmdbStorage
+from huton._util.system import files
+from huton.core.raft.configurations import encode_configuration
+from huton.core.raft.types import DATA_VERSION, Entry, EntryKind, Index, Term
 from huton.errors import CorruptRecord
-from huton.raft.configurations import encode_configuration
-from huton.raft.types import DATA_VERSION, Entry, EntryKind, Index, Term
-from huton.storage.journal import JOURNAL_BYTES, JOURNAL_SINCE, PREALLOCATE_CHUNK_BYTES, RANDOM_MARK_SINCE
-from huton.storage.lmdb import LmdbStorage
-from huton.system import files
 from tests.storage.harness import (
     CLUSTER_INFO,
     LmdbDisk,

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from huton.storage.lmdb import LmdbStorage
+from huton._lmdb.storage import LmdbStorage
 from tests.storage import write_storm
 from tests.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, open_lmdb_storage, read_all
 

@@ -12,10 +12,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from huton.core.raft.types import Configuration, Entry, EntryKind, HardState, Index, Member, NodeId, Snapshot, Term
+from huton.core.storage import layout
+from huton.core.storage.interface import ClusterInfo, Identity
 from huton.errors import CorruptRecord
-from huton.raft.types import Configuration, Entry, EntryKind, HardState, Index, Member, NodeId, Snapshot, Term
-from huton.storage import layout
-from huton.storage.interface import ClusterInfo, Identity
 
 CLUSTER = bytes(range(16))
 SALT = layout.checksum_salt(CLUSTER)

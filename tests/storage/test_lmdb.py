@@ -17,14 +17,15 @@ from zlib import crc32
 import lmdb
 import pytest
 
+from huton._lmdb import bulk_load
+from huton._lmdb.directory import DataDirectory
+from huton._lmdb.env import READERS_MAX
+from huton._lmdb.storage import LmdbStorage
+from huton._lmdb.verify import open_file_tree
+from huton.core.raft.types import DATA_VERSION, HardState, Index, NodeId, Term
+from huton.core.storage import layout
+from huton.core.storage.interface import ClusterInfo
 from huton.errors import CorruptRecord, DirectoryLocked, FormatTooNew, StorageError, WrongIdentity
-from huton.raft.types import DATA_VERSION, HardState, Index, NodeId, Term
-from huton.storage import bulk_load, layout
-from huton.storage.directory import DataDirectory
-from huton.storage.interface import ClusterInfo
-from huton.storage.lmdb import LmdbStorage
-from huton.storage.lmdb_env import READERS_MAX
-from huton.storage.lmdb_verify import open_file_tree
 from tests.storage.harness import (
     CLUSTER_INFO,
     IDENTITY,
@@ -104,7 +105,7 @@ def test_a_commit_ends_with_a_full_sync_on_macos(path: Path, write: str, monkeyp
 
 OPEN_IN_CHILD = """
 import pathlib, sys
-from huton.storage.lmdb import open_lmdb_storage
+from huton._lmdb.storage import open_lmdb_storage
 open_lmdb_storage(pathlib.Path(sys.argv[1]), "n1", bytes(16), map_size_bytes=1 << 26, randbytes=bytes)
 """
 
@@ -606,7 +607,7 @@ def test_concurrent_aborted_writes_do_not_deadlock(tmp_path: Path) -> None:
 import sys, threading
 from contextlib import suppress
 from pathlib import Path
-from huton.storage.lmdb_env import LmdbEnvironment, create_environment
+from huton._lmdb.env import LmdbEnvironment, create_environment
 
 def fail():
     for _ in range(300):

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from huton._lmdb import map as lmdb_map
+from huton._lmdb.env import create_environment
+from huton._lmdb.state import LmdbState, open_state
 from huton.errors import NoSpace
-from huton.storage import lmdb_map
-from huton.storage.lmdb_env import create_environment
-from huton.storage.lmdb_state import LmdbState, open_state
 from tests.storage.harness import snapshot_at
 
 MIB = 1 << 20

@@ -12,9 +12,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from huton._lmdb.env import LmdbEnvironment
+from huton._lmdb.pages import MAGIC, has_all_pages, read_format_version
 from huton.errors import CorruptRecord, FormatTooNew
-from huton.storage.lmdb_env import LmdbEnvironment
-from huton.storage.lmdb_pages import MAGIC, has_all_pages, read_format_version
 
 MAP_SIZE_BYTES = 1 << 26
 FORMATS = {0: 1, 1: 3}

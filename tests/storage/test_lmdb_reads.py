@@ -11,13 +11,13 @@ from random import Random
 import lmdb
 import pytest
 
+from huton._lmdb import reads as lmdb_reads
+from huton._lmdb.mapped.tree import MappedTree, Unreadable
+from huton._lmdb.pages import BRANCH, LEAF, NODE, Page
+from huton._lmdb.scrub import check_at_startup, make_record_check
+from huton._lmdb.state import LmdbState, LmdbStateReader
+from huton._lmdb.verify import open_file_tree
 from huton.errors import CorruptRecord
-from huton.storage import lmdb_reads
-from huton.storage.lmdb_pages import BRANCH, LEAF, NODE, Page
-from huton.storage.lmdb_state import LmdbState, LmdbStateReader
-from huton.storage.lmdb_verify import open_file_tree
-from huton.storage.mapped.tree import MappedTree, Unreadable
-from huton.storage.scrub import check_at_startup, make_record_check
 from tests.storage.dict_state import scan_dict
 from tests.storage.harness import snapshot_at
 

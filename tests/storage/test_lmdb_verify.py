@@ -13,12 +13,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from huton._lmdb.pages import PageFile
+from huton._lmdb.scrub import make_record_check
+from huton._lmdb.storage import LmdbStorage
+from huton._lmdb.verify import RecordCheck, TreeVerifier
+from huton.core.storage.layout import checksum_salt
 from huton.errors import CorruptRecord
-from huton.storage.layout import checksum_salt
-from huton.storage.lmdb import LmdbStorage
-from huton.storage.lmdb_pages import PageFile
-from huton.storage.lmdb_verify import RecordCheck, TreeVerifier
-from huton.storage.scrub import make_record_check
 from tests.storage.harness import CLUSTER_INFO, LmdbDisk, entry, persist, persist_term, snapshot_at
 
 Records = list[tuple[bytes, bytes]]
@@ -92,7 +92,7 @@ def test_scrub_retries_if_its_meta_page_is_overwritten(disk: LmdbDisk, monkeypat
             storage.checkpoint([(b"key", b"new")], snapshot_at(1, 1))
         return PageFile(*args)
 
-    monkeypatch.setattr("huton.storage.lmdb_env.PageFile", begin)
+    monkeypatch.setattr("huton._lmdb.env.PageFile", begin)
     assert storage.scrub_pages(b"", 4)
     assert opened == 2
 

@@ -18,14 +18,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from huton._lmdb.journal import Journal
+from huton._lmdb.log import LmdbLog
+from huton._lmdb.state import LmdbState
+from huton.core.raft.configurations import encode_configuration
+from huton.core.raft.effects import Persist
+from huton.core.raft.types import EntryKind, Index, Snapshot, Term
+from huton.core.storage.interface import Storage
 from huton.errors import CorruptRecord, SafetyViolation
-from huton.raft.configurations import encode_configuration
-from huton.raft.effects import Persist
-from huton.raft.types import EntryKind, Index, Snapshot, Term
-from huton.storage.interface import Storage
-from huton.storage.journal import Journal
-from huton.storage.lmdb_log import LmdbLog
-from huton.storage.lmdb_state import LmdbState
 from tests.storage.harness import CLUSTER_INFO, LmdbDisk, MemoryDisk, entry, persist, persist_term
 
 UNLIMITED_BYTES: Final = 1 << 30

@@ -8,12 +8,12 @@ from pathlib import Path
 import attrs
 import pytest
 
+from huton.core.raft.configurations import encode_configuration
+from huton.core.raft.log import RaftLog
+from huton.core.raft.types import EntryKind, Index, RecoveredState
+from huton.core.storage.interface import Storage
+from huton.core.storage.layout import entry_key
 from huton.errors import CorruptRecord
-from huton.raft.configurations import encode_configuration
-from huton.raft.log import RaftLog
-from huton.raft.types import EntryKind, Index, RecoveredState
-from huton.storage.interface import Storage
-from huton.storage.layout import entry_key
 from tests.storage.harness import CLUSTER_INFO, Disk, LmdbDisk, MemoryDisk, entry, persist, persist_term, snapshot_at
 
 COUNT = 5000

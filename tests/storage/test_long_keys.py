@@ -12,15 +12,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from huton._lmdb.env import create_environment
+from huton._lmdb.mapped import layout, publisher
+from huton._lmdb.mapped.tree import MappedTree, Unreadable
+from huton._lmdb.scrub import check_at_startup
+from huton._lmdb.state import LmdbState
+from huton.core.statemachine import STATE_KEY_BYTES_MAX
+from huton.core.storage import long_keys
+from huton.core.storage.records import PAYLOAD_OFFSET
 from huton.errors import CorruptRecord
-from huton.statemachine import STATE_KEY_BYTES_MAX
-from huton.storage import long_keys
-from huton.storage.lmdb_env import create_environment
-from huton.storage.lmdb_state import LmdbState
-from huton.storage.mapped import layout, publisher
-from huton.storage.mapped.tree import MappedTree, Unreadable
-from huton.storage.records import PAYLOAD_OFFSET
-from huton.storage.scrub import check_at_startup
 from tests.storage.dict_state import scan_dict
 from tests.storage.harness import snapshot_at
 

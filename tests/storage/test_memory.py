@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
+from huton.core.raft.types import HardState, Index, Term
+from huton.core.storage.memory import MemoryStorage
 from huton.errors import CorruptRecord
-from huton.raft.types import HardState, Index, Term
-from huton.storage.memory import MemoryStorage
 from tests.storage.harness import CLUSTER_INFO, IDENTITY, entry, persist, persist_term, read_all, snapshot_at
 
 

@@ -16,10 +16,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from huton.raft.configurations import decode_configuration, encode_configuration
-from huton.raft.effects import Persist
-from huton.raft.types import DATA_VERSION, Entry, EntryKind, HardState, Index, NodeId, Term
-from huton.storage.interface import Storage
+from huton.core.raft.configurations import decode_configuration, encode_configuration
+from huton.core.raft.effects import Persist
+from huton.core.raft.types import DATA_VERSION, Entry, EntryKind, HardState, Index, NodeId, Term
+from huton.core.storage.interface import Storage
 from tests.storage.harness import CLUSTER_INFO, LmdbDisk, MemoryDisk, entry, persist, read_all, snapshot_at
 
 Changes = list[tuple[bytes, "bytes | None"]]

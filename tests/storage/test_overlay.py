@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, precondition, rule
 
-from huton.storage.interface import PinnedState
-from huton.storage.overlay import CHUNK_READS, ENTRY_OVERHEAD_BYTES, Overlay, OverlayTransaction
+from huton.core.storage.interface import PinnedState
+from huton.core.storage.overlay import CHUNK_READS, ENTRY_OVERHEAD_BYTES, Overlay, OverlayTransaction
 from tests.storage.dict_state import DictState, scan_dict
 
 KEYS = st.binary(min_size=1, max_size=2).map(lambda key: bytes(1 + byte % 5 for byte in key))

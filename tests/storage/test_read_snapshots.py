@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from huton.storage.interface import PinnedState, Storage
-from huton.storage.lmdb import LmdbStorage
+from huton._lmdb.storage import LmdbStorage
+from huton.core.storage.interface import PinnedState, Storage
 from tests.storage.harness import CLUSTER_INFO, Disk, LmdbDisk, MemoryDisk, entry, persist, persist_term, snapshot_at
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import attrs
 import pytest
 
+from huton._lmdb.storage import LmdbStorage
+from huton.core.raft.types import HardState, Index, Term
 from huton.errors import CorruptRecord
-from huton.raft.types import HardState, Index, Term
-from huton.storage.lmdb import LmdbStorage
 from tests.storage.harness import CLUSTER_INFO, LmdbDisk, entry, persist, persist_term, snapshot_at
 
 ENTRIES = [entry(1, b"%d" % number) for number in range(1, 7)]

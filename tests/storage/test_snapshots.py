@@ -14,13 +14,13 @@ import lmdb
 import msgspec
 import pytest
 
+from huton._lmdb.env import LmdbEnvironment
+from huton._lmdb.snapshots import BLOCK_BYTES, SYNC_INTERVAL_BYTES
+from huton._lmdb.storage import LmdbStorage
+from huton._util.system import files
+from huton.core.storage.interface import SnapshotReader, SnapshotWriter, Storage
+from huton.core.storage.memory import MemoryStorage
 from huton.errors import CorruptRecord, NoSpace
-from huton.storage.interface import SnapshotReader, SnapshotWriter, Storage
-from huton.storage.lmdb import LmdbStorage
-from huton.storage.lmdb_env import LmdbEnvironment
-from huton.storage.memory import MemoryStorage
-from huton.storage.snapshots import BLOCK_BYTES, SYNC_INTERVAL_BYTES
-from huton.system import files
 from tests.storage.harness import (
     CLUSTER_INFO,
     IDENTITY,

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.storage import sorted_keys
-from huton.storage.sorted_keys import SortedKeys
+from huton.core.storage import sorted_keys
+from huton.core.storage.sorted_keys import SortedKeys
 
 KEYS = st.binary(max_size=2).map(lambda key: bytes(byte % 8 for byte in key))
 BATCHES = st.lists(st.lists(KEYS, max_size=20), max_size=20)

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from huton._lmdb import storage as lmdb
 from huton.errors import StorageError
-from huton.storage import lmdb
 
 
 def test_a_32_bit_python_is_refused_before_anything_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

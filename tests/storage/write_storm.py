@@ -14,9 +14,9 @@ import threading
 from pathlib import Path
 from queue import Queue
 
-from huton.raft.effects import Persist
-from huton.raft.types import Entry, HardState, Index, NodeId, Term
-from huton.storage.lmdb import LmdbStorage
+from huton._lmdb.storage import LmdbStorage
+from huton.core.raft.effects import Persist
+from huton.core.raft.types import Entry, HardState, Index, NodeId, Term
 from tests.storage.harness import IDENTITY, MAP_SIZE_BYTES, entry, open_lmdb_storage, persist, snapshot_at
 
 BATCH_ENTRIES = 5

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from huton.statemachine import ChangeBuffer, ChangeRecord
+from huton.core.statemachine import ChangeBuffer, ChangeRecord
 
 
 def all_changes(buffer: ChangeBuffer) -> list[ChangeRecord]:

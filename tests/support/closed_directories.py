@@ -8,9 +8,9 @@ from pathlib import Path
 import trio
 
 import huton
-from huton.api.embedded import open_embedded
+from huton._api.embedded import open_embedded
+from huton._runtime.node.closed_state import leave_closed_state, wait_until_settled
 from huton.config import make_directory_config
-from huton.node.closed_state import leave_closed_state, wait_until_settled
 from tests.support.waiting import DEADLINE_S, wait_until
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from huton.kv.commands import decode_result, encode_command
-from huton.kv.queues.commands import PutJobs, SettleJobs, Settlement, TakeJobs
-from huton.runs.records import Call, State
-from huton.runs.store import RunStore
+from huton._runtime.runs.records import Call, State
+from huton._runtime.runs.store import RunStore
+from huton.core.kv.commands import decode_result, encode_command
+from huton.core.kv.queues.commands import PutJobs, SettleJobs, Settlement, TakeJobs
 
 
 async def apply(node, command):

@@ -26,15 +26,15 @@ LEASE_S: Final = 5 * DEADLINE_S
 """Longer than any wait, so that an expiry cannot pass for a release."""
 
 _WAITS: Final = (
-    "huton.api.locks.RELEASE_TIMEOUT_S",
-    "huton.api.queues.consumer.GRACE_S",
-    "huton.api.queues.job.RELEASE_TIMEOUT_S",
-    "huton.api.queues.worker.RELEASE_TIMEOUT_S",
-    "huton.backend.blocking.GRACE_S",
-    "huton.backend.leases.lock_tasks.RELEASE_TIMEOUT_S",
-    "huton.backend.remote.open.RELEASE_TIMEOUT_S",
-    "huton.backend.write_behind.CLOSE_TIMEOUT_S",
-    "huton.bridge.trio_thread.EXIT_GRACE_S",
+    "huton._api.locks.RELEASE_TIMEOUT_S",
+    "huton._api.queues.consumer.GRACE_S",
+    "huton._api.queues.job.RELEASE_TIMEOUT_S",
+    "huton._api.queues.worker.RELEASE_TIMEOUT_S",
+    "huton._runtime.backend.blocking.GRACE_S",
+    "huton._runtime.backend.leases.lock_tasks.RELEASE_TIMEOUT_S",
+    "huton._runtime.backend.remote.open.RELEASE_TIMEOUT_S",
+    "huton._runtime.backend.write_behind.CLOSE_TIMEOUT_S",
+    "huton._api.bridge.trio_thread.EXIT_GRACE_S",
 )
 """After these waits, a call returns and its work continues in the background."""
 

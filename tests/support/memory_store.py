@@ -8,10 +8,11 @@ from typing import ClassVar
 
 import pytest
 
-from huton.backend import backup_scheduler
-from huton.base.object_url import ObjectUrl
-from huton.node.backups import archive_store, restore, restore_source
-from huton.node.backups import directory as backup_directory
+from huton._runtime.backups import archive_store, restore_source
+from huton._runtime.backups import directory as backup_directory
+from huton._runtime.backups import scheduler as backup_scheduler
+from huton._runtime.node import restore
+from huton._util.object_url import ObjectUrl
 from tests.support.waiting import DEADLINE_S
 
 URL = "s3://bucket/prefix"

@@ -15,10 +15,10 @@ import attrs
 import pytest
 import trio
 
+from huton._runtime.eventloop.env import Env, Offload
+from huton._runtime.node.system import system_env
+from huton._util.system.boot_clock import boot_clock_ns
 from huton.config import Config
-from huton.eventloop.env import Env, Offload
-from huton.node.system import system_env
-from huton.system.boot_clock import boot_clock_ns
 
 T = TypeVar("T")
 
@@ -111,5 +111,5 @@ class _Offload:
 @pytest.fixture
 def steady_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give a ``SteadyClock`` to each node that the test opens in this process."""
-    for module in ("huton.api.embedded", "huton.bridge.lifecycle"):
+    for module in ("huton._api.embedded", "huton._api.bridge.lifecycle"):
         monkeypatch.setattr(f"{module}.system_env", lambda config, **options: SteadyClock().env(config, **options))

@@ -105,7 +105,7 @@ def _node_reports() -> Iterator[str]:
     """Describe each node and agent that this process refers to, so that no fixture has to register its own."""
     gc.collect()
     objects = gc.get_objects()
-    if module := sys.modules.get("huton.api.node"):
+    if module := sys.modules.get("huton._api.node"):
         for node in (each for each in objects if issubclass(type(each), module.Node)):
             yield f"node: {_describe(node.status)}"
     if module := sys.modules.get("huton.cli.agent_process"):

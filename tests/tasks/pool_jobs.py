@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from pathlib import Path
 
 from huton.tasks import Tasks
-from huton.tasks.runtimes import current_runtime
+from huton.tasks._calls.runtimes import current_runtime
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.tasks.pool_options import LEASE_S, TIME_LIMITS, TRIES
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from huton.tasks import TaskFailed
-from huton.tasks.supervisor import STRAYS_MIN
+from huton.tasks._calls.supervisor import STRAYS_MIN
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.tasks.pool_options import TRIES
 

@@ -31,9 +31,9 @@ import trio
 
 import huton
 from huton.tasks import Tasks
-from huton.tasks.attempt import current_attempt
-from huton.tasks.replay import Replayer
-from huton.tasks.runtimes import ASYNCIO, TRIO
+from huton.tasks._calls.attempt import current_attempt
+from huton.tasks._calls.runtimes import ASYNCIO, TRIO
+from huton.tasks._replay import Replayer
 from tests.tasks.random_workflows import concurrently
 
 STYLES = ("plain", "asyncio", "trio", "awork")

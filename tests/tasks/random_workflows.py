@@ -40,10 +40,11 @@ import attrs
 import trio
 
 import huton
-from huton.runs.records import UNFINISHED
-from huton.tasks import AsyncContext, EventTimeout, StepFailed, TaskCancelled, TaskFailed, Tasks, history
-from huton.tasks.connection import Connection
-from huton.tasks.runtimes import ASYNCIO, complete, current_runtime
+from huton._runtime.runs.records import UNFINISHED
+from huton.tasks import AsyncContext, EventTimeout, StepFailed, TaskCancelled, TaskFailed, Tasks
+from huton.tasks._calls.connection import Connection
+from huton.tasks._calls.runtimes import ASYNCIO, complete, current_runtime
+from huton.tasks._workflows import history
 
 FAULTS = ("crash before", "crash after", "lost reply")
 WORKERS = ("threads", "asyncio", "trio")

@@ -12,9 +12,9 @@ import pytest
 import trio
 
 from huton.tasks import Retry, StepFailed, TaskFailed
-from huton.tasks.journal import Journal
-from huton.tasks.replay import Finding, Replayer
-from huton.tasks.runtimes import ASYNCIO, complete
+from huton.tasks._calls.journal import Journal
+from huton.tasks._calls.runtimes import ASYNCIO, complete
+from huton.tasks._replay import Finding, Replayer
 from tests.tasks.random_workflows import concurrently, resolved
 from tests.tasks.simulated import simulated, start_worker
 

@@ -13,9 +13,9 @@ import pytest
 import trio
 
 import huton
-from huton.runs import trees
+from huton._runtime.runs import trees
 from huton.tasks import EventTimeout, StepFailed, TaskFailed, Tasks
-from huton.tasks.runtimes import BLOCKING, complete
+from huton.tasks._calls.runtimes import BLOCKING, complete
 from tests.tasks import random_workflows
 from tests.tasks.simulated import simulated, start_worker
 

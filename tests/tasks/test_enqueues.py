@@ -11,9 +11,9 @@ import pytest
 import trio
 
 from huton.tasks import Task, TaskFailed, Tasks
-from huton.tasks.journal import Journal
-from huton.tasks.replay import Replayer
-from huton.tasks.runtimes import ASYNCIO, TRIO, complete, current_runtime
+from huton.tasks._calls.journal import Journal
+from huton.tasks._calls.runtimes import ASYNCIO, TRIO, complete, current_runtime
+from huton.tasks._replay import Replayer
 from tests.tasks import random_deployments
 from tests.tasks.random_workflows import resolved
 from tests.tasks.simulated import simulated

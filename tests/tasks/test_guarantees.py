@@ -16,11 +16,12 @@ from types import ModuleType
 import pytest
 
 import huton
-from huton.runs.store import RunStore
-from huton.tasks import TaskError, TaskFailed, Tasks, UnknownRun, loops
-from huton.tasks.connection import Connection
-from huton.tasks.runtimes import ASYNCIO
-from huton.tasks.supervisor import STRAYS_MIN
+from huton._runtime.runs.store import RunStore
+from huton.tasks import TaskError, TaskFailed, Tasks, UnknownRun
+from huton.tasks._calls import loops
+from huton.tasks._calls.connection import Connection
+from huton.tasks._calls.runtimes import ASYNCIO
+from huton.tasks._calls.supervisor import STRAYS_MIN
 from tests.tasks.simulated import simulated, start_worker
 
 

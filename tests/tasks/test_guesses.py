@@ -13,12 +13,12 @@ import pytest
 import trio
 
 import huton
-from huton.api.queues.worker import Slot
-from huton.backend.leases.job_ledger import Ledger
-from huton.backend.transactions import groups
-from huton.backend.transactions.transaction_buffer import TransactionBuffer
-from huton.bridge.guesses import BYTES_MAX, Guess, Known
-from huton.runs.records import Step
+from huton._api.bridge.guesses import BYTES_MAX, Guess, Known
+from huton._api.queues.worker import Slot
+from huton._runtime.backend.leases.job_ledger import Ledger
+from huton._runtime.backend.transactions import groups
+from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._runtime.runs.records import Step
 from huton.tasks import Tasks
 from tests.tasks.simulated import simulated, start_worker
 

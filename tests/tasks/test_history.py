@@ -9,9 +9,10 @@ from datetime import date
 import pytest
 
 import huton
-from huton.tasks import TaskFailed, Tasks, history
-from huton.tasks.connection import Connection
-from huton.tasks.runtimes import complete
+from huton.tasks import TaskFailed, Tasks
+from huton.tasks._calls.connection import Connection
+from huton.tasks._calls.runtimes import complete
+from huton.tasks._workflows import history
 from tests.tasks.random_workflows import WORKERS
 from tests.tasks.simulated import simulated, start_worker
 

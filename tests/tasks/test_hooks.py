@@ -12,9 +12,9 @@ import pytest
 import trio
 
 import huton
-from huton.kv.queues.state import LEASE_EXPIRED
+from huton.core.kv.queues.state import LEASE_EXPIRED
 from huton.tasks import Fail, TaskFailed, Tasks
-from huton.tasks.runtimes import current_runtime
+from huton.tasks._calls.runtimes import current_runtime
 from tests.tasks.simulated import WORKERS, simulated, start_async, start_worker, start_worker_on
 
 pytestmark = pytest.mark.slow

@@ -13,9 +13,9 @@ from uuid import UUID
 import pytest
 
 import huton
-from huton.bridge.gates import list_holders
-from huton.runs.announcements import Announcement
-from huton.runs.store import RunStore
+from huton._api.bridge.gates import list_holders
+from huton._runtime.runs.store import RunStore
+from huton._runtime.worker_channels import Announcement
 from huton.tasks import TaskFailed, Tasks, UnknownRun
 from tests.tasks.simulated import WORKERS, simulated, start_worker, start_worker_on
 
@@ -152,7 +152,7 @@ def test_workers_free_the_slots_and_places_that_an_older_version_has_left(tasks)
     runs[1].delete()
     start_worker(tasks)
 
-    with mock.patch("huton.runs.store.GRANTS_MAX", 3):
+    with mock.patch("huton._runtime.runs.store.GRANTS_MAX", 3):
         runs[-1].result(timeout=30)
     assert not leftovers(tasks)
 
@@ -175,7 +175,7 @@ def test_a_purge_keeps_cool_downs_and_the_slots_of_waiting_workflows(tasks):
     tasks.work(burst=True)
     purged = other.enqueue_many([()] * 5)
 
-    with mock.patch("huton.backend.runs.changes.PURGE_JOBS_MAX", 2):
+    with mock.patch("huton._runtime.runs.admin.changes.PURGE_JOBS_MAX", 2):
         assert tasks.node.queue("tasks/default").purge() == 5
 
     runs = [flow.enqueue(), call.enqueue()]
@@ -192,9 +192,11 @@ def test_a_large_purge_keeps_the_runs_that_it_admits(tasks, is_old_client):
     runs = [work.enqueue(key) for key in "abcde" * 3]
 
     with (
-        mock.patch("huton.backend.runs.changes.PURGE_JOBS_MAX", 2),
-        mock.patch("huton.kv.queues.limit_reads.PAGE_JOBS", 3),
-        mock.patch("huton.backend.runs.changes._needs_batches", return_value=False) if is_old_client else nullcontext(),
+        mock.patch("huton._runtime.runs.admin.changes.PURGE_JOBS_MAX", 2),
+        mock.patch("huton.core.kv.queues.limit_reads.PAGE_JOBS", 3),
+        mock.patch("huton._runtime.runs.admin.changes._needs_batches", return_value=False)
+        if is_old_client
+        else nullcontext(),
     ):
         assert tasks.node.queue("tasks/default").purge() == 5
 
@@ -444,7 +446,7 @@ def test_enqueue_many_keeps_the_order_across_its_transactions(tasks):
     order = []
     work = tasks.task(lambda number: order.append(number), name="work", limit=1)
 
-    with mock.patch("huton.runs.trees.BATCH_RUNS", 3):
+    with mock.patch("huton._runtime.runs.trees.BATCH_RUNS", 3):
         runs = work.enqueue_many({"number": n} if n % 2 else (n,) for n in range(7))
     tasks.node.transact(lambda each: work.using(transaction=each).enqueue_many([(7,), (8,)]))
     tasks.work(burst=True, concurrency=2)

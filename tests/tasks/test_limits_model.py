@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 import huton
-from huton.runs.records import busy_key
+from huton._runtime.runs.records import busy_key
 from huton.tasks import Tasks
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.tasks.limits_model import check, scenario_of

@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from huton.backend.leases.job_ledger import Ledger
-from huton.tasks.command import WorkerCommand
-from huton.tasks.registered import RegisteredTasks
+from huton._runtime.backend.leases.job_ledger import Ledger
+from huton.tasks._worker.command import WorkerCommand
+from huton.tasks._worker.registered import RegisteredTasks
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.tasks.pool_suite import Command, PoolSuite
 

@@ -14,8 +14,9 @@ import trio
 import huton
 import huton.aio
 import huton.sync
-from huton.runs.announcements import Announcement
-from huton.tasks import TaskFailed, Tasks, UnknownRun, refiling
+from huton._runtime.worker_channels import Announcement
+from huton.tasks import TaskFailed, Tasks, UnknownRun
+from huton.tasks._worker import refiling
 from tests.support.waiting import DEADLINE_S
 from tests.tasks.simulated import simulated, start_worker
 from tests.tasks.test_limits import leftovers

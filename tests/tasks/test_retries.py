@@ -10,7 +10,7 @@ import pytest
 
 import huton
 from huton.tasks import Fail, Retry, StepFailed, TaskError, TaskFailed, Tasks
-from huton.tasks.runtimes import current_runtime
+from huton.tasks._calls.runtimes import current_runtime
 from tests.tasks.simulated import WORKERS, simulated, start_worker, start_worker_on
 
 pytestmark = pytest.mark.slow

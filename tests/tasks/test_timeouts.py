@@ -11,9 +11,10 @@ import pytest
 import trio
 
 import huton
-from huton.backend.runs import reads
-from huton.runs.records import State, keys_of
-from huton.tasks import TaskFailed, Tasks, timeouts
+from huton._runtime.runs.admin import reads
+from huton._runtime.runs.records import State, keys_of
+from huton.tasks import TaskFailed, Tasks
+from huton.tasks._workflows import timeouts
 from tests.tasks.random_workflows import concurrently
 from tests.tasks.simulated import simulated, start_worker
 

@@ -21,9 +21,9 @@ import trio
 
 import huton
 from huton.tasks import StepFailed, TaskFailed, Tasks
-from huton.tasks.registered import RegisteredTasks
-from huton.tasks.runtimes import current_runtime
-from huton.tasks.worker import Worker
+from huton.tasks._calls.runtimes import current_runtime
+from huton.tasks._worker.registered import RegisteredTasks
+from huton.tasks._worker.worker import Worker
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.tasks.pool_suite import Command
 from tests.tasks.simulated import WORKERS, simulated, start_async, start_worker, start_worker_on
@@ -347,7 +347,7 @@ def test_a_hook_sees_that_a_try_has_timed_out(tasks, worker, kind):
 JOBS = """
 import pathlib, time
 from huton.tasks import Tasks
-from huton.tasks.processes import EXIT_S
+from huton.tasks._worker.processes import EXIT_S
 from tests.support.waiting import DEADLINE_S
 
 here = pathlib.Path(__file__).parent

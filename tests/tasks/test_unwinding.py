@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from huton.tasks.supervisor import _call_plain
-from huton.tasks.unwinding import Suspended, unwind
+from huton.tasks._calls.supervisor import _call_plain
+from huton.tasks._calls.unwinding import Suspended, unwind
 
 
 def test_the_trace_function_is_restored():

@@ -28,11 +28,11 @@ from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 import huton
-from huton.api.codecs import make_coder
-from huton.base.stored_patches import _MARKER, _SPACES
-from huton.runs.records import Exact, State
+from huton._api.codecs import make_coder
+from huton._runtime.runs.records import Exact, State
+from huton._util.stored_patches import _MARKER, _SPACES
 from huton.tasks import Tasks
-from huton.tasks.values import dump, load
+from huton.tasks._calls.values import dump, load
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.releases import released_python
 from tests.tasks.simulated import simulated, start_worker

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import huton
-from huton.runs.records import busy_key
+from huton._runtime.runs.records import busy_key
 from huton.tasks import Tasks
 from tests.support.waiting import DEADLINE_S, asleep_at_least, sleep_at_least, wait_until
 

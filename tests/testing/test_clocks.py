@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import huton
-from huton.system.forks import real_pid
+from huton._util.system.forks import real_pid
 from huton.testing import SyncCluster, open_cluster, simulate
 from huton.testing.faults import parse_fault_kinds
 from huton.testing.runtime.wall_clock import START_UNIX_TIME_S

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import huton
-from huton.kv.coordination.locks import get_lock
+from huton.core.kv.coordination.locks import get_lock
 from huton.testing import Cluster, simulate
 
 TTL = 3

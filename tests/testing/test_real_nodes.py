@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from huton.replica.requests.read_your_writes import ReadYourWrites
+from huton._util.system import files
+from huton.core.replica.requests.read_your_writes import ReadYourWrites
 from huton.sim.__main__ import main
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.mix import MIX, fresh_settings
@@ -16,7 +17,6 @@ from huton.sim.options import SECOND
 from huton.sim.runner import simulate
 from huton.sim.schedule import Schedule, write_schedule
 from huton.sim.trace import Trace
-from huton.system import files
 from huton.testing.real_nodes.host import REPLACEMENTS
 
 

@@ -13,12 +13,12 @@ import pytest
 import trio
 
 import huton
-from huton.backend.backup_scheduler import BackupScheduler
-from huton.base.settings_table import FINAL_BACKUP_TIMEOUT_S
-from huton.kv.backup import BackupReader
-from huton.kv.backup_schedule import ClaimBackup, ScheduleRecord, read_schedule
-from huton.kv.commands import COMMAND_SINCE
-from huton.node.backups.directory import BackupFile
+from huton._runtime.backups.directory import BackupFile
+from huton._runtime.backups.scheduler import BackupScheduler
+from huton._util.settings_table import FINAL_BACKUP_TIMEOUT_S
+from huton.core.kv.backup import BackupReader
+from huton.core.kv.backup_schedule import ClaimBackup, ScheduleRecord, read_schedule
+from huton.core.kv.commands import COMMAND_SINCE
 from huton.testing import Cluster, simulate
 from huton.testing.simulated_node import VirtualClock
 

@@ -25,7 +25,7 @@ import sys
 
 
 def test_nothing_is_loaded_before_a_fixture_is_used():
-    assert not {"lmdb", "huton.api", "huton.testing"} & sys.modules.keys()
+    assert not {"lmdb", "huton._api", "huton.testing"} & sys.modules.keys()
 
 
 async def work(node, done):

@@ -10,16 +10,16 @@ from typing import Final
 
 import msgspec
 
-from huton.bootstrap.force_new_cluster import REVISION_BUMP
-from huton.bootstrap.salvage import repair_state
-from huton.kv.backup import iter_backup_records
-from huton.kv.backup_records import SizeLimitRecord
-from huton.kv.queues.backup import JobsRecord, QueueBackupRecord
-from huton.kv.record_families import audit_state
-from huton.kv.size_limit import limited_buckets
-from huton.replica.revisions import revision_record
-from huton.statemachine import StateReader
-from huton.storage.memory import MemoryState
+from huton.core.bootstrap.force_new_cluster import REVISION_BUMP
+from huton.core.bootstrap.salvage import repair_state
+from huton.core.kv.backup import iter_backup_records
+from huton.core.kv.backup_records import SizeLimitRecord
+from huton.core.kv.queues.backup import JobsRecord, QueueBackupRecord
+from huton.core.kv.record_families import audit_state
+from huton.core.kv.size_limit import limited_buckets
+from huton.core.replica.revisions import revision_record
+from huton.core.statemachine import StateReader
+from huton.core.storage.memory import MemoryState
 
 REFERENCED: Final = tuple(b"Sn St b cl cm cn cp e jj jp jv k l pe pw r s u v w x+".split())
 """The kinds of records whose loss contradicts another record."""

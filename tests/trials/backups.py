@@ -10,14 +10,14 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
+from huton.core.kv.backup import BackupReader, backup_blocks, restored_records
+from huton.core.kv.backup_records import BackupRecord, CollectionRecord, ElementsRecord, ReceiptRecord
+from huton.core.kv.queues.backup import JobsRecord, LastJobIdRecord
+from huton.core.kv.record_families import audit_state
+from huton.core.raft.types import DATA_VERSION
+from huton.core.statemachine import StateReader
+from huton.core.storage.memory import MemoryState
 from huton.errors import CorruptRecord
-from huton.kv.backup import BackupReader, backup_blocks, restored_records
-from huton.kv.backup_records import BackupRecord, CollectionRecord, ElementsRecord, ReceiptRecord
-from huton.kv.queues.backup import JobsRecord, LastJobIdRecord
-from huton.kv.record_families import audit_state
-from huton.raft.types import DATA_VERSION
-from huton.statemachine import StateReader
-from huton.storage.memory import MemoryState
 
 
 def restore(state: StateReader) -> MemoryState:

@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final, TypeVar
 
+from huton.core.kv.commands import ENCODED_SWEEP, decode_command, decode_result, encode_command
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.kv.queries import Query, encode_query, evaluate_query
+from huton.core.kv.scratch import ScratchState
+from huton.core.raft.types import DATA_VERSION
+from huton.core.statemachine import ApplyContext, ChangeRecord
+from huton.core.storage.memory import MemoryState
 from huton.errors import CommandFailed
-from huton.kv.commands import ENCODED_SWEEP, decode_command, decode_result, encode_command
-from huton.kv.machine import KeyValueMachine
-from huton.kv.queries import Query, encode_query, evaluate_query
-from huton.kv.scratch import ScratchState
-from huton.raft.types import DATA_VERSION
 from huton.sim.limits import LimitOptions
 from huton.sim.option_types import MS, SECOND
-from huton.statemachine import ApplyContext, ChangeRecord
-from huton.storage.memory import MemoryState
 
 T = TypeVar("T")
 

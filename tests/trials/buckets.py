@@ -7,15 +7,23 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, ClassVar, TypeVar
 
-from huton.api.bucket_view import BucketView
-from huton.api.transaction_bucket import TransactionBucket
-from huton.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._api.bucket_view import BucketView
+from huton._api.transaction_bucket import TransactionBucket
+from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._runtime.eventloop.coroutines import start_coroutine
+from huton.core.kv.commands import (
+    Delete,
+    MarkAbsent,
+    Set,
+    SetWithOptions,
+    TransactionCommand,
+    decode_command,
+    encode_result,
+)
+from huton.core.kv.conditions import StayedAbsent
+from huton.core.kv.limits import VALUE_BYTES_MAX
+from huton.core.kv.queries import PageQuery, Query, ScanQuery
 from huton.errors import CommandFailed, Conflict, InvalidRequest
-from huton.eventloop.coroutines import start_coroutine
-from huton.kv.commands import Delete, MarkAbsent, Set, SetWithOptions, TransactionCommand, decode_command, encode_result
-from huton.kv.conditions import StayedAbsent
-from huton.kv.limits import VALUE_BYTES_MAX
-from huton.kv.queries import PageQuery, Query, ScanQuery
 from huton.sim.limits import LimitOptions, lowered_limits
 from huton.sim.rng import KeyedRandom
 from huton.sim.workloads.app.arguments import Draw

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import ClassVar
 
+from huton.core.kv import commands
+from huton.core.kv.size_limit import all_fit, read_account, scan_backlog
 from huton.errors import ValueTooLarge
-from huton.kv import commands
-from huton.kv.size_limit import all_fit, read_account, scan_backlog
 from huton.sim.checks.reference_cache import OVERHEAD_BYTES
 from huton.sim.checks.size_limits import CacheObserver
 from huton.sim.option_types import MS

@@ -6,12 +6,12 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, ClassVar, Final
 
-from huton.backend.leases.lock_lease import LockLease, local_lease
+from huton._runtime.backend.leases.lock_lease import LockLease, local_lease
+from huton._runtime.eventloop.coroutines import start_coroutine
+from huton.core.kv.commands import Acquire, decode_command, encode_result
+from huton.core.replica.change_history import ChangeHistory
+from huton.core.replica.watchers import Watchers
 from huton.errors import NoLeader
-from huton.eventloop.coroutines import start_coroutine
-from huton.kv.commands import Acquire, decode_command, encode_result
-from huton.replica.change_history import ChangeHistory
-from huton.replica.watchers import Watchers
 from huton.sim.option_types import MS, SECOND
 from tests.trials.base import Trial
 

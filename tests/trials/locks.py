@@ -7,23 +7,23 @@ from typing import Any, ClassVar, Final
 
 import attrs
 
-from huton.errors import CommandFailed
-from huton.kv.commands import TransactionCommand, decode_result, encode_command
-from huton.kv.conditions import LockHeld
-from huton.kv.coordination.locks import Acquire, AcquireAttempt, ForceRelease, Release, Renew, Withdraw
-from huton.kv.coordination.rate_limits import Hit
-from huton.kv.coordination.semaphores import (
+from huton.core.kv.commands import TransactionCommand, decode_result, encode_command
+from huton.core.kv.conditions import LockHeld
+from huton.core.kv.coordination.locks import Acquire, AcquireAttempt, ForceRelease, Release, Renew, Withdraw
+from huton.core.kv.coordination.rate_limits import Hit
+from huton.core.kv.coordination.semaphores import (
     AcquirePermit,
     ForceReleasePermit,
     ReleasePermit,
     RenewPermit,
     permit_available_at,
 )
-from huton.kv.coordination.turns import turn_lock_name
-from huton.kv.leases import may_have_leases
-from huton.kv.queries import TurnsQuery
-from huton.kv.renewals import RenewalForecast
-from huton.kv.results import ChangeResult
+from huton.core.kv.coordination.turns import turn_lock_name
+from huton.core.kv.leases import may_have_leases
+from huton.core.kv.queries import TurnsQuery
+from huton.core.kv.renewals import RenewalForecast
+from huton.core.kv.results import ChangeResult
+from huton.errors import CommandFailed
 from huton.sim.checks.locks import LockModel
 from huton.sim.checks.reference_limiters import SemaphoreModel, TokenBucketModel
 from huton.sim.option_types import MS, SECOND

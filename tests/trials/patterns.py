@@ -6,7 +6,7 @@ import re
 from itertools import product
 from typing import Final
 
-from huton.kv.redis.patterns import compile_pattern
+from huton.core.kv.redis.patterns import compile_pattern
 from tests.trials.base import Trial
 
 _CHARACTERS: Final = b"abc-\\"

@@ -7,14 +7,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import accumulate
 from typing import Any, ClassVar, Final
 
+from huton.core.kv import queries
+from huton.core.kv.commands import TransactionCommand, decode_result, encode_command
+from huton.core.kv.conditions import LeaseHeld
+from huton.core.kv.leases import may_have_leases
+from huton.core.kv.queues import commands
+from huton.core.kv.queues.commands import JobSettings, PutJobs, SettleJobs, Settlement
+from huton.core.kv.renewals import RenewalForecast
 from huton.errors import CommandFailed
-from huton.kv import queries
-from huton.kv.commands import TransactionCommand, decode_result, encode_command
-from huton.kv.conditions import LeaseHeld
-from huton.kv.leases import may_have_leases
-from huton.kv.queues import commands
-from huton.kv.queues.commands import JobSettings, PutJobs, SettleJobs, Settlement
-from huton.kv.renewals import RenewalForecast
 from huton.sim.option_types import MS
 from huton.sim.workloads.queues.model import LOST_WORKER, JobModel, QueuesModel
 from huton.sim.workloads.queues.stored import differences, stored_queues

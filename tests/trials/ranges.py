@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
+from huton.core.kv import commands, limits
+from huton.core.kv.conditions import ExpiryIs, RangeUnchanged
+from huton.core.kv.receipts import PopWithReceipt
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.redis.refusals import is_refusal
+from huton.core.kv.redis.replies import FailureReply, decode_reply
+from huton.core.kv.scripts.operation import ScriptCall
+from huton.core.kv.ttl import LONG_TTL_NS_MAX
+from huton.core.storage.memory import MemoryState
 from huton.errors import CommandFailed, InvalidRequest
-from huton.kv import commands, limits
-from huton.kv.conditions import ExpiryIs, RangeUnchanged
-from huton.kv.receipts import PopWithReceipt
-from huton.kv.redis.calls import Call
-from huton.kv.redis.refusals import is_refusal
-from huton.kv.redis.replies import FailureReply, decode_reply
-from huton.kv.scripts.operation import ScriptCall
-from huton.kv.ttl import LONG_TTL_NS_MAX
 from huton.sim.option_types import MS
 from huton.sim.workloads.datatypes.generator import UNIX_TIME_NS
-from huton.storage.memory import MemoryState
 from tests.trials.base import Trial
 
 Range = tuple[int | None, int | None]

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import ClassVar, Final
 
+from huton.core.kv.redis.replies import FailureReply, decode_reply, error_text
+from huton.core.kv.scripts.operation import ScriptCall
+from huton.core.kv.scripts.store import digest
 from huton.errors import CommandFailed
-from huton.kv.redis.replies import FailureReply, decode_reply, error_text
-from huton.kv.scripts.operation import ScriptCall
-from huton.kv.scripts.store import digest
 from huton.sim.workloads.script_cases import BUCKET, CASES, EXTENDED_API_STEPS, REFUSALS, SCAN_STEPS, TRIAL_STEPS, Step
 from tests.trials.base import Trial
 

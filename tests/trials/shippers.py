@@ -15,13 +15,13 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import attrs
 
-from huton.archive.catalog import BASE, BASES, PENDING, SEGMENT, Archived, Catalog, correct_times, parse_archived
-from huton.archive.history import TIMELINES, History
-from huton.archive.plan import Retention
-from huton.archive.prefix import ClusterArchive
-from huton.archive.shipper import Shipper, ShippingRules
-from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.raft.types import (
+from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.core.archive.catalog import BASE, BASES, PENDING, SEGMENT, Archived, Catalog, correct_times, parse_archived
+from huton.core.archive.history import TIMELINES, History
+from huton.core.archive.plan import Retention
+from huton.core.archive.prefix import ClusterArchive
+from huton.core.archive.shipper import Shipper, ShippingRules
+from huton.core.raft.types import (
     DATA_VERSION,
     Configuration,
     Entry,

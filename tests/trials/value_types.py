@@ -7,24 +7,24 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any, ClassVar, Final
 
-from huton.backend.waiting.group_waiter import needs_write
+from huton._runtime.backend.waiting.group_waiter import needs_write
+from huton.core.kv.commands import Set, decode_result, encode_command
+from huton.core.kv.keyspace import get_record
+from huton.core.kv.limits import INTEGER_MAX, INTEGER_MIN
+from huton.core.kv.pushes import find_pushes
+from huton.core.kv.receipts import PopWithReceipt, SettleReceipts
+from huton.core.kv.redis.calls import Call, evaluate_call
+from huton.core.kv.scratch import ScratchState
+from huton.core.kv.values.streams import ReadRequest
+from huton.core.statemachine import ApplyContext
+from huton.core.storage.memory import MemoryState
 from huton.errors import CommandFailed
-from huton.kv.commands import Set, decode_result, encode_command
-from huton.kv.keyspace import get_record
-from huton.kv.limits import INTEGER_MAX, INTEGER_MIN
-from huton.kv.pushes import find_pushes
-from huton.kv.receipts import PopWithReceipt, SettleReceipts
-from huton.kv.redis.calls import Call, evaluate_call
-from huton.kv.scratch import ScratchState
-from huton.kv.values.streams import ReadRequest
 from huton.sim.option_types import MS
 from huton.sim.workloads.datatypes.actions import GROUPS, Actor
 from huton.sim.workloads.datatypes.generator import BUCKETS, KEYS, SYNTAX, UNIX_TIME_NS, CommandGenerator
 from huton.sim.workloads.datatypes.observer import ModelObserver, read_value
 from huton.sim.workloads.datatypes.store import LAST_ID, NEVER, STATE, Store, Value
 from huton.sim.workloads.datatypes.streams import entry_ids
-from huton.statemachine import ApplyContext
-from huton.storage.memory import MemoryState
 from tests.trials.base import MACHINE, SWEEP, Trial
 
 BUCKET: Final = BUCKETS[0]

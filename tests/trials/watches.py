@@ -9,13 +9,13 @@ from typing import Any, ClassVar, Final
 
 import attrs
 
-from huton.backend.waiting.watch_cursor import WatchCursor
+from huton._runtime.backend.waiting.watch_cursor import WatchCursor
+from huton._runtime.eventloop.coroutines import start_coroutine
+from huton.core.kv.commands import Clear, Delete, SetWithOptions, TransactionCommand
+from huton.core.kv.redis.calls import Call
+from huton.core.replica.change_history import ChangeHistory
+from huton.core.replica.watchers import Watchers
 from huton.errors import NoLeader
-from huton.eventloop.coroutines import start_coroutine
-from huton.kv.commands import Clear, Delete, SetWithOptions, TransactionCommand
-from huton.kv.redis.calls import Call
-from huton.replica.change_history import ChangeHistory
-from huton.replica.watchers import Watchers
 from huton.sim.option_types import SECOND
 from tests.trials.base import Trial
 

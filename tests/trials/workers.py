@@ -12,11 +12,19 @@ from typing import Any, Final
 
 import attrs
 
-from huton.backend.leases.job_ledger import Batch, Isolation, Lease, Ledger
+from huton._runtime.backend.leases.job_ledger import Batch, Isolation, Lease, Ledger
+from huton.core.kv.queues.commands import (
+    DeleteJobs,
+    JobSettings,
+    PutJobs,
+    SettleJobs,
+    Settlement,
+    TakeJobs,
+    TakeJobsApart,
+)
+from huton.core.kv.queues.fields import ALONE, APART, TOGETHER
+from huton.core.kv.queues.reads import ready_at
 from huton.errors import InvalidRequest, LeaseLost, NoLeader, OutcomeUnknown
-from huton.kv.queues.commands import DeleteJobs, JobSettings, PutJobs, SettleJobs, Settlement, TakeJobs, TakeJobsApart
-from huton.kv.queues.fields import ALONE, APART, TOGETHER
-from huton.kv.queues.reads import ready_at
 from huton.sim.option_types import MS, SECOND
 from huton.sim.workloads.queues.model import LOST_WORKER
 from tests.trials.base import Trial

@@ -1,12 +1,12 @@
-"""Type check that classes from ``huton.raft.fast_struct`` are frozen.
+"""Type check that classes from ``huton.core.raft.fast_struct`` are frozen.
 
 If ``mypy --strict`` allowed these assignments, it would report the ignore comments as unused.
 """
 
 from __future__ import annotations
 
-from huton.raft.events import Persisted
-from huton.raft.messages import AppendEntries
+from huton.core.raft.events import Persisted
+from huton.core.raft.messages import AppendEntries
 
 
 def change(event: Persisted, message: AppendEntries) -> None:

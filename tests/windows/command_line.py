@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
-from huton.base.pytest_session import configs
+from huton._util.pytest_session import configs
 from huton.cli.commands.backup import _write_file
 from huton.testing.search.rerun import current_test_id
 from tests.support.waiting import wait_until

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import huton.sync
 import huton.testing
+from huton._lmdb.directory import DataDirectory
+from huton._lmdb.env import LmdbEnvironment, create_environment
+from huton._util.system import files
 from huton.errors import CorruptRecord, DirectoryLocked
-from huton.storage.directory import DataDirectory
-from huton.storage.lmdb_env import LmdbEnvironment, create_environment
-from huton.system import files
 from tests.support.waiting import DEADLINE_S, asleep_at_least, wait_until
 
 MIB = 1 << 20

@@ -12,7 +12,7 @@ from importlib.machinery import ModuleSpec, SourceFileLoader
 CACHE = f"{sys.prefix}/imports.cache"
 
 ENTRY_POINTS = (
-    *("sync", "server.agent", "server.shared_process", "cli.temporary_node", "cli.main", "tasks.command"),
+    *("sync", "_server.agent", "_server.shared.process", "cli.temporary_node", "cli.main", "tasks._worker.command"),
     "testing",
 )
 

@@ -20,8 +20,8 @@ from pathlib import Path
 import trio
 
 import huton.sync
-from huton.rpc import shared_directory
-from huton.system import local_sockets
+from huton._runtime.shared import directory as shared_directory
+from huton._util.system import local_sockets
 from huton.tasks import Tasks
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 
@@ -57,7 +57,7 @@ def kill(pid: int) -> None:
 
 PREPARED_NODE = """
 import os, signal, threading
-from huton.server import shared_process
+from huton._server.shared import process as shared_process
 {setup}
 shared_process._SharedNodeProcess._check_directory = lambda self: os.path.exists({path!r}) and {action}
 shared_process.main()
@@ -156,7 +156,7 @@ def local_sockets_need_the_directory() -> None:
         wait_until(lambda: local_sockets.count_hung_up([accepted.fileno()]))
     assert local_sockets.connect(ours) is None
 
-    from huton.system.loopback import EVENT_NAME, kernel32
+    from huton._util.system.loopback import EVENT_NAME, kernel32
 
     with socket.create_server(("127.0.0.1", 0)) as stranger, ThreadPoolExecutor() as threads:
         ours.write_text(f"{stranger.getsockname()[1]:05}")

@@ -11,9 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from huton.errors import FrameError
-from huton.raft.configurations import encode_configuration
-from huton.raft.messages import (
+from huton.core.raft.configurations import encode_configuration
+from huton.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     PreVote,
@@ -23,7 +22,7 @@ from huton.raft.messages import (
     Stored,
     TimeoutNow,
 )
-from huton.raft.types import (
+from huton.core.raft.types import (
     DATA_VERSION,
     Configuration,
     Entry,
@@ -36,9 +35,8 @@ from huton.raft.types import (
     Snapshot,
     Term,
 )
-from huton.raft.validation import COUNT_BITS, NUMBER_BITS
-from huton.sim.model.corrupt_messages import find_int_fields
-from huton.wire import (
+from huton.core.raft.validation import COUNT_BITS, NUMBER_BITS
+from huton.core.wire import (
     Addresses,
     AdminChangeMembers,
     AdminMessage,
@@ -92,12 +90,14 @@ from huton.wire import (
     encode_relay,
     encode_snapshot_message,
 )
-from huton.wire.admin import Compact, CompactionStatus, RedisPort
-from huton.wire.autopilot import Phase, PhaseApproved, PhaseReport
-from huton.wire.census import CensusKind, CensusQuery, CensusReply
-from huton.wire.comparison import ScanResult, StateReport
-from huton.wire.forwarding import LongWork
-from huton.wire.shipping import ShippedNotice
+from huton.core.wire.admin import Compact, CompactionStatus, RedisPort
+from huton.core.wire.autopilot import Phase, PhaseApproved, PhaseReport
+from huton.core.wire.census import CensusKind, CensusQuery, CensusReply
+from huton.core.wire.comparison import ScanResult, StateReport
+from huton.core.wire.forwarding import LongWork
+from huton.core.wire.shipping import ShippedNotice
+from huton.errors import FrameError
+from huton.sim.model.corrupt_messages import find_int_fields
 
 ASSIGNABLE_ROLES = (MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING)
 numbers = st.integers(0, 200) | st.integers(0, (1 << NUMBER_BITS) - 1)

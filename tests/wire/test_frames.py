@@ -8,12 +8,11 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from huton.errors import FrameError
-from huton.kv.commands import COMMAND_BYTES_MAX
-from huton.raft.messages import AppendEntries
-from huton.raft.types import Entry, EntryKind, Index, NodeId, RaftConfig, Term
-from huton.raft.validation import COUNT_BITS, NUMBER_BITS
-from huton.wire import (
+from huton.core.kv.commands import COMMAND_BYTES_MAX
+from huton.core.raft.messages import AppendEntries
+from huton.core.raft.types import Entry, EntryKind, Index, NodeId, RaftConfig, Term
+from huton.core.raft.validation import COUNT_BITS, NUMBER_BITS
+from huton.core.wire import (
     FRAME_BYTES_MAX,
     HELLO_BYTES_MAX,
     Frame,
@@ -23,6 +22,7 @@ from huton.wire import (
     encode_frame,
     encode_message,
 )
+from huton.errors import FrameError
 
 HEADER_SIZE = 12
 NUMBER_MAX, COUNT_MAX = (1 << NUMBER_BITS) - 1, (1 << COUNT_BITS) - 1

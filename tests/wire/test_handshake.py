@@ -7,10 +7,9 @@ from typing import Any
 import attrs
 import pytest
 
-from huton.errors import FrameError, RemoteError
-from huton.raft.types import Index, Member, NodeId, RequestId, Term
-from huton.storage.interface import Identity
-from huton.wire import (
+from huton.core.raft.types import Index, Member, NodeId, RequestId, Term
+from huton.core.storage.interface import Identity
+from huton.core.wire import (
     HELLO_BYTES_MAX,
     BootstrapNotice,
     BootstrapProposal,
@@ -26,7 +25,8 @@ from huton.wire import (
     encode_handshake,
     member_name,
 )
-from huton.wire.bootstrap import MEMBERS_MAX
+from huton.core.wire.bootstrap import MEMBERS_MAX
+from huton.errors import FrameError, RemoteError
 
 NODE = Identity("node-1", bytes(range(16))).node_id
 HELLO = Hello(cluster_id=bytes(16), node=NODE, expected=None, address="127.0.0.1:7420")

@@ -18,9 +18,9 @@ from urllib.request import urlopen
 import pytest
 
 import huton
+from huton._runtime.shared.deployments import RESTART_GRACE_S
 from huton.cli.agent_process import free_addresses
-from huton.raft.types import DATA_VERSION
-from huton.rpc.deployments import RESTART_GRACE_S
+from huton.core.raft.types import DATA_VERSION
 from tests.support.releases import RELEASED, released_python, releases
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.workers.server import Client, Server, node_processes

@@ -17,6 +17,52 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, Unpack
 
+from huton._api import arguments
+from huton._api import subscriptions as inner_subscriptions
+from huton._api import transactions as inner_transactions
+from huton._api import watch as inner_watch
+from huton._api.arguments import Key, Seconds
+from huton._api.bridge.asyncio import (
+    TaskBlock,
+    call,
+    checkpoint,
+    current_task,
+    exit_lock_block,
+    iterate,
+    leadership_terms,
+    wait_started,
+)
+from huton._api.bridge.asyncio_lifetime import AsyncNodeContext
+from huton._api.bridge.forks import pin_to_process
+from huton._api.bridge.queue_tasks import TaskJobBlock, work_in_tasks
+from huton._api.bridge.trio_thread import enter_block
+from huton._api.codecs import Codec, CodecName, Coder, make_coder
+from huton._api.collections.no_codec import NO_CODEC
+from huton._api.collections.views_and_transactions import (
+    DequeView,
+    DictView,
+    RankingView,
+    SetView,
+    TransactionDeque,
+    TransactionDict,
+    TransactionRanking,
+    TransactionSet,
+)
+from huton._api.interrupt_cleanup import current_guard
+from huton._api.iteration import AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
+from huton._api.locks import as_leadership_term
+from huton._api.open import make_client_config
+from huton._api.publishing import encode_message
+from huton._api.queues import queue as inner_queue
+from huton._api.queues import transaction_queue as inner_transaction_queue
+from huton._api.subscriptions import Message
+from huton._api.transact import call_async
+from huton._runtime.backend.changes import Batch
+from huton._runtime.backend.fencing import FencingToken
+from huton._runtime.eventloop.thread_guard import Closed
+from huton._util.declined import DECLINED
+from huton._util.security.keys import hide_keys
+from huton._util.signatures import K, KeyT
 from huton.aio import (
     CodedBucket,
     CodedBucketView,
@@ -30,54 +76,8 @@ from huton.aio import (
     Ts,
     V,
 )
-from huton.api import arguments
-from huton.api import subscriptions as inner_subscriptions
-from huton.api import transactions as inner_transactions
-from huton.api import watch as inner_watch
-from huton.api.arguments import Key, Seconds
-from huton.api.codecs import Codec, CodecName, Coder, make_coder
-from huton.api.collections.no_codec import NO_CODEC
-from huton.api.collections.views_and_transactions import (
-    DequeView,
-    DictView,
-    RankingView,
-    SetView,
-    TransactionDeque,
-    TransactionDict,
-    TransactionRanking,
-    TransactionSet,
-)
-from huton.api.interrupt_cleanup import current_guard
-from huton.api.iteration import AsyncPageIterator, PageIterator, item_of, key_of, page_query, value_of
-from huton.api.locks import as_leadership_term
-from huton.api.open import make_client_config
-from huton.api.publishing import encode_message
-from huton.api.queues import queue as inner_queue
-from huton.api.queues import transaction_queue as inner_transaction_queue
-from huton.api.subscriptions import Message
-from huton.api.transact import call_async
-from huton.backend.changes import Batch
-from huton.backend.fencing import FencingToken
-from huton.base.declined import DECLINED
-from huton.base.keys import hide_keys
-from huton.base.signatures import K, KeyT
-from huton.bridge.asyncio import (
-    TaskBlock,
-    call,
-    checkpoint,
-    current_task,
-    exit_lock_block,
-    iterate,
-    leadership_terms,
-    wait_started,
-)
-from huton.bridge.asyncio_lifetime import AsyncNodeContext
-from huton.bridge.forks import pin_to_process
-from huton.bridge.queue_tasks import TaskJobBlock, work_in_tasks
-from huton.bridge.trio_thread import enter_block
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, WrongProcess, WrongType
-from huton.eventloop.thread_guard import Closed
 
 
 def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> AsyncNodeContext[Node]:
@@ -259,7 +259,7 @@ class Bucket(SameRepr):
         return Mirror(self._inner.mirror(**forwarded), loop)
 
     def memoize(self, **forwarded: Any) -> Memoizer:
-        from huton.bridge.memoize import runners
+        from huton._api.bridge.memoize import runners
 
         return self._inner.memoize(**forwarded)._with_runners(runners(self._loop))
 

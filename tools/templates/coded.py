@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from huton.api.arguments import Key
+from huton._api.arguments import Key
 from huton.sync import V
 
 

@@ -7,7 +7,7 @@ import builtins
 from collections.abc import Iterator
 from typing import overload
 
-from huton.api.arguments import Key
+from huton._api.arguments import Key
 from huton.errors import InvalidRequest
 from huton.sync import MISSING, K, V
 

@@ -10,26 +10,26 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Literal, Unpack, cast
 
-from huton.api import arguments
-from huton.api import mirror as inner_mirror
-from huton.api.arguments import Key, Seconds
-from huton.api.codecs import Codec, CodecName
-from huton.api.collections.access import BlockingAccess
-from huton.api.collections.no_codec import NO_CODEC
-from huton.api.open import make_client_config
-from huton.api.subscriptions import Message
-from huton.api.transact import call_blocking
-from huton.backend.fencing import FencingToken
-from huton.base.declined import DECLINED
-from huton.base.keys import hide_keys
-from huton.base.signatures import KeyT
-from huton.bridge.closable import find_closed_state, launch_early, lazy_client, load_coder, open_closed
-from huton.bridge.forks import pin_to_process
-from huton.bridge.lifetime import NodeContext
-from huton.bridge.queue_threads import work_in_threads
-from huton.bridge.single_command import begin_in_caller, commit_in_caller
-from huton.bridge.threads import call
-from huton.bridge.trio_thread import enter_block
+from huton._api import arguments
+from huton._api import mirror as inner_mirror
+from huton._api.arguments import Key, Seconds
+from huton._api.bridge.closable import find_closed_state, launch_early, lazy_client, load_coder, open_closed
+from huton._api.bridge.forks import pin_to_process
+from huton._api.bridge.lifetime import NodeContext
+from huton._api.bridge.queue_threads import work_in_threads
+from huton._api.bridge.single_command import begin_in_caller, commit_in_caller
+from huton._api.bridge.threads import call
+from huton._api.bridge.trio_thread import enter_block
+from huton._api.codecs import Codec, CodecName
+from huton._api.collections.access import BlockingAccess
+from huton._api.collections.no_codec import NO_CODEC
+from huton._api.open import make_client_config
+from huton._api.subscriptions import Message
+from huton._api.transact import call_blocking
+from huton._runtime.backend.fencing import FencingToken
+from huton._util.declined import DECLINED
+from huton._util.security.keys import hide_keys
+from huton._util.signatures import KeyT
 from huton.config import Address, Config, Settings, Tls, make_directory_config
 from huton.errors import Conflict, WrongType
 from huton.sync import CodedBucket, D, Job, StoredDeque, StoredDict, StoredRanking, StoredSet, Ts, V

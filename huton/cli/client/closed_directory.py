@@ -1,8 +1,8 @@
 """A client for a data directory that may be closed.
 
 Each request goes to the node that has the directory open. If there is none, the client borrows the directory
-(``huton.storage.borrowing``) and starts a temporary node (``huton.cli.temporary_node``), which other commands share.
-A ``get`` needs no node if the directory was closed cleanly (``huton.storage.mapped.closed``).
+(``huton._lmdb.borrowing``) and starts a temporary node (``huton.cli.temporary_node``), which other commands share.
+A ``get`` needs no node if the directory was closed cleanly (``huton._lmdb.mapped.closed``).
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from typing import Final
 import attrs
 import click
 
-from huton.base.declined import DECLINED
-from huton.base.text import escape_controls
+from huton._lmdb.borrowing import borrow
+from huton._lmdb.mapped.closed import load_closed_state
+from huton._lmdb.markers import FORMAT_FILE
+from huton._util.declined import DECLINED
+from huton._util.system import IS_WINDOWS
+from huton._util.system.processes import Process
+from huton._util.text import escape_controls
 from huton.cli.client.http_client import NotSent, Response, Unreachable
 from huton.cli.client.local_node import LocalNodeClient, NotRunning, connect_inspection, connect_through_proc
+from huton.core.kv.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
 from huton.errors import StorageError
-from huton.kv.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
-from huton.storage.borrowing import borrow
-from huton.storage.mapped.closed import load_closed_state
-from huton.storage.markers import FORMAT_FILE
-from huton.system import IS_WINDOWS
-from huton.system.processes import Process
 
 __all__ = ["READ_ONLY", "SOCKET_SUFFIX", "WRITABLE", "DirectoryClient"]
 

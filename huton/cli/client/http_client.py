@@ -24,8 +24,9 @@ from urllib.parse import quote, urlencode
 
 import attrs
 
-from huton.base.keys import KeyContext, explain_key_failure
-from huton.base.text import bytes_to_json_field, escape_controls
+from huton._util.security.keys import KeyContext, explain_key_failure
+from huton._util.system.terminal import encode_argument
+from huton._util.text import bytes_to_json_field, escape_controls
 from huton.config import Address
 from huton.errors import (
     AdminRequestRefused,
@@ -40,7 +41,6 @@ from huton.errors import (
     StorageFull,
     WrongType,
 )
-from huton.system.terminal import encode_argument
 
 __all__ = [
     "CollectionPair",

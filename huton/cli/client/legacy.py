@@ -10,12 +10,12 @@ from typing import Any
 import attrs
 import msgspec
 
-from huton.backend.monitoring.status import NodeStatus
+from huton._runtime.backend.monitoring.status import NodeStatus
+from huton._runtime.rpc.blocking_client import BlockingClient
+from huton._util.system.terminal import encode_argument
 from huton.cli.client.http_client import PAGE_KEYS, KeyValuePair
+from huton.core.kv.queries import ScanQuery, ValueQuery, encode_query
 from huton.errors import InvalidRequest
-from huton.kv.queries import ScanQuery, ValueQuery, encode_query
-from huton.rpc.blocking_client import BlockingClient
-from huton.system.terminal import encode_argument
 
 __all__ = ["OldNodeClient"]
 

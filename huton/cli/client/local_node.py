@@ -1,7 +1,7 @@
 """A client that reaches a running node through its data directory, with or without an HTTP port.
 
 The client sends the usual HTTP requests over one of the node's Unix sockets; see
-``huton.backend.remote.local_clients``. It never starts a node, and creates nothing in the data directory.
+``huton._runtime.backend.remote.local_clients``. It never starts a node, and creates nothing in the data directory.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from huton.cli.client.http_client import KeyValuePair, NodeClient, NotSent
-from huton.errors import NotUpgraded, ReadOnly, StorageError
-from huton.rpc.shared_directory import (
+from huton._lmdb.borrowing import LOG_DIRECTORY
+from huton._lmdb.markers import is_claimed
+from huton._runtime.shared.directory import (
     HTTP_PREFACE,
     SharedDirectory,
     inspection_socket_location,
     inspection_socket_name,
 )
-from huton.storage.borrowing import LOG_DIRECTORY
-from huton.storage.markers import is_claimed
-from huton.system import IS_WINDOWS
-from huton.system.permissions import is_write_protected
-from huton.wire.frames import FrameReader
-from huton.wire.rpc import ClientHello, ClientKeepAlive, decode_client_frame
+from huton._util.system import IS_WINDOWS
+from huton._util.system.permissions import is_write_protected
+from huton.cli.client.http_client import KeyValuePair, NodeClient, NotSent
+from huton.core.wire.frames import FrameReader
+from huton.core.wire.rpc import ClientHello, ClientKeepAlive, decode_client_frame
+from huton.errors import NotUpgraded, ReadOnly, StorageError
 
 if TYPE_CHECKING:
     from huton.cli.client.legacy import OldNodeClient

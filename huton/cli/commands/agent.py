@@ -11,10 +11,11 @@ from typing import Any, Final
 import attrs
 import click
 
-from huton.base.cli_output import exit_with_error, set_status_line
-from huton.base.secret_files import warn_if_readable_by_others
-from huton.base.settings_table import SETTINGS
-from huton.base.text import EscapingFormatter, clean_setting
+from huton._util.cli_output import exit_with_error, set_status_line
+from huton._util.security.secret_files import warn_if_readable_by_others
+from huton._util.settings_table import SETTINGS
+from huton._util.system.files import STDIN_PATH
+from huton._util.text import EscapingFormatter, clean_setting
 from huton.cli.config_file import config_option, print_settings
 from huton.cli.options import EXIT_FAILED, EXIT_REMOVED, EXIT_USAGE, env_option
 from huton.cli.progress import show_file_progress
@@ -28,7 +29,6 @@ from huton.errors import (
     RemoteError,
     StorageError,
 )
-from huton.system.files import STDIN_PATH
 
 __all__ = ["agent"]
 
@@ -143,10 +143,10 @@ def agent(
     if bootstrap and expect not in (None, 1):
         raise click.UsageError(f"--bootstrap means --expect 1 and conflicts with --expect {expect}: pass only one")
     # Imported here so that the other commands do not load trio, lmdb and the node.
-    from huton.node.backups.restore import observe_restores
-    from huton.node.key_file import load_cluster_keys
-    from huton.server.agent import ListenAddresses, run_agent
-    from huton.server.tls_reload import CertificateFiles
+    from huton._runtime.node.key_file import load_cluster_keys
+    from huton._runtime.node.restore import observe_restores
+    from huton._server.agent import ListenAddresses, run_agent
+    from huton._server.tls_reload import CertificateFiles
 
     try:
         if len({tls_cert is None, tls_key is None, tls_ca is None}) > 1:

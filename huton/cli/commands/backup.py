@@ -18,9 +18,12 @@ from typing import Any, BinaryIO
 
 import click
 
-from huton.base.cli_output import exit_with_error, set_status_line
-from huton.base.object_url import ARCHIVE_NAME, ObjectUrl, is_backup_folder, parse_object_url
-from huton.base.text import escape_controls, open_chunks, open_decompressed
+from huton._util.cli_output import exit_with_error, set_status_line
+from huton._util.object_url import ARCHIVE_NAME, ObjectUrl, is_backup_folder, parse_object_url
+from huton._util.system import IS_WINDOWS, files
+from huton._util.system.fsync import sync_directory, sync_file
+from huton._util.system.signals import TERMINATION_SIGNALS
+from huton._util.text import escape_controls, open_chunks, open_decompressed
 from huton.cli.client.http_client import NodeClient
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType
 from huton.cli.output import json_option, print_result
@@ -28,9 +31,6 @@ from huton.cli.progress import Progress
 from huton.cli.requests import client_options
 from huton.cli.streams import open_binary, write_stdout
 from huton.errors import ConfigError, FormatTooNew, HutonError, StorageError
-from huton.system import IS_WINDOWS, files
-from huton.system.fsync import sync_directory, sync_file
-from huton.system.signals import TERMINATION_SIGNALS
 
 __all__ = ["backup"]
 
@@ -77,7 +77,7 @@ def backup(client: NodeClient, *, file: Path | str, verify: bool, local: bool, a
     if is_directory and not verify:
         raise click.UsageError(f"expected a file, but {escape_controls(str(file))} is a directory")
     if isinstance(file, str) or is_directory:
-        from huton.node.backups.object_store import is_temporary  # slow to import
+        from huton._runtime.object_store import is_temporary  # slow to import
 
         url = parse_object_url(file) if isinstance(file, str) else file
         if ARCHIVE_NAME.fullmatch(url.name) and not verify:
@@ -124,8 +124,8 @@ def _upload(client: NodeClient, local: bool, url: ObjectUrl, copy: BinaryIO) -> 
     """Write a backup to the empty file *copy*, verify it, and upload it. Return its summary."""
     import trio  # slow to import
 
-    from huton.node.backups.directory import backup_name
-    from huton.node.backups.object_store import ObjectStore
+    from huton._runtime.backups.directory import backup_name
+    from huton._runtime.object_store import ObjectStore
 
     def write(chunks: Iterable[bytes]) -> dict[str, Any]:
         copy.seek(0)
@@ -151,11 +151,11 @@ def _verify_selected(source: Path | str, copy: BufferedRandom) -> dict[str, Any]
     """
     import trio  # slow to import
 
+    from huton._runtime.backups.archive_store import open_store
+    from huton._runtime.backups.directory import staging_directory
+    from huton._runtime.backups.restore_source import choose, fetch_backup
+    from huton._runtime.node.system import system_env
     from huton.config import Config
-    from huton.node.backups.archive_store import open_store
-    from huton.node.backups.directory import staging_directory
-    from huton.node.backups.restore_source import choose, fetch_backup
-    from huton.node.system import system_env
 
     async def download() -> None:
         async with aclosing(store.download(plan.name)) as parts:
@@ -235,7 +235,7 @@ def _download(client: NodeClient, local: bool, consequence: str) -> Iterator[byt
 
 def _counted(chunks: Iterator[bytes], progress: Progress) -> Iterator[bytes]:
     """Yield *chunks* unchanged, and count the keys that they contain."""
-    from huton.kv.backup import BackupReader, count_keys_in  # slow to import
+    from huton.core.kv.backup import BackupReader, count_keys_in  # slow to import
 
     pending: deque[bytes] = deque()
 
@@ -258,7 +258,7 @@ def _write_stream(chunks: Iterable[bytes], write: Callable[[bytes], object]) -> 
 
     The check is needed because a truncated response can look complete if it passes through a proxy.
     """
-    from huton.kv.backup import BackupReader  # slow to import
+    from huton.core.kv.backup import BackupReader  # slow to import
 
     def write_through() -> Iterator[bytes]:
         for chunk in chunks:
@@ -332,7 +332,7 @@ def _verify_and_summarize(file: Path, name: str = "") -> dict[str, Any]:
 
 
 def _summarize(stream: BinaryIO) -> dict[str, Any]:
-    from huton.kv.backup import BackupReader  # slow to import: loads all log commands
+    from huton.core.kv.backup import BackupReader  # slow to import: loads all log commands
 
     reader = BackupReader(stream)
     keys = reader.check()

@@ -7,12 +7,12 @@ from typing import Any
 
 import click
 
+from huton._util.system.terminal import decode_argument
 from huton.cli.client.http_client import CollectionPair, NodeClient, decode_bytes_field
 from huton.cli.commands.keys import escape_bytes
 from huton.cli.output import format_table, json_option, print_json
 from huton.cli.progress import Progress
 from huton.cli.requests import client_options
-from huton.system.terminal import decode_argument
 
 __all__ = ["buckets"]
 
@@ -49,7 +49,7 @@ def buckets(client: NodeClient, measure: bool, as_json: bool) -> None:
 
 def _measure(client: NodeClient, unmeasured: Sequence[dict[str, Any]]) -> None:
     """Scan each bucket, and store the result as its ``size``."""
-    from huton.kv.size_limit import KEY_OVERHEAD_BYTES  # slow to import
+    from huton.core.kv.size_limit import KEY_OVERHEAD_BYTES  # slow to import
 
     with Progress("measure", "keys") as progress:
         progress.total_items = sum(bucket["keys"] for bucket in unmeasured)

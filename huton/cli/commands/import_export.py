@@ -16,9 +16,10 @@ import attrs
 import click
 from click.core import ParameterSource
 
-from huton.base.cli_output import exit_with_error
-from huton.base.object_url import is_url
-from huton.base.text import bytes_to_json_field, escape_controls, quote_bytes
+from huton._util.cli_output import exit_with_error
+from huton._util.object_url import is_url
+from huton._util.system.terminal import encode_argument
+from huton._util.text import bytes_to_json_field, escape_controls, quote_bytes
 from huton.cli.client.http_client import CollectionPair, KeyValuePair, NodeClient
 from huton.cli.dash_arguments import DashArgumentsCommand
 from huton.cli.options import EXIT_FAILED, EXIT_USAGE, PathType
@@ -31,7 +32,6 @@ from huton.cli.tables.table_reader import read_rows
 from huton.cli.tables.table_records import BadRow, Columns, Dialect, ImportReport, InputFormat, Quoting
 from huton.cli.tables.table_writer import COLLECTIONS_HEADER, HEADER, OutputFormat, csv_lines, json_lines
 from huton.errors import HutonError, InvalidRequest, NotUpgraded, WrongType
-from huton.system.terminal import encode_argument
 
 __all__ = ["export", "import_"]
 

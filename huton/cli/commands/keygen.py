@@ -8,8 +8,8 @@ from pathlib import Path
 
 import click
 
-from huton.base.cli_output import exit_with_error
-from huton.base.keys import CLUSTER_KEY, SECRET_BYTES, encode_key, find_in_environment, load_keys
+from huton._util.cli_output import exit_with_error
+from huton._util.security.keys import CLUSTER_KEY, SECRET_BYTES, encode_key, find_in_environment, load_keys
 from huton.cli.options import EXIT_USAGE, PathType, env_option
 from huton.cli.output import json_option, print_json
 from huton.errors import ConfigError
@@ -63,7 +63,7 @@ def _derive(path: Path | None, *, client: bool) -> tuple[str, str]:
     """Return the JSON field name and the text of the client keys or the CA certificates."""
     if (source := path or find_in_environment(CLUSTER_KEY)) is None:
         raise ConfigError("the cluster key is missing: pass --cluster-key-file, or set HUTON_CLUSTER_KEY")
-    from huton.base.key_certificates import authorities_of, issue_client_keys
+    from huton._util.security.key_certificates import authorities_of, issue_client_keys
 
     keys = load_keys(CLUSTER_KEY, source)
     if client:

@@ -9,9 +9,9 @@ from typing import NoReturn
 
 import click
 
-from huton.base.cli_output import exit_with_error
-from huton.base.stored_patches import appended_patch, has_patch, inserted_patch
-from huton.base.text import bytes_to_json_field, escape_controls
+from huton._util.cli_output import exit_with_error
+from huton._util.stored_patches import appended_patch, has_patch, inserted_patch
+from huton._util.text import bytes_to_json_field, escape_controls
 from huton.cli.client.http_client import CollectionPair, KeyValuePair, NodeClient
 from huton.cli.dash_arguments import TEXT_FLAG, DashArgumentsCommand
 from huton.cli.options import EXIT_FAILED, EXIT_USAGE, DurationType

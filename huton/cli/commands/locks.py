@@ -6,8 +6,8 @@ from typing import Any
 
 import click
 
-from huton.base.cli_output import exit_with_error
-from huton.base.text import escape_controls
+from huton._util.cli_output import exit_with_error
+from huton._util.text import escape_controls
 from huton.cli.client.http_client import NodeClient
 from huton.cli.commands.members import LIST_COMMAND, DefaultListGroup
 from huton.cli.output import json_option, print_json, print_result

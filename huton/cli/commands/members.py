@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import click
 
-from huton.base.text import escape_controls
+from huton._util.text import escape_controls
 from huton.cli.client.http_client import NodeClient
 from huton.cli.options import AddressType
 from huton.cli.output import format_table, json_option, print_json, print_result

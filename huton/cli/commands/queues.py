@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import click
 
-from huton.base.cli_output import exit_with_error
+from huton._util.cli_output import exit_with_error
 from huton.cli.client.http_client import NodeClient, decode_bytes_field
 from huton.cli.commands.keys import escape_bytes
 from huton.cli.commands.members import LIST_COMMAND, DefaultListGroup

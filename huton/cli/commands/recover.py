@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from huton.base.cli_output import exit_with_error
-from huton.base.text import escape_controls
+from huton._util.cli_output import exit_with_error
+from huton._util.text import escape_controls
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, PathType, env_option
 from huton.cli.output import json_option, print_json
 from huton.cli.setting_options import read_settings, setting_options
@@ -19,7 +19,7 @@ from huton.config import Config, load_tls
 from huton.errors import ConfigError, StorageError
 
 if TYPE_CHECKING:
-    from huton.storage.salvage import SalvagedDirectory
+    from huton._lmdb.salvage import SalvagedDirectory
 
 __all__ = ["recover"]
 
@@ -86,7 +86,7 @@ def recover(
     **_settings: object,
 ) -> None:
     """Create a new cluster from the surviving data of a cluster that has permanently lost its quorum."""
-    from huton.node.recovery.force_new_cluster import (  # imported late: loads lmdb and trio
+    from huton._runtime.node.recovery.force_new_cluster import (  # imported late: loads lmdb and trio
         close_all,
         open_salvaged_directories,
     )
@@ -116,7 +116,7 @@ def _recover(salvaged: Sequence[SalvagedDirectory], config: Config, *, take_over
     """
     from random import SystemRandom
 
-    from huton.node.recovery.force_new_cluster import force_new_cluster, is_disputed
+    from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, is_disputed
 
     newest = salvaged[0]
     for candidate in salvaged:
@@ -162,8 +162,8 @@ def _check_quorum_lost(newest: SalvagedDirectory, config: Config) -> str:
     """
     import trio
 
-    from huton.node.recovery.force_new_cluster import is_quorum, known_members, local_member
-    from huton.node.recovery.probe import probe_members
+    from huton._runtime.node.recovery.force_new_cluster import is_quorum, known_members, local_member
+    from huton._runtime.node.recovery.probe import probe_members
 
     local_id = newest.identity.node_id
     others = [member for member in known_members(newest) if member.id != local_id]
@@ -187,7 +187,7 @@ def _check_quorum_lost(newest: SalvagedDirectory, config: Config) -> str:
 
 def _data_loss_warnings(salvaged: Sequence[SalvagedDirectory]) -> Iterator[str]:
     """Yield warnings that the recovered data may lack acknowledged writes or contain unacknowledged ones."""
-    from huton.node.recovery.force_new_cluster import is_quorum
+    from huton._runtime.node.recovery.force_new_cluster import is_quorum
 
     newest = salvaged[0]
     intact = [candidate.identity.node_id for candidate in salvaged if not candidate.losses]

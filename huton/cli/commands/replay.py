@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import click
 
-from huton.base.cli_output import exit_with_error
-from huton.base.text import escape_controls
+from huton._runtime.runs.records import RUN_ID
+from huton._util.cli_output import exit_with_error
+from huton._util.text import escape_controls
 from huton.cli.commands.worker import find_tasks
 from huton.cli.options import EXIT_FAILED, EXIT_UNAVAILABLE, EXIT_USAGE, parse_duration
 from huton.cli.output import json_option, print_json, print_warning
 from huton.cli.progress import Progress
 from huton.errors import ConfigError, HutonError, InvalidRequest, PermissionDenied, RequestError
-from huton.runs.records import RUN_ID
 
 if TYPE_CHECKING:
     from huton.tasks import Tasks
-    from huton.tasks.replay import Finding, Replayer
+    from huton.tasks._replay import Finding, Replayer
 
 __all__ = ["replay"]
 
@@ -97,8 +97,8 @@ def replay(
     This calls no step or hook, and writes nothing. The code between a workflow's steps does run.
     For other tasks, it checks that the stored arguments still fit.
     """
-    from huton.tasks.replay import Replayer  # slow to import
-    from huton.tasks.runtimes import ASYNCIO, TRIO
+    from huton.tasks._calls.runtimes import ASYNCIO, TRIO
+    from huton.tasks._replay import Replayer  # slow to import
 
     if (seconds := parse_duration(time_limit)) is None or not 0 < seconds <= TIMEOUT_MAX_S:
         raise click.UsageError(f"--time-limit is {time_limit!r}: expected a duration of up to a day, such as 30s")
@@ -132,8 +132,8 @@ def replay(
 def _read_only(tasks: Tasks) -> Iterator[None]:
     """Make the node of *tasks* refuse writes, also from the code between steps."""
     import huton.sync
-    from huton.backend.local import LocalBackend
-    from huton.backend.remote.backend import RpcBackend
+    from huton._runtime.backend.local import LocalBackend
+    from huton._runtime.backend.remote.backend import RpcBackend
 
     directory = tasks._connection.directory
     if directory is None or tasks._connection.is_open:

@@ -10,22 +10,22 @@ from typing import Final
 
 import click
 
-from huton.base.cli_output import exit_with_error
-from huton.base.object_url import (
+from huton._util.cli_output import exit_with_error
+from huton._util.object_url import (
     ARCHIVE_NAME,
     BACKUP_SUFFIXES,
     is_backup_folder,
     parse_object_url,
     parse_time,
 )
-from huton.base.text import clean_setting, escape_controls, open_decompressed
+from huton._util.system.files import STDIN_PATH
+from huton._util.text import clean_setting, escape_controls, open_decompressed
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType, PathType, env_option, parse_duration
 from huton.cli.output import format_table, json_option, print_json, print_result, print_warning
 from huton.cli.progress import show_file_progress
 from huton.cli.setting_options import read_settings, setting_options
 from huton.config import Config, make_directory_config
 from huton.errors import BackupUnavailable, ConfigError, HutonError
-from huton.system.files import STDIN_PATH
 
 __all__ = ["restore"]
 
@@ -113,7 +113,7 @@ def restore(
     """Restore SOURCE: a file, '-' for standard input, or a URL. A directory or a prefix selects its latest state."""
     import trio  # slow to import
 
-    from huton.node.backups.restore import observe_restores
+    from huton._runtime.node.restore import observe_restores
 
     if at is not None and list_only:
         raise click.UsageError("--at cannot be used with --list")
@@ -155,10 +155,10 @@ def _check_is_folder(source: Path | str, option: str) -> None:
 
 async def _restore(config: Config, time_ms: int | None) -> tuple[str | None, str | None]:
     """Restore the backup. Return the id of the new cluster, and the time of the backup if huton has chosen it."""
-    from huton.api.embedded import open_embedded
-    from huton.archive.catalog import format_time
-    from huton.kv.backup import BackupReader
-    from huton.node.core import NodeCore
+    from huton._api.embedded import open_embedded
+    from huton._runtime.node.core import NodeCore
+    from huton.core.archive.catalog import format_time
+    from huton.core.kv.backup import BackupReader
 
     until = None
 
@@ -177,12 +177,12 @@ async def _restore(config: Config, time_ms: int | None) -> tuple[str | None, str
 
 async def _list(source: Path | str) -> list[dict[str, str]]:
     """Return each backup in *source* and each range of an archive, oldest first."""
-    from huton.archive.catalog import format_time
-    from huton.archive.plan import restorable_archives
-    from huton.archive.prefix import survey_prefix
-    from huton.node.backups.archive_store import open_store
-    from huton.node.backups.restore import restore_error
-    from huton.node.backups.restore_source import choose
+    from huton._runtime.backups.archive_store import open_store
+    from huton._runtime.backups.restore_source import choose
+    from huton._runtime.node.restore import restore_error
+    from huton.core.archive.catalog import format_time
+    from huton.core.archive.plan import restorable_archives
+    from huton.core.archive.prefix import survey_prefix
 
     store, name = open_store(source)
     try:

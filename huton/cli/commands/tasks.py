@@ -14,8 +14,9 @@ from typing import Any, Final
 
 import click
 
-from huton.base.cli_output import exit_with_error
-from huton.base.text import escape_controls
+from huton._runtime.runs.records import RUN_ID, STATUSES, UNFINISHED, pause_key
+from huton._util.cli_output import exit_with_error
+from huton._util.text import escape_controls
 from huton.cli.client.http_client import NodeClient
 from huton.cli.commands.members import LIST_COMMAND, DefaultListGroup
 from huton.cli.commands.replay import replay
@@ -34,7 +35,6 @@ from huton.cli.output import (
 from huton.cli.progress import Progress
 from huton.cli.requests import client_options
 from huton.errors import HutonError, InvalidRequest
-from huton.runs.records import RUN_ID, STATUSES, UNFINISHED, pause_key
 
 __all__ = ["tasks"]
 

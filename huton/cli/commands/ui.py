@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from huton.base.cli_output import exit_with_error
+from huton._util.cli_output import exit_with_error
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, PathType
 from huton.errors import HutonError
 

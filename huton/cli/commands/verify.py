@@ -6,8 +6,8 @@ import math
 
 import click
 
-from huton.base.cli_output import exit_with_error
-from huton.base.text import escape_controls
+from huton._util.cli_output import exit_with_error
+from huton._util.text import escape_controls
 from huton.cli.client.http_client import NodeClient
 from huton.cli.options import EXIT_FAILED, EXIT_UNAVAILABLE, DurationType
 from huton.cli.output import json_option, print_json

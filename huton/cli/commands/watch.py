@@ -13,7 +13,8 @@ import attrs
 import click
 from click.core import ParameterSource
 
-from huton.base.cli_output import EXIT_INTERRUPTED
+from huton._util.cli_output import EXIT_INTERRUPTED
+from huton._util.system.terminal import is_reader_gone
 from huton.cli.client.failover import FailoverClient
 from huton.cli.client.http_client import HttpClient, NodeClient, Unreachable, decode_bytes_field
 from huton.cli.commands.keys import describe_collection, escape_bytes
@@ -23,7 +24,6 @@ from huton.cli.output import json_option, print_json
 from huton.cli.requests import bucket_option, client_options
 from huton.config import Address
 from huton.errors import NoLeader, Overloaded
-from huton.system.terminal import is_reader_gone
 
 __all__ = ["watch"]
 

@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
-from huton.base.cli_output import exit_with_error
+from huton._util.cli_output import exit_with_error
 from huton.cli.options import EXIT_FAILED, EXIT_UNAVAILABLE, EXIT_USAGE, parse_duration
 from huton.errors import HutonError, InvalidRequest, RequestError
 
 if TYPE_CHECKING:
     from huton.tasks import Tasks
-    from huton.tasks.registered import RegisteredTasks
+    from huton.tasks._worker.registered import RegisteredTasks
 
 __all__ = ["worker"]
 
@@ -70,8 +70,8 @@ def worker(*, target: str, queue: tuple[str, ...], grace: str, log_level: str, *
     NAME is 'tasks' by default. MODULE is installed, or in the current directory. After a signal,
     the worker lets running tasks finish. A second signal ends it at once.
     """
-    from huton.tasks.attempt import log  # slow to import
-    from huton.tasks.command import WorkerCommand
+    from huton.tasks._calls.attempt import log  # slow to import
+    from huton.tasks._worker.command import WorkerCommand
 
     if (seconds := parse_duration(grace)) is None:
         raise click.UsageError(f"--grace is {grace!r}: expected seconds or a duration such as 5m")
@@ -119,8 +119,8 @@ def find_tasks(target: str) -> Tasks:
 
 
 def _load(target: str, loop: Literal["asyncio", "trio"], log_level: str) -> RegisteredTasks:
-    from huton.tasks.registered import RegisteredTasks
-    from huton.tasks.runtimes import ASYNCIO, TRIO
+    from huton.tasks._calls.runtimes import ASYNCIO, TRIO
+    from huton.tasks._worker.registered import RegisteredTasks
 
     tasks = find_tasks(target)
     _configure_logging(log_level)  # After the import, so that the application's own configuration wins.
@@ -128,8 +128,8 @@ def _load(target: str, loop: Literal["asyncio", "trio"], log_level: str) -> Regi
 
 
 def _configure_logging(level: str) -> None:
-    from huton.system.local_time import LocalTimeFormatter
-    from huton.tasks.command import LOG_FORMAT
+    from huton._util.system.local_time import LocalTimeFormatter
+    from huton.tasks._worker.command import LOG_FORMAT
 
     handler = logging.StreamHandler()
     handler.setFormatter(LocalTimeFormatter(LOG_FORMAT))

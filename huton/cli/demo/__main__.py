@@ -13,8 +13,8 @@ import threading
 import time
 from typing import Final
 
-from huton.system.processes import wait_pipe_closed
-from huton.system.signals import request_own_stop
+from huton._util.system.processes import wait_pipe_closed
+from huton._util.system.signals import request_own_stop
 
 __all__: list[str] = []
 

@@ -10,12 +10,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from huton._util.system.terminal import has_terminal
 from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
 from huton.cli.demo.load import WriteLoad
 from huton.cli.demo.redis import run_redis_command
 from huton.cli.demo.terminal import Terminal
 from huton.errors import HutonError
-from huton.system.terminal import has_terminal
 
 __all__ = ["run_demo"]
 

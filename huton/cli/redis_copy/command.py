@@ -10,9 +10,10 @@ from typing import Final
 import attrs
 import click
 
-from huton.base.cli_output import exit_with_error, set_status_line
-from huton.base.secret_files import read_secret
-from huton.base.text import bytes_to_json_field, clean_setting, escape_controls, quote_bytes
+from huton._util.cli_output import exit_with_error, set_status_line
+from huton._util.security.secret_files import read_secret
+from huton._util.system.terminal import encode_argument
+from huton._util.text import bytes_to_json_field, clean_setting, escape_controls, quote_bytes
 from huton.cli.client.http_client import NodeClient
 from huton.cli.options import EXIT_FAILED
 from huton.cli.output import print_json, print_result, print_warning, shorten
@@ -20,7 +21,6 @@ from huton.cli.redis_copy.copier import Copier
 from huton.cli.redis_copy.stores import BucketStore, RedisStore
 from huton.cli.redis_copy.values import Refused
 from huton.errors import ConfigError, HutonError, RequestError
-from huton.system.terminal import encode_argument
 
 __all__ = ["run_copy"]
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import attrs
 
-from huton.base.text import quote_bytes
+from huton._util.text import quote_bytes
 from huton.cli.output import print_warning, shorten
 from huton.cli.progress import Progress
 from huton.cli.redis_copy.streams import stream_commands, streams_are_equal

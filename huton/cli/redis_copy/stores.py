@@ -8,12 +8,12 @@ from itertools import islice
 from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
 
-from huton.base.text import quote_bytes
+from huton._util.system.terminal import encode_argument
+from huton._util.text import quote_bytes
 from huton.cli.client.http_client import CollectionPair, NodeClient, Unreachable, decode_bytes_field
 from huton.cli.redis_copy.values import TYPES, Command, KeyInfo, Refused, Store, checked, to_dict
+from huton.core.kv.values.streams import GROUPS_SINCE
 from huton.errors import CommandFailed, ConfigError, InvalidRequest, OutcomeUnknown, PermissionDenied, RequestError
-from huton.kv.values.streams import GROUPS_SINCE
-from huton.system.terminal import encode_argument
 
 __all__ = ["BucketStore", "RedisStore"]
 

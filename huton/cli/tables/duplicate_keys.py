@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from huton.base.text import quote_bytes
+from huton._util.text import quote_bytes
 
 __all__ = ["DuplicateDetector"]
 

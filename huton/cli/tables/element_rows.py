@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import attrs
 
-from huton.base.text import bytes_to_json_field, quote_bytes
+from huton._util.text import bytes_to_json_field, quote_bytes
 from huton.cli.client.http_client import CollectionPair, KeyValuePair, NodeClient, decode_bytes_field
 from huton.cli.tables import duplicate_keys
 from huton.cli.tables.table_records import BadRow, ImportReport

@@ -10,7 +10,7 @@ from typing import Any, Final, TextIO
 
 import msgspec
 
-from huton.base.text import quote_bytes
+from huton._util.text import quote_bytes
 from huton.cli.client.http_client import KeyValuePair
 from huton.cli.options import parse_duration
 from huton.cli.tables.csv_reader import read_csv_records

@@ -7,7 +7,7 @@ from typing import Any, Final, Literal
 
 import attrs
 
-from huton.base.text import escape_controls
+from huton._util.text import escape_controls
 
 __all__ = [
     "ELEMENT_FIELDS",

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from math import ceil
 from typing import Final, Literal
 
-from huton.base.text import bytes_to_json_field
+from huton._util.text import bytes_to_json_field
 from huton.cli.client.http_client import KeyValuePair
 from huton.cli.tables.element_rows import ElementRow
 from huton.cli.tables.table_records import ELEMENT_FIELDS

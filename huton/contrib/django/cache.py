@@ -24,8 +24,8 @@ from django.core.exceptions import ImproperlyConfigured
 import huton
 import huton.aio
 import huton.sync
-from huton.bridge.parts import local_hit, read_value, write_parts
-from huton.bridge.write_behind import BackgroundSets
+from huton._api.bridge.parts import local_hit, read_value, write_parts
+from huton._api.bridge.write_behind import BackgroundSets
 from huton.contrib.django.encoding import (
     batches,
     decode_builtin_value,

@@ -21,8 +21,8 @@ from typing import Final
 from asgiref.sync import sync_to_async
 
 import huton.sync
+from huton._util.system.forks import register_at_fork
 from huton.contrib.django.locations import Location
-from huton.system.forks import register_at_fork
 
 __all__ = ["NodeSource"]
 

@@ -19,7 +19,7 @@ from typing import Final
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 
-from huton.api.sigterm import expect_node
+from huton._api.sigterm import expect_node
 from huton.contrib.django.checks import valid_caches
 from huton.contrib.django.nodes import NodeSource
 from huton.contrib.django.task_backend.checks import valid_task_backends

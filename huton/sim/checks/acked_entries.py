@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING
 
 import attr
 
-from huton.raft.effects import Persist
-from huton.raft.events import SnapshotReceived
-from huton.raft.messages import AppendEntriesReply
-from huton.raft.state import RaftState
-from huton.raft.types import HardState, Index, RecoveredState, Term
-from huton.replica import Send
+from huton.core.raft.effects import Persist
+from huton.core.raft.events import SnapshotReceived
+from huton.core.raft.messages import AppendEntriesReply
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import HardState, Index, RecoveredState, Term
+from huton.core.replica import Send
+from huton.core.wire import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
-from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

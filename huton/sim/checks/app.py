@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from huton.core.kv.commands import ENCODED_SWEEP
+from huton.core.kv.keyspace import count_keys
+from huton.core.kv.results import RESULT_TOO_LONG, TransactionResult, decode_result
+from huton.core.raft.state import RaftState
+from huton.core.replica import Event
+from huton.core.statemachine import ApplyContext
+from huton.core.storage.memory import MemoryState
 from huton.errors import CommandFailed, RemoteError
-from huton.kv.commands import ENCODED_SWEEP
-from huton.kv.keyspace import count_keys
-from huton.kv.results import RESULT_TOO_LONG, TransactionResult, decode_result
-from huton.raft.state import RaftState
-from huton.replica import Event
 from huton.sim.base_check import Check
 from huton.sim.checks.exemptions import is_result_too_long
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.sim.workloads.app.history import AppHistory, Applied, Failed, Point, Write
 from huton.sim.workloads.app.model import BUCKETS, StoreModel, read_store
-from huton.statemachine import ApplyContext
-from huton.storage.memory import MemoryState
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -9,17 +9,24 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from huton.raft.events import ChangeMembers, DiskSpaceChanged, PeerRestarted, PeerUnreachable, PersistDeferred, Timeout
-from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply
-from huton.raft.state import RaftState
-from huton.raft.types import Configuration, Index, NodeId, RecoveredState, Role, Snapshot, Term
-from huton.replica import Event, PeerReachable, PrepareStop, Receive, Send
+from huton.core.raft.events import (
+    ChangeMembers,
+    DiskSpaceChanged,
+    PeerRestarted,
+    PeerUnreachable,
+    PersistDeferred,
+    Timeout,
+)
+from huton.core.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Configuration, Index, NodeId, RecoveredState, Role, Snapshot, Term
+from huton.core.replica import Event, PeerReachable, PrepareStop, Receive, Send
+from huton.core.statemachine import StateReader
+from huton.core.wire import PeerMessage
+from huton.core.wire.autopilot import Phase, PhaseApproved, PhaseReport
 from huton.sim.base_check import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.run_state import RunState
-from huton.statemachine import StateReader
-from huton.wire import PeerMessage
-from huton.wire.autopilot import Phase, PhaseApproved, PhaseReport
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from huton.raft.state import RaftState
-from huton.raft.types import Index
-from huton.replica import Answer, LocalReadReady, Receive
-from huton.replica.requests.read_your_writes import APPLY_TIMEOUT_NS, BACKOFF_NS
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Index
+from huton.core.replica import Answer, LocalReadReady, Receive
+from huton.core.replica.requests.read_your_writes import APPLY_TIMEOUT_NS, BACKOFF_NS
+from huton.core.statemachine import ApplyContext
+from huton.core.wire import OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
+from huton.core.wire.messages import RELAYED_APPLIED_SINCE
 from huton.sim.base_check import Check, Violation
 from huton.sim.checks.reference_kv import BucketHistory
 from huton.sim.consistency import linearizability, log_order
@@ -17,9 +20,6 @@ from huton.sim.observation.scans import ScanObservation
 from huton.sim.options import SECOND
 from huton.sim.run_state import RunState
 from huton.sim.workloads.kv import BUCKET
-from huton.statemachine import ApplyContext
-from huton.wire import OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
-from huton.wire.messages import RELAYED_APPLIED_SINCE
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -61,7 +61,7 @@ class StaleEpochIgnored(Check):
     """After a restart, a node ignores the leader's replies to requests that the node sent before the restart."""
 
     name = "read-freshness"
-    source = "huton/replica/requests/router.py, epoch"
+    source = "huton/core/replica/requests/router.py, epoch"
     received_types = (ReadAnswers, WriteAnswers)
 
     def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
@@ -84,7 +84,7 @@ class ReadYourWritesCheck(Check):
     """
 
     name = "own-writes"
-    source = "huton/replica/requests/read_your_writes.py"
+    source = "huton/core/replica/requests/read_your_writes.py"
     received_types = (WriteAnswers,)
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:

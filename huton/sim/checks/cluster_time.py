@@ -6,16 +6,16 @@ from typing import TYPE_CHECKING, Final
 
 import attr
 
-from huton.raft.effects import Persist
-from huton.raft.events import SnapshotReceived
-from huton.raft.messages import AppendEntries
-from huton.raft.state import RaftState
-from huton.raft.types import Index, Role, Snapshot, Term
-from huton.replica import Event, Send
+from huton.core.raft.effects import Persist
+from huton.core.raft.events import SnapshotReceived
+from huton.core.raft.messages import AppendEntries
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Index, Role, Snapshot, Term
+from huton.core.replica import Event, Send
+from huton.core.statemachine import StateReader
+from huton.core.wire import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
-from huton.statemachine import StateReader
-from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -9,15 +9,15 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, cast
 
-from huton.peers import PeerConnection
-from huton.raft.messages import AppendEntriesReply, RequestVote, RequestVoteReply
-from huton.raft.state import RaftState
-from huton.raft.types import HardState, Index, NodeId, Term
-from huton.replica import Receive
+from huton.core.peers import PeerConnection
+from huton.core.raft.messages import AppendEntriesReply, RequestVote, RequestVoteReply
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import HardState, Index, NodeId, Term
+from huton.core.replica import Receive
+from huton.core.wire import DurableState, Hello, PeerMessage, ProcessId
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
-from huton.wire import DurableState, Hello, PeerMessage, ProcessId
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -37,7 +37,7 @@ class ConnectionAccounting(Check):
     """Each connection counts its queued bytes correctly, and connections that are no longer needed are closed."""
 
     name = "connections-kept"
-    source = "huton/peers/connections.py"
+    source = "huton/core/peers/connections.py"
 
     @classmethod
     def applies_to(cls, options: Options) -> bool:
@@ -85,7 +85,7 @@ class RestartWouldBeAdmitted(Check):
     """If a member crashed now and restarted from its own disk, no peer would refuse it as an outdated copy."""
 
     name = "honest-refused"
-    source = "huton/peers/clone_detection.py"
+    source = "huton/core/peers/clone_detection.py"
 
     @classmethod
     def applies_to(cls, options: Options) -> bool:
@@ -120,7 +120,7 @@ class OldCopyWouldBeRefused(Check):
     """A member would refuse a copy of a peer's disk that lacks the term, vote or entry that it has just heard of."""
 
     name = "drills"
-    source = "huton/peers/clone_detection.py"
+    source = "huton/core/peers/clone_detection.py"
     received_types = (AppendEntriesReply, RequestVote, RequestVoteReply)
 
     @classmethod

@@ -16,7 +16,7 @@ class GroupDelivery(Check):
     """Each group delivers an added entry as new at most once, and keeps it exactly until it is acknowledged."""
 
     name = "consumer-groups"
-    source = "huton/kv/values/stream_groups.py; huton/server/redis/commands/streams.py"
+    source = "huton/core/kv/values/stream_groups.py; huton/_server/redis/commands/streams.py"
 
     def pending_work(self) -> str:
         return next(self._problems(), "")

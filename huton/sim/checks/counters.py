@@ -9,14 +9,14 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING
 
-from huton.raft.types import Index
-from huton.replica.applier import ENTRY_BYTES
+from huton.core.raft.types import Index
+from huton.core.replica.applier import ENTRY_BYTES
+from huton.core.storage.overlay import ENTRY_OVERHEAD_BYTES, Overlay
 from huton.sim.base_check import Check
 from huton.sim.run_state import UNLIMITED_BYTES
-from huton.storage.overlay import ENTRY_OVERHEAD_BYTES, Overlay
 
 if TYPE_CHECKING:
-    from huton.replica import Replica
+    from huton.core.replica import Replica
     from huton.sim.model.member import SimMember
 
 __all__ = ["CounterAccuracy"]

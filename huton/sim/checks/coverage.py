@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from huton.raft.effects import DropSnapshot, PersistSnapshot
-from huton.raft.events import SnapshotReceived
-from huton.raft.messages import (
+from huton.core.raft.effects import DropSnapshot, PersistSnapshot
+from huton.core.raft.events import SnapshotReceived
+from huton.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     PreVoteReply,
@@ -19,15 +19,15 @@ from huton.raft.messages import (
     RequestVoteReply,
     TimeoutNow,
 )
-from huton.raft.state import RaftState
-from huton.raft.types import Role
-from huton.replica import Receive, Send
-from huton.replica.sessions.encoding import decode_commands
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Role
+from huton.core.replica import Receive, Send
+from huton.core.replica.sessions.encoding import decode_commands
+from huton.core.wire import PeerMessage, ReadAnswers, WriteAnswers
 from huton.sim.base_check import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
-from huton.wire import PeerMessage, ReadAnswers, WriteAnswers
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

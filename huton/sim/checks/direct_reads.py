@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.raft.state import RaftState
-from huton.raft.types import LEADER, Index
-from huton.replica import Event
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import LEADER, Index
+from huton.core.replica import Event
 from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
 

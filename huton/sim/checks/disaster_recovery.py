@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.kv.keyspace import KeyValue, get_record, list_buckets, record_expiry, remaining_ns, scan
-from huton.kv.receipts import scan_receipts
-from huton.kv.size_limit import limited_buckets
-from huton.raft.types import Index
-from huton.replica.revisions import revision_record
+from huton.core.kv.keyspace import KeyValue, get_record, list_buckets, record_expiry, remaining_ns, scan
+from huton.core.kv.receipts import scan_receipts
+from huton.core.kv.size_limit import limited_buckets
+from huton.core.raft.types import Index
+from huton.core.replica.revisions import revision_record
+from huton.core.storage.interface import ClusterInfo
+from huton.core.storage.memory import DurableContents, MemoryState
 from huton.sim.base_check import Check
 from huton.sim.checks.state_machine import SnapshotEqualsReplay
 from huton.sim.options import MS
@@ -17,8 +19,6 @@ from huton.sim.workloads.datatypes.store import STATE
 from huton.sim.workloads.kv import BUCKET as KV_BUCKET
 from huton.sim.workloads.queues.stored import differences, stored_queues, without_admissions
 from huton.sim.workloads.ttl import CLEAR_COMMAND, TTL_BUCKET
-from huton.storage.interface import ClusterInfo
-from huton.storage.memory import DurableContents, MemoryState
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
@@ -29,7 +29,7 @@ REVISION_GAP_MIN: Final = 1 << 32
 """Number of revisions that the old cluster may still assign after a new cluster has replaced it."""
 
 ROUNDED_TTL_NS_MIN: Final = 1 << 63
-"""A TTL of at least this length (292 years) is stored in whole milliseconds; see ``huton.kv.ttl``."""
+"""A TTL of at least this length (292 years) is stored in whole milliseconds; see ``huton.core.kv.ttl``."""
 
 Contents = dict[tuple[bytes, bytes], tuple[KeyValue, int, object]]
 """Each key's ``KeyValue``, remaining TTL in nanoseconds, and elements, by bucket and key.
@@ -42,7 +42,7 @@ class DisasterRecovery(Check):
     """A cluster that is recovered from a member's disk or from a backup has all the data of that disk or backup."""
 
     name = "succession"
-    source = "huton/bootstrap/force_new_cluster.py"
+    source = "huton/core/bootstrap/force_new_cluster.py"
 
     def check_new_cluster(self, member: SimMember, cluster_info: ClusterInfo) -> None:
         """Check that *cluster_info*, the cluster recovered from the data of *member*, has exactly one member."""

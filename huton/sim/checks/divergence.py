@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from huton.raft.events import Timeout
-from huton.raft.state import RaftState
-from huton.raft.types import RecoveredState, Snapshot
-from huton.replica import Event, Receive, StatesDiffer
-from huton.replica.rolling_hash import HASH_MASK
+from huton.core.raft.events import Timeout
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import RecoveredState, Snapshot
+from huton.core.replica import Event, Receive, StatesDiffer
+from huton.core.replica.rolling_hash import HASH_MASK
+from huton.core.statemachine import StateReader
+from huton.core.wire import PeerMessage
+from huton.core.wire.comparison import StateReport
 from huton.sim.base_check import Check
 from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import ObservedRaftState, RunState
-from huton.statemachine import StateReader
-from huton.wire import PeerMessage
-from huton.wire.comparison import StateReport
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -38,7 +38,7 @@ class DivergenceCheck(Check):
     """
 
     name = "divergence"
-    source = "huton/replica/comparison/controller.py"
+    source = "huton/core/replica/comparison/controller.py"
     received_types = (StateReport,)
     event_types = (Timeout,)
 

@@ -6,18 +6,18 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from huton.raft import Raft
-from huton.raft.cluster_clock import DOWNTIME_SINCE, GAP_NS_MIN, TOLERANCE_NS
-from huton.raft.effects import Persist
-from huton.raft.quorum import vote_result
-from huton.raft.state import RaftState
-from huton.raft.types import LEADER, Index, Term
-from huton.replica import Event, Receive
-from huton.replica.clock_record import changed_record
+from huton.core.raft import Raft
+from huton.core.raft.cluster_clock import DOWNTIME_SINCE, GAP_NS_MIN, TOLERANCE_NS
+from huton.core.raft.effects import Persist
+from huton.core.raft.quorum import vote_result
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import LEADER, Index, Term
+from huton.core.replica import Event, Receive
+from huton.core.replica.clock_record import changed_record
+from huton.core.storage.interface import ClockRecord
 from huton.sim.base_check import Check
 from huton.sim.options import MS
 from huton.sim.run_state import ObservedRaftState, RunState
-from huton.storage.interface import ClockRecord
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -37,7 +37,7 @@ class DowntimeCheck(Check):
     """
 
     name = "downtime"
-    source = "huton/raft/cluster_clock.py"
+    source = "huton/core/raft/cluster_clock.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

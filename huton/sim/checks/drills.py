@@ -11,24 +11,24 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from huton.bootstrap.force_new_cluster import initial_state_records
-from huton.bootstrap.salvage import repair_state
+from huton.core.bootstrap.force_new_cluster import initial_state_records
+from huton.core.bootstrap.salvage import repair_state
+from huton.core.kv.backup import BackupReader, backup_blocks, iter_backup_records
+from huton.core.kv.record_families import audit_state
+from huton.core.kv.scratch import ScratchState
+from huton.core.raft.events import SnapshotReceived
+from huton.core.raft.messages import AppendEntriesReply, Message, PreVoteReply
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Index, Snapshot, Term
+from huton.core.raft.validation import validate_message, validate_snapshot
+from huton.core.replica import Replica
+from huton.core.statemachine import FIRST_KEY
+from huton.core.storage import layout
+from huton.core.storage.memory import MemoryState
 from huton.errors import CorruptRecord
-from huton.kv.backup import BackupReader, backup_blocks, iter_backup_records
-from huton.kv.record_families import audit_state
-from huton.kv.scratch import ScratchState
-from huton.raft.events import SnapshotReceived
-from huton.raft.messages import AppendEntriesReply, Message, PreVoteReply
-from huton.raft.state import RaftState
-from huton.raft.types import Index, Snapshot, Term
-from huton.raft.validation import validate_message, validate_snapshot
-from huton.replica import Replica
 from huton.sim.base_check import Check
 from huton.sim.checks.disaster_recovery import DisasterRecovery
 from huton.sim.options import Options
-from huton.statemachine import FIRST_KEY
-from huton.storage import layout
-from huton.storage.memory import MemoryState
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
@@ -43,7 +43,7 @@ class Drills(Check):
     """Every state survives a backup, a repair makes it consistent after a loss, and damaged records are refused."""
 
     name = "drills"
-    source = "huton/kv/record_families.py; huton/storage/layout.py"
+    source = "huton/core/kv/record_families.py; huton/core/storage/layout.py"
 
     @classmethod
     def applies_to(cls, options: Options) -> bool:

@@ -9,16 +9,13 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from huton.raft.effects import Persist, SendSnapshot
-from huton.raft.events import ChangeMembers, PeerRestarted, Persisted, SnapshotSent, Timeout
-from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply, RequestVote, RequestVoteReply
-from huton.raft.state import RaftState, ReadRound
-from huton.raft.types import LEADER, Configuration, EntryKind, HardState, Index, NodeId, RecoveredState, Role, Term
-from huton.replica import Event, Receive, Send
-from huton.sim.base_check import Check
-from huton.sim.reference_quorum import is_quorum
-from huton.sim.run_state import ObservedRaftState, RunState
-from huton.storage.layout import (
+from huton.core.raft.effects import Persist, SendSnapshot
+from huton.core.raft.events import ChangeMembers, PeerRestarted, Persisted, SnapshotSent, Timeout
+from huton.core.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply, RequestVote, RequestVoteReply
+from huton.core.raft.state import RaftState, ReadRound
+from huton.core.raft.types import LEADER, Configuration, EntryKind, HardState, Index, NodeId, RecoveredState, Role, Term
+from huton.core.replica import Event, Receive, Send
+from huton.core.storage.layout import (
     ID_BYTES,
     checksum_salt,
     decode_base,
@@ -26,7 +23,10 @@ from huton.storage.layout import (
     encode_base,
     encode_hard_state,
 )
-from huton.wire import ForwardReads, PeerMessage, ReadAnswers
+from huton.core.wire import ForwardReads, PeerMessage, ReadAnswers
+from huton.sim.base_check import Check
+from huton.sim.reference_quorum import is_quorum
+from huton.sim.run_state import ObservedRaftState, RunState
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -133,7 +133,7 @@ class RecordsRoundTrip(Check):
     """A member's recovered state survives a round trip through the production disk format unchanged."""
 
     name = "disk-known"
-    source = "huton/storage/layout.py"
+    source = "huton/core/storage/layout.py"
 
     def on_start(self, member: SimMember, recovered: RecoveredState) -> None:
         salt = checksum_salt(bytes(ID_BYTES))

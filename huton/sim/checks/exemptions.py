@@ -7,21 +7,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from huton.core.kv.keyspace import EXPIRING_HEADER
+from huton.core.kv.limits import RESULT_BYTES_MAX
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.kv.results import GetResult, TransactionResult, decode_result
+from huton.core.kv.scratch import ScratchState
+from huton.core.raft.events import Timeout
+from huton.core.raft.state import RaftState
+from huton.core.replica import Receive, Send
+from huton.core.replica.driver_interface import Answer, LocalReadReady, SubmitReads
+from huton.core.statemachine import ApplyContext
+from huton.core.wire import ForwardReads, OutcomeStatus, PeerMessage, WriteAnswers
 from huton.errors import CommandFailed, Overloaded
-from huton.kv.keyspace import EXPIRING_HEADER
-from huton.kv.limits import RESULT_BYTES_MAX
-from huton.kv.machine import KeyValueMachine
-from huton.kv.results import GetResult, TransactionResult, decode_result
-from huton.kv.scratch import ScratchState
-from huton.raft.events import Timeout
-from huton.raft.state import RaftState
-from huton.replica import Receive, Send
-from huton.replica.driver_interface import Answer, LocalReadReady, SubmitReads
 from huton.sim.base_check import Check
 from huton.sim.limits import LimitOptions, lowered_limits
 from huton.sim.run_state import RunState
-from huton.statemachine import ApplyContext
-from huton.wire import ForwardReads, OutcomeStatus, PeerMessage, WriteAnswers
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -34,7 +34,7 @@ class FailureCauses(Check):
     """A request fails after the faults have ended only if it has met a full queue or a full session table."""
 
     name = "serves-after-healing"
-    source = "huton/replica/requests/reads.py"
+    source = "huton/core/replica/requests/reads.py"
     liveness = True
     sent_types = (WriteAnswers,)
     received_types = (ForwardReads,)
@@ -104,7 +104,7 @@ class ResultSizes(Check):
     """
 
     name = "result-sizes"
-    source = "huton/kv/results.py"
+    source = "huton/core/kv/results.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -8,11 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from huton.kv.commands import ENCODED_SWEEP
-from huton.kv.expiry import next_sweep_time, sweep
-from huton.raft.state import RaftState
-from huton.raft.types import LEADER, Index
-from huton.replica import Event
+from huton.core.kv.commands import ENCODED_SWEEP
+from huton.core.kv.expiry import next_sweep_time, sweep
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import LEADER, Index
+from huton.core.replica import Event
+from huton.core.statemachine import ApplyContext
+from huton.core.storage.overlay import Overlay
 from huton.sim.base_check import Check
 from huton.sim.checks.reference_kv import BucketHistory
 from huton.sim.consistency.history import Operation
@@ -20,8 +22,6 @@ from huton.sim.observation.scans import ScanObservation
 from huton.sim.options import MS, SECOND
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.sim.workloads.ttl import TTL_BUCKET
-from huton.statemachine import ApplyContext
-from huton.storage.overlay import Overlay
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -47,7 +47,7 @@ class ExpiryConsistency(Check):
     """On every member, a key expires exactly at the first log entry whose timestamp reaches the key's expiry time."""
 
     name = "expiry-alike"
-    source = "huton/kv/keyspace.py, is_expired"
+    source = "huton/core/kv/keyspace.py, is_expired"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
@@ -69,7 +69,7 @@ class ExpiredKeysSwept(Check):
     """The leader eventually deletes (sweeps) expired keys from storage to reclaim their space."""
 
     name = "swept"
-    source = "huton/kv/expiry.py"
+    source = "huton/core/kv/expiry.py"
     liveness = True
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
@@ -105,7 +105,7 @@ class SweptUnderLoad(Check):
     """Client writes do not starve the deletion of expired keys: while writes commit, the deletions commit too."""
 
     name = "swept-among-writes"
-    source = "huton/replica/maintenance.py"
+    source = "huton/core/replica/maintenance.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

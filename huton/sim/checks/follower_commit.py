@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.raft.messages import Stored
-from huton.raft.state import RaftState
-from huton.raft.types import LEADER, Term
-from huton.replica import Event, Receive, Send
+from huton.core.raft.messages import Stored
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import LEADER, Term
+from huton.core.replica import Event, Receive, Send
+from huton.core.wire import ForwardReads, PeerMessage, ReadAnswers
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import ObservedRaftState, RunState
-from huton.wire import ForwardReads, PeerMessage, ReadAnswers
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -28,7 +28,7 @@ class FollowerCommitCheck(Check):
     """A follower relies only on what the leader of its term has announced as durable, and reads cover those entries."""
 
     name = "follower-commit"
-    source = "huton/raft/follower_commit.py"
+    source = "huton/core/raft/follower_commit.py"
     sent_types = (Stored,)
     received_types = (ForwardReads,)
 

@@ -8,17 +8,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.raft.events import PeerRestarted, PeerUnreachable, SnapshotReceived
-from huton.raft.leader_transfer import LEADER_TRANSFER_SINCE
-from huton.raft.legacy import FAST_FAILOVER_SINCE
-from huton.raft.messages import AppendEntries, PreVote, PreVoteReply, RequestVoteReply, TimeoutNow
-from huton.raft.state import RaftState
-from huton.raft.types import NodeId, RecoveredState, Role, Term
-from huton.replica import Receive, Send
+from huton.core.raft.events import PeerRestarted, PeerUnreachable, SnapshotReceived
+from huton.core.raft.leader_transfer import LEADER_TRANSFER_SINCE
+from huton.core.raft.legacy import FAST_FAILOVER_SINCE
+from huton.core.raft.messages import AppendEntries, PreVote, PreVoteReply, RequestVoteReply, TimeoutNow
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import NodeId, RecoveredState, Role, Term
+from huton.core.replica import Receive, Send
+from huton.core.wire import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
-from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -47,7 +47,7 @@ class LegacyPreVote(Check):
     """
 
     name = "overruled"
-    source = "huton/raft/legacy.py"
+    source = "huton/core/raft/legacy.py"
     sent_types = (PreVote,)
     received_types = (AppendEntries, PreVoteReply, RequestVoteReply, TimeoutNow)
     event_types = (SnapshotReceived, PeerUnreachable, PeerRestarted)

@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from huton.kv.commands import TransactionCommand, decode_command
-from huton.kv.conditions import LockHeld
-from huton.kv.coordination.rate_limits import Hit
-from huton.kv.coordination.semaphores import AcquirePermit, ForceReleasePermit, ReleasePermit, RenewPermit
-from huton.kv.results import ChangeResult, HitResult, LockResult, TransactionResult
+from huton.core.kv.commands import TransactionCommand, decode_command
+from huton.core.kv.conditions import LockHeld
+from huton.core.kv.coordination.rate_limits import Hit
+from huton.core.kv.coordination.semaphores import AcquirePermit, ForceReleasePermit, ReleasePermit, RenewPermit
+from huton.core.kv.results import ChangeResult, HitResult, LockResult, TransactionResult
+from huton.core.statemachine import ApplyContext
 from huton.sim.base_check import Check, decode_outcome
 from huton.sim.checks.reference_limiters import CLAIM_WINDOW_NS, SemaphoreModel, TokenBucketModel
 from huton.sim.consistency.history import Operation
 from huton.sim.options import SECOND
 from huton.sim.run_state import RunState
 from huton.sim.workloads.limiters import LimiterClient
-from huton.statemachine import ApplyContext
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -34,7 +34,7 @@ class SemaphoreSafety(Check):
     """A semaphore has at most n holders, grants permits in order of arrival, and fences writes with a lost permit."""
 
     name = "semaphores"
-    source = "huton/kv/coordination/semaphores.py"
+    source = "huton/core/kv/coordination/semaphores.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
@@ -139,7 +139,7 @@ class RateLimitSafety(Check):
     """In any interval, a limiter allows at most its burst plus its refill. It denies no hit that it has tokens for."""
 
     name = "rate-limits"
-    source = "huton/kv/coordination/rate_limits.py"
+    source = "huton/core/kv/coordination/rate_limits.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

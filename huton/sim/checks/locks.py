@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import attr
 
-from huton.kv.commands import (
+from huton.core.kv.commands import (
     Acquire,
     AcquireAttempt,
     ForceRelease,
@@ -21,18 +21,18 @@ from huton.kv.commands import (
     Withdraw,
     decode_command,
 )
-from huton.kv.conditions import LockHeld
-from huton.kv.coordination.locks import AcquirePart, ReleasePart, get_lock, is_abandoned
-from huton.kv.results import ChangeResult, LockResult, TransactionResult
-from huton.raft.effects import Persist
-from huton.raft.state import RaftState
-from huton.replica import Event
+from huton.core.kv.conditions import LockHeld
+from huton.core.kv.coordination.locks import AcquirePart, ReleasePart, get_lock, is_abandoned
+from huton.core.kv.results import ChangeResult, LockResult, TransactionResult
+from huton.core.raft.effects import Persist
+from huton.core.raft.state import RaftState
+from huton.core.replica import Event
+from huton.core.statemachine import ApplyContext
 from huton.sim.base_check import Check, blames_clocks, decode_outcome
 from huton.sim.consistency.history import Operation
 from huton.sim.options import SECOND
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.sim.workloads.locks import LOCK_NAMES, LockClient
-from huton.statemachine import ApplyContext
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -151,7 +151,7 @@ class LockSafety(Check):
     """A lock is granted, and a write that requires the lock succeeds, exactly when the lock's rules allow it."""
 
     name = "locks"
-    source = "huton/kv/coordination/locks.py"
+    source = "huton/core/kv/coordination/locks.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
@@ -282,7 +282,7 @@ class LockLossDetected(Check):
     """
 
     name = "lock-told"
-    source = "huton/backend/leases/lock_lease.py"
+    source = "huton/_runtime/backend/leases/lock_lease.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

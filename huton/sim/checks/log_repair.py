@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.raft.effects import DropSnapshot, Persist
-from huton.raft.events import SnapshotReceived
-from huton.raft.messages import AppendEntries
-from huton.raft.state import RaftState
-from huton.replica import Receive
+from huton.core.raft.effects import DropSnapshot, Persist
+from huton.core.raft.events import SnapshotReceived
+from huton.core.raft.messages import AppendEntries
+from huton.core.raft.state import RaftState
+from huton.core.replica import Receive
 from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState
 

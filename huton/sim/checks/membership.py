@@ -7,13 +7,14 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from huton.raft.configurations import decode_configuration
-from huton.raft.effects import ChangeFinished, Persist
-from huton.raft.events import ChangeMembers, Timeout, TransferLeadership
-from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVote, PreVoteReply, RequestVote, TimeoutNow
-from huton.raft.state import LeaderTransfer, PendingChange, RaftState
-from huton.raft.types import Configuration, EntryKind, Index, NodeId, RecoveredState, Role, Term
-from huton.replica import Event, Receive, Send
+from huton.core.raft.configurations import decode_configuration
+from huton.core.raft.effects import ChangeFinished, Persist
+from huton.core.raft.events import ChangeMembers, Timeout, TransferLeadership
+from huton.core.raft.messages import AppendEntries, AppendEntriesReply, PreVote, PreVoteReply, RequestVote, TimeoutNow
+from huton.core.raft.state import LeaderTransfer, PendingChange, RaftState
+from huton.core.raft.types import Configuration, EntryKind, Index, NodeId, RecoveredState, Role, Term
+from huton.core.replica import Event, Receive, Send
+from huton.core.wire import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.checks.legacy_prevote import has_legacy_members
 from huton.sim.checks.votes import VoteDecision
@@ -21,7 +22,6 @@ from huton.sim.consistency.history import Operation
 from huton.sim.options import SECOND
 from huton.sim.reference_quorum import voter_sets
 from huton.sim.run_state import ObservedRaftState, RunState
-from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -172,7 +172,7 @@ class QuorumPreserved(Check):
     """
 
     name = "quorum-kept"
-    source = "huton/raft/membership.py"
+    source = "huton/core/raft/membership.py"
     sent_types = (AppendEntries,)
     received_types = (AppendEntriesReply,)
     event_types = (ChangeMembers, Timeout)
@@ -227,7 +227,7 @@ class RemovalJustified(Check):
     """
 
     name = "removed"
-    source = "huton/raft/membership.py"
+    source = "huton/core/raft/membership.py"
 
     def on_removed(self, member: SimMember, index: Index) -> None:
         members = [item.id for item in self.run_state.committed_configuration_at(index).members]
@@ -266,7 +266,7 @@ class RemovalNoticeFresh(Check):
     """
 
     name = "removal-known"
-    source = "huton/raft/membership.py, notify_non_members"
+    source = "huton/core/raft/membership.py, notify_non_members"
     sent_types = (PreVoteReply,)
     received_types = (PreVote,)
 
@@ -299,7 +299,7 @@ class RemovalNoticeTimely(Check):
     """A removed member soon learns of its removal, regardless of which member is the leader."""
 
     name = "removal-told"
-    source = "huton/raft/membership.py, track_non_member"
+    source = "huton/core/raft/membership.py, track_non_member"
     liveness = True
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:

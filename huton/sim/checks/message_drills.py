@@ -10,22 +10,28 @@ from typing import TYPE_CHECKING, Any, Final, get_args
 import attrs
 import msgspec
 
+from huton.core.raft import validation
+from huton.core.raft.configurations import encode_configuration
+from huton.core.raft.messages import AppendEntries, Message, PreVoteReply, TimeoutNow
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import DATA_VERSION, Configuration, Entry, EntryKind, Index, Member, NodeId, Snapshot, Term
+from huton.core.replica import Send
+from huton.core.statemachine import StateReader
+from huton.core.wire import PeerMessage, WriteAnswers
+from huton.core.wire.bootstrap import BootstrapDecided, BootstrapNotice, decode_bootstrap, encode_bootstrap
+from huton.core.wire.frames import FrameKind, FrameReader, encode_frame
+from huton.core.wire.messages import (
+    APPLIED_SINCE,
+    RELAYED_APPLIED_SINCE,
+    decode_message,
+    downgrade_message,
+    encode_message,
+)
+from huton.core.wire.snapshots import SnapshotHeader, decode_snapshot_message, encode_snapshot_message
 from huton.errors import FrameError
-from huton.raft import validation
-from huton.raft.configurations import encode_configuration
-from huton.raft.messages import AppendEntries, Message, PreVoteReply, TimeoutNow
-from huton.raft.state import RaftState
-from huton.raft.types import DATA_VERSION, Configuration, Entry, EntryKind, Index, Member, NodeId, Snapshot, Term
-from huton.replica import Send
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
-from huton.statemachine import StateReader
-from huton.wire import PeerMessage, WriteAnswers
-from huton.wire.bootstrap import BootstrapDecided, BootstrapNotice, decode_bootstrap, encode_bootstrap
-from huton.wire.frames import FrameKind, FrameReader, encode_frame
-from huton.wire.messages import APPLIED_SINCE, RELAYED_APPLIED_SINCE, decode_message, downgrade_message, encode_message
-from huton.wire.snapshots import SnapshotHeader, decode_snapshot_message, encode_snapshot_message
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -44,7 +50,7 @@ class MessageDrills(Check):
     """
 
     name = "drills"
-    source = "huton/wire/messages.py"
+    source = "huton/core/wire/messages.py"
     sent_types = get_args(PeerMessage)
 
     @classmethod

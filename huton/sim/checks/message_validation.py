@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.raft.effects import MessageRefused
-from huton.raft.validation import COUNT_BITS
+from huton.core.raft.effects import MessageRefused
+from huton.core.raft.validation import COUNT_BITS
 from huton.sim.base_check import Check
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ class ValidMessagesAccepted(Check):
     """A member accepts every peer message as valid, however late, unless memory corruption has altered the message."""
 
     name = "sound-heard"
-    source = "huton/raft/validation.py"
+    source = "huton/core/raft/validation.py"
 
     def on_invalid_message(self, member: SimMember, refusal: MessageRefused) -> None:
         if not refusal.number >> COUNT_BITS:

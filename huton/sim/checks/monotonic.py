@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.raft.effects import Persist
-from huton.raft.events import PeerRestarted
-from huton.raft.messages import AppendEntriesReply
-from huton.raft.state import RaftState
-from huton.raft.types import EntryKind, Index, NodeId, Term
-from huton.replica import Event, Receive
+from huton.core.raft.effects import Persist
+from huton.core.raft.events import PeerRestarted
+from huton.core.raft.messages import AppendEntriesReply
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import EntryKind, Index, NodeId, Term
+from huton.core.replica import Event, Receive
+from huton.core.wire import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
-from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -7,14 +7,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.errors import NoLeader
-from huton.raft.effects import ChangeFinished, Persist
-from huton.raft.events import ChangeMembers, Timeout
-from huton.raft.messages import AppendEntries
-from huton.raft.snapshots import LAGGING_RETENTION_FACTOR
-from huton.raft.state import RaftState
-from huton.raft.types import LEADER, MemberRole, RecoveredState, RequestId
-from huton.replica import (
+from huton.core.raft.effects import ChangeFinished, Persist
+from huton.core.raft.events import ChangeMembers, Timeout
+from huton.core.raft.messages import AppendEntries
+from huton.core.raft.snapshots import LAGGING_RETENTION_FACTOR
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import LEADER, MemberRole, RecoveredState, RequestId
+from huton.core.replica import (
     Answer,
     Checkpoint,
     CheckpointPersisted,
@@ -25,14 +24,15 @@ from huton.replica import (
     Submit,
     SubmitReads,
 )
-from huton.replica.watchers import Watchers
+from huton.core.replica.watchers import Watchers
+from huton.core.wire import ForwardWrites
+from huton.errors import NoLeader
 from huton.sim.base_check import Check
 from huton.sim.observation.raft_copies import RaftStep, RaftSteps
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
 from huton.sim.violation import BrokenStepRule, require
 from huton.sim.workloads.kv import BUCKET
-from huton.wire import ForwardWrites
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -6,14 +6,14 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from huton.kv.keyspace import scan
-from huton.kv.receipts import scan_receipts
-from huton.kv.redis.calls import Call, evaluate_call
+from huton.core.kv.keyspace import scan
+from huton.core.kv.receipts import scan_receipts
+from huton.core.kv.redis.calls import Call, evaluate_call
+from huton.core.statemachine import ApplyContext
 from huton.sim.base_check import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.run_state import RunState
 from huton.sim.workloads.pops import ELEMENT, POP_BUCKET, PopClient, PopProcess, newest_state
-from huton.statemachine import ApplyContext
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -26,7 +26,7 @@ class PopConservation(Check):
     """A pushed element is stored or was delivered, unless a node that is not a broker failed while popping it."""
 
     name = "pops"
-    source = "huton/server/redis/deliveries.py; huton/kv/receipts.py"
+    source = "huton/_server/redis/deliveries.py; huton/core/kv/receipts.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from huton.raft.events import PeerUnreachable
-from huton.raft.reads import READS_MAX
-from huton.raft.state import RaftState
-from huton.raft.types import INTERNAL_REQUEST_ID, RequestId
-from huton.replica import Send, Submit, SubmitReads
-from huton.replica.requests.forwarded import QUEUE_BYTES_FACTOR
+from huton.core.raft.events import PeerUnreachable
+from huton.core.raft.reads import READS_MAX
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import INTERNAL_REQUEST_ID, RequestId
+from huton.core.replica import Send, Submit, SubmitReads
+from huton.core.replica.requests.forwarded import QUEUE_BYTES_FACTOR
+from huton.core.storage.overlay import Overlay
+from huton.core.wire import ForwardReads, PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.run_state import RunState
-from huton.storage.overlay import Overlay
-from huton.wire import ForwardReads, PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -26,7 +26,7 @@ OVERLAY_FACTOR: Final = 4
 """Hard limit on the size of a replica's overlay, as a multiple of ``overlay_bytes_max``.
 
 The overlay holds, in memory, the changes that are not yet in a checkpoint. At this limit, the replica stops applying
-entries (see ``huton/replica/replica.py``). The last batch that it applies may take the overlay beyond the limit.
+entries (see ``huton/core/replica/replica.py``). The last batch that it applies may take the overlay beyond the limit.
 """
 
 BATCH_SLACK_BYTES: Final = 1 << 14
@@ -43,7 +43,7 @@ class BoundedReadRetries(Check):
     """A member whose ReadIndex request was rejected waits for a state change instead of retrying in a loop."""
 
     name = "asks-again"
-    source = "huton/replica/requests/reads.py, PendingReads.set_read_index"
+    source = "huton/core/replica/requests/reads.py, PendingReads.set_read_index"
     sent_types = (ForwardReads,)
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
@@ -73,7 +73,7 @@ class WritesRequeuedOnDisconnect(Check):
     """
 
     name = "asks-again"
-    source = "huton/replica/requests/router.py, on_peer_unreachable"
+    source = "huton/core/replica/requests/router.py, on_peer_unreachable"
     event_types = (PeerUnreachable,)
 
     def on_event(self, member: SimMember, state: RaftState, event: PeerUnreachable) -> None:

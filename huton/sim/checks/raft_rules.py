@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.raft.events import SnapshotReceived
-from huton.raft.messages import (
+from huton.core.raft.events import SnapshotReceived
+from huton.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     PreVote,
@@ -18,13 +18,13 @@ from huton.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
-from huton.raft.state import RaftState
-from huton.raft.types import Index, NodeId, Role, Term
-from huton.replica import Event, Receive, Send
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Index, NodeId, Role, Term
+from huton.core.replica import Event, Receive, Send
+from huton.core.wire import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.reference_quorum import voter_sets
 from huton.sim.run_state import ObservedRaftState, RunState
-from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -11,9 +11,9 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from huton.raft.effects import Persist
-from huton.raft.state import RaftState
-from huton.raft.types import Index, Role, Term
+from huton.core.raft.effects import Persist
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Index, Role, Term
 from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
 

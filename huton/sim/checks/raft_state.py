@@ -8,11 +8,11 @@ from __future__ import annotations
 from itertools import combinations
 from typing import TYPE_CHECKING
 
-from huton.raft.messages import AppendEntries, PreVote, TimeoutNow
-from huton.raft.quorum import acknowledged_by_majority, vote_result
-from huton.raft.state import RaftState
-from huton.raft.types import LEADER, Configuration, Index, Role
-from huton.replica import Checkpoint, Event, Send
+from huton.core.raft.messages import AppendEntries, PreVote, TimeoutNow
+from huton.core.raft.quorum import acknowledged_by_majority, vote_result
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import LEADER, Configuration, Index, Role
+from huton.core.replica import Checkpoint, Event, Send
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.reference_quorum import is_quorum, voter_sets
@@ -30,7 +30,7 @@ class RaftStateRules(Check):
     """A member's Raft state fits its role, its disk and its configuration, and its messages describe its log."""
 
     name = "raft-state"
-    source = "huton/raft/state.py"
+    source = "huton/core/raft/state.py"
 
     @classmethod
     def applies_to(cls, options: Options) -> bool:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.raft.events import PeerRestarted, SnapshotReceived, Timeout
-from huton.raft.messages import (
+from huton.core.raft.events import PeerRestarted, SnapshotReceived, Timeout
+from huton.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     PreVote,
@@ -15,9 +15,9 @@ from huton.raft.messages import (
     Stored,
     TimeoutNow,
 )
-from huton.raft.state import RaftState
-from huton.raft.types import LEADER, Index, NodeId, Role
-from huton.replica import Event
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import LEADER, Index, NodeId, Role
+from huton.core.replica import Event
 from huton.sim.base_check import Check
 from huton.sim.observation.raft_copies import RaftCopy, RaftSteps
 from huton.sim.options import Options

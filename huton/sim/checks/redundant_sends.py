@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING
 
 import attr
 
-from huton.raft.events import PeerRestarted, PeerUnreachable, SnapshotSent
-from huton.raft.messages import AppendEntries, AppendEntriesReply
-from huton.raft.state import RaftState
-from huton.raft.types import NodeId, Term
-from huton.replica import Event, Receive, Send
+from huton.core.raft.events import PeerRestarted, PeerUnreachable, SnapshotSent
+from huton.core.raft.messages import AppendEntries, AppendEntriesReply
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import NodeId, Term
+from huton.core.replica import Event, Receive, Send
+from huton.core.wire import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.run_state import RunState
-from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from huton.kv.commands import (
+from huton.core.kv.commands import (
     Command,
     Operation,
     Set,
@@ -19,7 +19,7 @@ from huton.kv.commands import (
     Sweep,
     TransactionCommand,
 )
-from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
+from huton.core.kv.redis.refusals import REFUSALS_ABORT_SINCE
 from huton.sim.workloads.app.commands import OPERATIONS
 from huton.sim.workloads.app.model import BucketModel, Stored, StoreModel
 

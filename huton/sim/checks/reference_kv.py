@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from math import inf
 
+from huton.core.kv.commands import Operation, decode_command
 from huton.errors import CommandFailed
-from huton.kv.commands import Operation, decode_command
 from huton.sim.options import SECOND
 from huton.sim.reference_replay import KeyHistory
 from huton.sim.run_state import RunState

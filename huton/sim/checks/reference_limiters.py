@@ -1,6 +1,6 @@
 """Simple reference models of a semaphore and of a token bucket, against which the state machine is checked.
 
-The models step through time, whereas ``huton.kv.coordination.semaphores`` and ``huton.kv.coordination.rate_limits``
+The models step through time, whereas ``huton.core.kv.coordination.semaphores`` and ``huton.core.kv.coordination.rate_limits``
 compute deadlines.
 """
 
@@ -12,9 +12,9 @@ from typing import Final
 
 import attr
 
-from huton.kv.coordination.rate_limits import Hit
-from huton.kv.coordination.semaphores import AcquirePermit
-from huton.kv.results import HitResult
+from huton.core.kv.coordination.rate_limits import Hit
+from huton.core.kv.coordination.semaphores import AcquirePermit
+from huton.core.kv.results import HitResult
 from huton.sim.options import SECOND
 
 __all__ = ["PermitModel", "SemaphoreModel", "TokenBucketModel"]

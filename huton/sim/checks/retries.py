@@ -7,22 +7,22 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.errors import NoLeader, Overloaded, StorageFull
-from huton.raft.state import RaftState
-from huton.raft.types import Entry, EntryKind, NodeId, RecoveredState, RequestId
-from huton.replica import Answer, Event, Receive, Send, Submit
-from huton.replica.sessions.encoding import (
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Entry, EntryKind, NodeId, RecoveredState, RequestId
+from huton.core.replica import Answer, Event, Receive, Send, Submit
+from huton.core.replica.sessions.encoding import (
     OPEN_CLIENT_SESSION,
     decode_commands,
     encode_close_client_session,
     unpack_outcomes,
 )
-from huton.replica.sessions.table import CLIENT_SESSION_ID_BASE, SessionTable
+from huton.core.replica.sessions.table import CLIENT_SESSION_ID_BASE, SessionTable
+from huton.core.wire import ForwardWrites, OutcomeStatus, WriteAnswers
+from huton.errors import NoLeader, Overloaded, StorageFull
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
 from huton.sim.violation import BrokenStepRule, require
-from huton.wire import ForwardWrites, OutcomeStatus, WriteAnswers
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -57,7 +57,7 @@ class RetryRules(Check):
     """A retry keeps its session and number, and a write is reported as not applied only if no attempt is open."""
 
     name = "retry-rules"
-    source = "Raft thesis §6.3; huton/replica/requests/writes.py"
+    source = "Raft thesis §6.3; huton/core/replica/requests/writes.py"
 
     @classmethod
     def applies_to(cls, options: Options) -> bool:

@@ -1,6 +1,6 @@
 """Check each member's table of client sessions against a reference model that is derived from the log.
 
-The model deliberately duplicates the rules in ``huton/replica/sessions/table.py``, because comparing members with each
+The model deliberately duplicates the rules in ``huton/core/replica/sessions/table.py``, because comparing members with each
 other would miss a bug that they all share.
 """
 
@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Final
 import attr
 import msgspec
 
-from huton.raft.state import RaftState
-from huton.raft.types import Entry, EntryKind, Index, RecoveredState
-from huton.replica import Event, SnapshotPersisted
-from huton.replica.sessions.encoding import REGISTER_SESSION
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Entry, EntryKind, Index, RecoveredState
+from huton.core.replica import Event, SnapshotPersisted
+from huton.core.replica.sessions.encoding import REGISTER_SESSION
 from huton.sim.base_check import Check
 from huton.sim.run_state import UNLIMITED_BYTES, ObservedRaftState, RunState
 

@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from huton.kv.commands import decode_command
-from huton.kv.keyspace import (
+from huton.core.kv.commands import decode_command
+from huton.core.kv.keyspace import (
     HAS_CLEARED_KEY,
     bucket_key,
     bucket_prefix,
 )
-from huton.kv.size_limit import has_backlog, limited_buckets, read_account, scan_backlog
+from huton.core.kv.size_limit import has_backlog, limited_buckets, read_account, scan_backlog
+from huton.core.statemachine import ApplyContext, StateReader
+from huton.core.storage.memory import MemoryState
 from huton.sim.base_check import Check
 from huton.sim.checks.exemptions import is_result_too_long
 from huton.sim.checks.reference_cache import BrokenRule, ReferenceCache
 from huton.sim.run_state import RunState
 from huton.sim.workloads.app.model import NEVER, read_bucket
 from huton.sim.workloads.cache import CACHE_BUCKET
-from huton.statemachine import ApplyContext, StateReader
-from huton.storage.memory import MemoryState
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -94,7 +94,7 @@ class SizeLimits(Check):
     """A bucket stays within its size limit. It evicts expired keys first, then the least recently written ones."""
 
     name = "size-limits"
-    source = "huton/kv/size_limit.py"
+    source = "huton/core/kv/size_limit.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

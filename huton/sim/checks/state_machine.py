@@ -6,19 +6,19 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, cast
 
-from huton.kv.commands import ENCODED_SWEEP, LockCommand, SetSizeLimit
-from huton.kv.coordination.rate_limits import Hit
-from huton.kv.declarations import LogCommand, declared
-from huton.kv.values.pops import PutBack
-from huton.raft.types import Index, RecoveredState, Snapshot
-from huton.replica.sessions.table import Session
+from huton.core.kv.commands import ENCODED_SWEEP, LockCommand, SetSizeLimit
+from huton.core.kv.coordination.rate_limits import Hit
+from huton.core.kv.declarations import LogCommand, declared
+from huton.core.kv.values.pops import PutBack
+from huton.core.raft.types import Index, RecoveredState, Snapshot
+from huton.core.replica.sessions.table import Session
+from huton.core.statemachine import FIRST_KEY, ApplyContext, StateReader
 from huton.sim.base_check import Check
 from huton.sim.checks.divergence import PLANTED_KEY
 from huton.sim.reference_replay import ReferenceReplay
 from huton.sim.run_state import RunState
 from huton.sim.workloads.app.history import AppHistory
 from huton.sim.workloads.ttl import CLEAR_COMMAND
-from huton.statemachine import FIRST_KEY, ApplyContext, StateReader
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

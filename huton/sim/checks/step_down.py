@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Final
 import attr
 import attrs
 
-from huton.raft.events import Timeout
-from huton.raft.messages import AppendEntriesReply
-from huton.raft.state import RaftState
-from huton.raft.types import NodeId, Role, Term
-from huton.replica import Receive
-from huton.replica.driver_interface import ApplySlice
+from huton.core.raft.events import Timeout
+from huton.core.raft.messages import AppendEntriesReply
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import NodeId, Role, Term
+from huton.core.replica import Receive
+from huton.core.replica.driver_interface import ApplySlice
+from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import LongWork
 from huton.sim.base_check import Check
 from huton.sim.reference_quorum import is_quorum, voter_sets
 from huton.sim.run_state import RunState
-from huton.wire import PeerMessage
-from huton.wire.forwarding import LongWork
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

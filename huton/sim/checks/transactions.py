@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from huton.kv.commands import Delete, Operation, SetWithOptions, TransactionCommand, decode_command
-from huton.kv.conditions import AtRevision, Condition, LeaseHeld, LockHeld, RangeUnchanged
-from huton.kv.results import TransactionResult, decode_result
+from huton.core.kv.commands import Delete, Operation, SetWithOptions, TransactionCommand, decode_command
+from huton.core.kv.conditions import AtRevision, Condition, LeaseHeld, LockHeld, RangeUnchanged
+from huton.core.kv.results import TransactionResult, decode_result
+from huton.core.statemachine import ApplyContext
 from huton.sim.base_check import Check, Violation
 from huton.sim.checks.clients import LINEARIZABILITY_UNKNOWN
 from huton.sim.consistency import serializability
@@ -18,7 +19,6 @@ from huton.sim.run_state import RunState
 from huton.sim.workloads.app.history import AppHistory
 from huton.sim.workloads.bank import BankClient
 from huton.sim.workloads.remote.redis_guarantees import BUCKET as GUARANTEES
-from huton.statemachine import ApplyContext
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -50,7 +50,7 @@ class TransactionRevisionCheck(Check):
     """A transaction reports the revision at which its writes were applied, and no two transactions share a revision."""
 
     name = "revisions-told"
-    source = "huton/kv/transactions.py"
+    source = "huton/core/kv/transactions.py"
 
     def on_run_end(self, history: Sequence[HistoryOperation]) -> None:
         for client in self.world.workloads_of(BankClient):
@@ -68,7 +68,7 @@ class TransactionConditionCheck(Check):
     """
 
     name = "judged"
-    source = "huton/kv/transactions.py"
+    source = "huton/core/kv/transactions.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -7,18 +7,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.kv.commands import COMMAND_SINCE, decode_command
-from huton.raft.configurations import decode_configuration
-from huton.raft.effects import Persist
-from huton.raft.events import PeerRestarted, PeerUnreachable
-from huton.raft.messages import AppendEntriesReply
-from huton.raft.state import RaftState
-from huton.raft.types import Configuration, EntryKind, Index, NodeId, RecoveredState, Role, Term
-from huton.replica import Event, Receive, Send
-from huton.replica.sessions.encoding import decode_commands, is_client_session_command
+from huton.core.kv.commands import COMMAND_SINCE, decode_command
+from huton.core.raft.configurations import decode_configuration
+from huton.core.raft.effects import Persist
+from huton.core.raft.events import PeerRestarted, PeerUnreachable
+from huton.core.raft.messages import AppendEntriesReply
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Configuration, EntryKind, Index, NodeId, RecoveredState, Role, Term
+from huton.core.replica import Event, Receive, Send
+from huton.core.replica.sessions.encoding import decode_commands, is_client_session_command
+from huton.core.wire import ForwardWrites, PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
-from huton.wire import ForwardWrites, PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -39,7 +39,7 @@ class DataVersionReadable(Check):
     """
 
     name = "readable"
-    source = "huton/raft/data_version.py"
+    source = "huton/core/raft/data_version.py"
     sent_types = (ForwardWrites,)
     received_types = (AppendEntriesReply,)
     event_types = (PeerRestarted, PeerUnreachable)
@@ -160,7 +160,7 @@ class RevisionAgreement(Check):
     """All members have the same revision at each entry, even after a restart or snapshot. Revisions never decrease."""
 
     name = "revisions-alike"
-    source = "huton/replica/revisions.py"
+    source = "huton/core/replica/revisions.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

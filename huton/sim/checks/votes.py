@@ -11,16 +11,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.raft.events import PeerRestarted, PeerUnreachable, SnapshotReceived
-from huton.raft.messages import AppendEntries, PreVote, PreVoteReply, RequestVote, RequestVoteReply
-from huton.raft.state import RaftState
-from huton.raft.types import HardState, NodeId, RecoveredState, Role, Snapshot, Term
-from huton.replica import Event, Receive, Send
+from huton.core.raft.events import PeerRestarted, PeerUnreachable, SnapshotReceived
+from huton.core.raft.messages import AppendEntries, PreVote, PreVoteReply, RequestVote, RequestVoteReply
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import HardState, NodeId, RecoveredState, Role, Snapshot, Term
+from huton.core.replica import Event, Receive, Send
+from huton.core.statemachine import StateReader
+from huton.core.wire import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import ObservedRaftState, RunState
-from huton.statemachine import StateReader
-from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -11,19 +11,19 @@ from collections import deque
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from huton.backend.changes import Batch
-from huton.kv.commands import ENCODED_SWEEP
-from huton.kv.keyspace import record_revisions, record_value, scan_with_expired
-from huton.raft.state import RaftState
-from huton.raft.types import RecoveredState, Snapshot
-from huton.replica import Event
+from huton._runtime.backend.changes import Batch
+from huton.core.kv.commands import ENCODED_SWEEP
+from huton.core.kv.keyspace import record_revisions, record_value, scan_with_expired
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import RecoveredState, Snapshot
+from huton.core.replica import Event
+from huton.core.statemachine import ApplyContext, StateReader
 from huton.sim.base_check import Check
 from huton.sim.observation.watch_model import WatchModel
 from huton.sim.options import Options
 from huton.sim.reference_replay import ReferenceReplay
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.sim.workloads.watch import WatchClient
-from huton.statemachine import ApplyContext, StateReader
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -55,7 +55,7 @@ class WatchCompleteness(Check):
     """
 
     name = "watched-whole"
-    source = "huton/backend/waiting/watch_cursor.py"
+    source = "huton/_runtime/backend/waiting/watch_cursor.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
@@ -225,7 +225,7 @@ class HistoryStartKnown(Check):
     """
 
     name = "watched-whole"
-    source = "huton/replica/change_history.py"
+    source = "huton/core/replica/change_history.py"
 
     @classmethod
     def applies_to(cls, options: Options) -> bool:

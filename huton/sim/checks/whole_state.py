@@ -9,23 +9,23 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from huton.bootstrap.force_new_cluster import apply_all_entries
-from huton.kv.record_families import audit_state
-from huton.kv.timeline import TIMELINES_SINCE
-from huton.raft.state import RaftState
-from huton.raft.types import Entry, Index, NodeId, RaftConfig, RecoveredState, Snapshot, Term
-from huton.replica import CheckpointPersisted, ReplicaConfig, SnapshotPersisted
-from huton.replica.applier import AppliedState
-from huton.replica.revisions import Revisions
-from huton.replica.sessions.table import SessionTable
+from huton.core.bootstrap.force_new_cluster import apply_all_entries
+from huton.core.kv.record_families import audit_state
+from huton.core.kv.timeline import TIMELINES_SINCE
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Entry, Index, NodeId, RaftConfig, RecoveredState, Snapshot, Term
+from huton.core.replica import CheckpointPersisted, ReplicaConfig, SnapshotPersisted
+from huton.core.replica.applier import AppliedState
+from huton.core.replica.revisions import Revisions
+from huton.core.replica.sessions.table import SessionTable
+from huton.core.statemachine import StateReader
+from huton.core.storage.interface import LiveState
+from huton.core.storage.memory import MemoryState
 from huton.sim.base_check import Check
 from huton.sim.checks.retries import ClientSessionRules, RetryRules
 from huton.sim.checks.state_machine import SnapshotEqualsReplay
 from huton.sim.run_state import RunState
 from huton.sim.violation import BrokenStepRule, Violation
-from huton.statemachine import StateReader
-from huton.storage.interface import LiveState
-from huton.storage.memory import MemoryState
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -170,7 +170,7 @@ class IndexesMatchData(Check):
     """The key counts, the expiry index and the trees describe exactly the stored records, and no record is leaked."""
 
     name = "indexes-match"
-    source = "huton/kv/record_families.py"
+    source = "huton/core/kv/record_families.py"
 
     def on_snapshot_restore(self, member: SimMember, snapshot: Snapshot, state: StateReader) -> None:
         self._audit(member, state)

@@ -26,7 +26,7 @@ from huton.sim.viewer import page_data, render_page
 __all__ = ["demo"]
 
 BUG: Final = MutantEdit(
-    module="huton.raft.log",
+    module="huton.core.raft.log",
     definition="RaftLog.is_up_to_date",
     old="return (last_term, last_index) >= (self.last_term, self.last_index)",
     new="return True",

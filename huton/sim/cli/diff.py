@@ -9,7 +9,7 @@ from typing import Any, Final
 import attr
 import click
 
-from huton.replica import Receive
+from huton.core.replica import Receive
 from huton.sim.cli.arguments import EPILOG
 from huton.sim.cli.failures import format_verdict, load_world_schedule
 from huton.sim.explain import Recording, all_sentences, record_run

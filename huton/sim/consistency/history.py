@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 import attrs
 
-from huton.base.public import public
+from huton._util.public import public
 
 __all__ = ["Operation", "OperationKind", "format_bytes", "format_operation"]
 

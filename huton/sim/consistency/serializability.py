@@ -19,7 +19,7 @@ from typing import Final
 
 import attrs
 
-from huton.base.public import public
+from huton._util.public import public
 
 __all__ = ["BucketKey", "ObservedTransaction", "check"]
 

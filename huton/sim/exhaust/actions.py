@@ -6,8 +6,8 @@ import enum
 
 import attrs
 
-from huton.raft.messages import Message
-from huton.raft.types import Entry, Index, Member, NodeId, RequestId, Snapshot, Term
+from huton.core.raft.messages import Message
+from huton.core.raft.types import Entry, Index, Member, NodeId, RequestId, Snapshot, Term
 
 __all__ = [
     "Action",

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from huton.raft.types import NodeId
+from huton.core.raft.types import NodeId
 from huton.sim.exhaust.actions import Action, Packet, Sync
 from huton.sim.exhaust.cluster_checks import History, check_cluster, check_reads
 from huton.sim.exhaust.observations import Outcome

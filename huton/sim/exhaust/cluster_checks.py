@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from huton.raft.types import Configuration, Entry, NodeId, Role, Term
+from huton.core.raft.types import Configuration, Entry, NodeId, Role, Term
 from huton.sim.exhaust.observations import View
 from huton.sim.reference_quorum import is_quorum
 from huton.sim.violation import Violation

@@ -151,14 +151,14 @@ def _find_mutant(prefix: str) -> Mutant:
         raise click.UsageError(f"expected one mutant, got {', '.join(mutant.name for mutant in found)}")
     if not _changes_core(found[0]):
         raise click.UsageError(
-            f"the mutant {found[0].name} does not change huton.raft, the only package that this command searches: "
+            f"the mutant {found[0].name} does not change huton.core.raft, the only package that this command searches: "
             "use the `mutants` command"
         )
     return found[0]
 
 
 def _changes_core(mutant: Mutant) -> bool:
-    return any(edit.module.startswith("huton.raft.") for edit in mutant.edits)
+    return any(edit.module.startswith("huton.core.raft.") for edit in mutant.edits)
 
 
 def _search_mutant(mutant: Mutant, names: Sequence[str], states_max: int, jobs: int) -> int:
@@ -183,7 +183,7 @@ def _search_mutant(mutant: Mutant, names: Sequence[str], states_max: int, jobs: 
 )
 @click.option("--one-per-scope", is_flag=True, help="Check only the mutant that each scope refutes soonest.")
 @click.option(
-    "--record", is_flag=True, help="Try every quick scope on every mutant of huton.raft, and update the record."
+    "--record", is_flag=True, help="Try every quick scope on every mutant of huton.core.raft, and update the record."
 )
 @click.option(
     "--states-max",
@@ -232,7 +232,7 @@ def _record(mutants: Sequence[Mutant], scopes: Sequence[str], states_max: int, j
     """
     plan = {mutant: scopes for mutant in mutants if _changes_core(mutant)}
     if not plan:
-        raise click.UsageError("none of these mutants changes huton.raft")
+        raise click.UsageError("none of these mutants changes huton.core.raft")
     found, tried = _refute_all(plan, states_max, jobs), [mutant.name for mutant in plan]
     write_record(found + [item for item in read_record() if item.mutant not in tried or item.scope not in scopes])
 

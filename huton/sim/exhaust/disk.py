@@ -4,9 +4,18 @@ from __future__ import annotations
 
 import attrs
 
-from huton.raft.configurations import decode_configuration
-from huton.raft.effects import Persist
-from huton.raft.types import CONFIGURATION, Configuration, Entry, HardState, Index, RecoveredState, Snapshot, TermRun
+from huton.core.raft.configurations import decode_configuration
+from huton.core.raft.effects import Persist
+from huton.core.raft.types import (
+    CONFIGURATION,
+    Configuration,
+    Entry,
+    HardState,
+    Index,
+    RecoveredState,
+    Snapshot,
+    TermRun,
+)
 from huton.sim.violation import Violation
 
 __all__ = ["Disk"]

@@ -5,10 +5,10 @@ If the randomized simulator checks the same rule, both checks have the same name
 
 from __future__ import annotations
 
-from huton.raft.configurations import decode_configuration
-from huton.raft.effects import Apply, ChangeFinished, MessageRefused, Persist, Send
-from huton.raft.events import Receive, TransferLeadership
-from huton.raft.messages import (
+from huton.core.raft.configurations import decode_configuration
+from huton.core.raft.effects import Apply, ChangeFinished, MessageRefused, Persist, Send
+from huton.core.raft.events import Receive, TransferLeadership
+from huton.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     Message,
@@ -19,7 +19,7 @@ from huton.raft.messages import (
     Stored,
     TimeoutNow,
 )
-from huton.raft.types import CONFIGURATION, HardState, NodeId, Role
+from huton.core.raft.types import CONFIGURATION, HardState, NodeId, Role
 from huton.sim.exhaust.observations import CoreStep, View
 from huton.sim.reference_quorum import voter_sets
 from huton.sim.violation import Violation

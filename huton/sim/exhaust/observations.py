@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 import attrs
 
-from huton.raft.effects import Effect
-from huton.raft.events import Event
-from huton.raft.types import Configuration, Index, NodeId, Role, Term
+from huton.core.raft.effects import Effect
+from huton.core.raft.events import Event
+from huton.core.raft.types import Configuration, Index, NodeId, Role, Term
 from huton.sim.exhaust.actions import Packet
 from huton.sim.exhaust.disk import Disk
 

@@ -8,8 +8,8 @@ from typing import Final
 
 import attrs
 
-from huton.raft import Raft
-from huton.raft.effects import (
+from huton.core.raft import Raft
+from huton.core.raft.effects import (
     Apply,
     Committed,
     Effect,
@@ -20,7 +20,7 @@ from huton.raft.effects import (
     Send,
     SendSnapshot,
 )
-from huton.raft.events import (
+from huton.core.raft.events import (
     Applied,
     ChangeMembers,
     Checkpointed,
@@ -38,9 +38,19 @@ from huton.raft.events import (
     Timeout,
     TransferLeadership,
 )
-from huton.raft.log import RaftLog
-from huton.raft.messages import PreVote, PreVoteReply
-from huton.raft.types import DATA_VERSION, Configuration, Index, NodeId, RaftConfig, RequestId, Role, Snapshot, Term
+from huton.core.raft.log import RaftLog
+from huton.core.raft.messages import PreVote, PreVoteReply
+from huton.core.raft.types import (
+    DATA_VERSION,
+    Configuration,
+    Index,
+    NodeId,
+    RaftConfig,
+    RequestId,
+    Role,
+    Snapshot,
+    Term,
+)
 from huton.sim.exhaust.actions import (
     Action,
     Change,

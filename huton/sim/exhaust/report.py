@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, cast
 
-from huton import replica
-from huton.raft.events import Persisted, Receive, Timeout
-from huton.raft.types import Configuration, Index, Term
+from huton.core import replica
+from huton.core.raft.events import Persisted, Receive, Timeout
+from huton.core.raft.types import Configuration, Index, Term
 from huton.sim.exhaust.actions import (
     Action,
     Change,

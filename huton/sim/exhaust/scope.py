@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from huton.raft.types import Member, MemberRole, NodeId
+from huton.core.raft.types import Member, MemberRole, NodeId
 from huton.sim.exhaust.actions import Action
 
 __all__ = ["Allow", "Deliver", "Do", "Exchange", "LoseMessages", "Scope", "SetupStep", "member"]

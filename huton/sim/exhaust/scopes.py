@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from huton.raft.types import MemberRole
+from huton.core.raft.types import MemberRole
 from huton.sim.exhaust.actions import (
     Change,
     Checkpoint,

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import attrs
 
-from huton.raft.types import NodeId
+from huton.core.raft.types import NodeId
 from huton.sim.exhaust.actions import Action, Packet
 from huton.sim.exhaust.cluster import Cluster
 from huton.sim.exhaust.cluster_checks import History, check_cluster, check_reads

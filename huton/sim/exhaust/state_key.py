@@ -13,14 +13,14 @@ from collections.abc import Hashable, Mapping
 from operator import attrgetter
 from typing import Any, Final
 
-from huton.raft import Raft
-from huton.raft.cluster_clock import ClusterClock
-from huton.raft.configurations import ConfigurationHistory
-from huton.raft.durability import Durability, PendingPersist
-from huton.raft.log import LogSizes, RaftLog
-from huton.raft.progress import Inflights, Progress
-from huton.raft.state import LeaderTransfer, Proposal, RaftState
-from huton.raft.types import Role
+from huton.core.raft import Raft
+from huton.core.raft.cluster_clock import ClusterClock
+from huton.core.raft.configurations import ConfigurationHistory
+from huton.core.raft.durability import Durability, PendingPersist
+from huton.core.raft.log import LogSizes, RaftLog
+from huton.core.raft.progress import Inflights, Progress
+from huton.core.raft.state import LeaderTransfer, Proposal, RaftState
+from huton.core.raft.types import Role
 
 __all__ = ["FIELDS", "Fields", "UnknownField", "core_key"]
 

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import attrs
 
-from huton.raft.types import NodeId
+from huton.core.raft.types import NodeId
 from huton.sim.exhaust.actions import Action, Packet, Sync
 from huton.sim.exhaust.observations import Outcome, View
 from huton.sim.exhaust.process import Process

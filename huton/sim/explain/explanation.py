@@ -10,12 +10,12 @@ from typing import Final
 
 import attrs
 
+from huton.core.raft.effects import Persist
+from huton.core.raft.events import Persisted
+from huton.core.raft.messages import AppendEntries, AppendEntriesReply
+from huton.core.raft.types import Index, Role
+from huton.core.replica import Answer, Receive
 from huton.errors import RequestError
-from huton.raft.effects import Persist
-from huton.raft.events import Persisted
-from huton.raft.messages import AppendEntries, AppendEntriesReply
-from huton.raft.types import Index, Role
-from huton.replica import Answer, Receive
 from huton.sim.checks import CHECKS
 from huton.sim.explain.format_clients import format_client_io, format_payload, has_changes
 from huton.sim.explain.format_commands import (

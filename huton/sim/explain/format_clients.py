@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from huton.backend.changes import Batch, Change
+from huton._runtime.backend.changes import Batch, Change
 from huton.sim.explain.format_commands import format_list, format_value
 from huton.sim.explain.recording import ClientIo
 from huton.sim.workloads.watch import WatchObservation

@@ -10,31 +10,31 @@ from typing import Any, Final
 
 import msgspec
 
-from huton.errors import CommandFailed, RemoteError, RequestError
-from huton.kv import commands, conditions, results
-from huton.kv.commands import decode_command
-from huton.kv.coordination import rate_limits, semaphores
-from huton.kv.coordination.locks import FREED
-from huton.kv.keyspace import TYPE_NAMES, record_expiry, record_kind, record_length, record_value
-from huton.kv.queues.commands import PutJobs, SettleJobs, TakeJobs, TakeJobsApart
-from huton.kv.queues.state import QUEUE_NAMESPACE
-from huton.kv.ttl import unpack_time
-from huton.kv.values.messages import MESSAGES_NAMESPACE, SHARD_MESSAGES_NAMESPACE
-from huton.raft.effects import ChangeFinished
-from huton.raft.events import ChangeMembers, TransferLeadership
-from huton.raft.types import MemberRole, NodeId
-from huton.replica import Answer, LocalReadReady
-from huton.replica.comparison.scan import SCAN_ENTRY
-from huton.replica.sessions.encoding import (
+from huton.core.kv import commands, conditions, results
+from huton.core.kv.commands import decode_command
+from huton.core.kv.coordination import rate_limits, semaphores
+from huton.core.kv.coordination.locks import FREED
+from huton.core.kv.keyspace import TYPE_NAMES, record_expiry, record_kind, record_length, record_value
+from huton.core.kv.queues.commands import PutJobs, SettleJobs, TakeJobs, TakeJobsApart
+from huton.core.kv.queues.state import QUEUE_NAMESPACE
+from huton.core.kv.ttl import unpack_time
+from huton.core.kv.values.messages import MESSAGES_NAMESPACE, SHARD_MESSAGES_NAMESPACE
+from huton.core.raft.effects import ChangeFinished
+from huton.core.raft.events import ChangeMembers, TransferLeadership
+from huton.core.raft.types import MemberRole, NodeId
+from huton.core.replica import Answer, LocalReadReady
+from huton.core.replica.comparison.scan import SCAN_ENTRY
+from huton.core.replica.sessions.encoding import (
     OPEN_CLIENT_SESSION,
     REGISTER_SESSION,
     decode_commands,
     is_client_session_command,
 )
+from huton.core.statemachine import ChangeRecord
+from huton.errors import CommandFailed, RemoteError, RequestError
 from huton.sim.explain.recording import RecordedRequest
 from huton.sim.options import MS, SECOND, format_duration
 from huton.sim.workloads.kv import BUCKET
-from huton.statemachine import ChangeRecord
 
 __all__ = [
     "format_binary",

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-from huton.raft.configurations import decode_configuration
-from huton.raft.messages import (
+from huton.core.raft.configurations import decode_configuration
+from huton.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     PreVote,
@@ -16,14 +16,14 @@ from huton.raft.messages import (
     Stored,
     TimeoutNow,
 )
-from huton.raft.types import Configuration, Entry, EntryKind, Index, Member, MemberRole
+from huton.core.raft.types import Configuration, Entry, EntryKind, Index, Member, MemberRole
+from huton.core.wire import ForwardReads, ForwardWrites, OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
+from huton.core.wire.autopilot import PhaseApproved, PhaseReport
+from huton.core.wire.census import CensusQuery, CensusReply
+from huton.core.wire.comparison import StateReport
+from huton.core.wire.forwarding import LongWork
+from huton.core.wire.shipping import ShippedNotice
 from huton.sim.explain.format_commands import format_entry_data, format_list, format_name
-from huton.wire import ForwardReads, ForwardWrites, OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
-from huton.wire.autopilot import PhaseApproved, PhaseReport
-from huton.wire.census import CensusQuery, CensusReply
-from huton.wire.comparison import StateReport
-from huton.wire.forwarding import LongWork
-from huton.wire.shipping import ShippedNotice
 
 __all__ = ["format_entries", "format_entry", "format_members", "format_message", "format_message_label"]
 

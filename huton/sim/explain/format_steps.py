@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from huton.raft.effects import (
+from huton.core.raft.effects import (
     ChangeFinished,
     ConfigurationChanged,
     DropSnapshot,
@@ -17,7 +17,7 @@ from huton.raft.effects import (
     RoleChanged,
     SendSnapshot,
 )
-from huton.raft.events import (
+from huton.core.raft.events import (
     DiskSpaceChanged,
     LogRead,
     PeerRestarted,
@@ -29,9 +29,9 @@ from huton.raft.events import (
     SnapshotSent,
     Timeout,
 )
-from huton.raft.messages import AppendEntries
-from huton.raft.types import Role
-from huton.replica import (
+from huton.core.raft.messages import AppendEntries
+from huton.core.raft.types import Role
+from huton.core.replica import (
     Answer,
     ApplySlice,
     Checkpoint,

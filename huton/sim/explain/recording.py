@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Final
 
 import attr
 
-from huton.raft.effects import ChangeFinished
-from huton.raft.events import ChangeMembers, TransferLeadership
-from huton.raft.messages import AppendEntries
-from huton.raft.state import RaftState
-from huton.raft.types import Configuration, Index, NodeId, RequestId, Role, Term
-from huton.replica import (
+from huton.core.raft.effects import ChangeFinished
+from huton.core.raft.events import ChangeMembers, TransferLeadership
+from huton.core.raft.messages import AppendEntries
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Configuration, Index, NodeId, RequestId, Role, Term
+from huton.core.replica import (
     Answer,
     ClientWrite,
     Effect,
@@ -28,14 +28,14 @@ from huton.replica import (
     SubmitReads,
     WriteSource,
 )
+from huton.core.statemachine import ChangeRecord
+from huton.core.wire import PeerMessage
 from huton.sim.fault_kinds import Fault
 from huton.sim.runner import RunReport, run_world
 from huton.sim.schedule import Schedule
 from huton.sim.trace import Trace
 from huton.sim.violation import CheckInfo, Violation
 from huton.sim.world import World, collect_history
-from huton.statemachine import ChangeRecord
-from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.raft.events import ChangeMembers, TransferLeadership
-from huton.raft.types import Member, MemberRole
+from huton.core.raft.events import ChangeMembers, TransferLeadership
+from huton.core.raft.types import Member, MemberRole
 from huton.sim.fault_kinds import Fault
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """The ``bootstrap`` fault: a separate simulation in which empty nodes form a cluster, and the remaining nodes join it.
 
-The nodes run the production state machines of ``huton/bootstrap/``. Messages are lost, duplicated, delayed and
+The nodes run the production state machines of ``huton/core/bootstrap/``. Messages are lost, duplicated, delayed and
 replayed, nodes are isolated, and processes crash, often during a write. Each write is checked against the disks of all
 nodes. After the faults end, a cluster must form, and every node that has promised must learn the outcome.
 """
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 import attr
 
-from huton.bootstrap import (
+from huton.core.bootstrap import (
     AdmitMember,
     Bootstrapped,
     BootstrapProtocol,
@@ -31,15 +31,15 @@ from huton.bootstrap import (
     SavePromise,
     SendMessage,
 )
-from huton.bootstrap.protocol import cluster_info_from, decode_promise
-from huton.raft.types import Member, MemberRole, NodeId
+from huton.core.bootstrap.protocol import cluster_info_from, decode_promise
+from huton.core.raft.types import Member, MemberRole, NodeId
+from huton.core.storage.interface import ClusterInfo, Identity
+from huton.core.wire import BootstrapMessage, decode_bootstrap, encode_bootstrap
 from huton.sim.fault_kinds import Fault
 from huton.sim.faults.bootstrap_rules import CheckedProcess
 from huton.sim.options import MS, SECOND
 from huton.sim.rng import KeyedRandom
 from huton.sim.violation import BrokenStepRule, Violation
-from huton.storage.interface import ClusterInfo, Identity
-from huton.wire import BootstrapMessage, decode_bootstrap, encode_bootstrap
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

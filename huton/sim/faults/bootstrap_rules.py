@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from huton.bootstrap import (
+from huton.core.bootstrap import (
     BootstrapProtocol,
     BootstrapResponder,
     BootstrapTimeout,
@@ -18,10 +18,9 @@ from huton.bootstrap import (
     MessageReceived,
     PeerSeen,
 )
-from huton.raft.types import Member
-from huton.sim.violation import require
-from huton.storage.interface import Identity
-from huton.wire.bootstrap import (
+from huton.core.raft.types import Member
+from huton.core.storage.interface import Identity
+from huton.core.wire.bootstrap import (
     BootstrapAborted,
     BootstrapDecided,
     BootstrapNotice,
@@ -29,7 +28,8 @@ from huton.wire.bootstrap import (
     JoinAccepted,
     JoinRequest,
 )
-from huton.wire.handshake import member_name
+from huton.core.wire.handshake import member_name
+from huton.sim.violation import require
 
 __all__ = ["CheckedProcess"]
 

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from huton.bootstrap.force_new_cluster import (
+from huton.core.bootstrap.force_new_cluster import (
     apply_all_entries,
     inherited_state_records,
     initial_state_records,
     next_cluster_info,
 )
+from huton.core.kv.backup import BackupReader, backup_blocks
+from huton.core.raft.types import DATA_VERSION, Member, RaftConfig
+from huton.core.replica import ReplicaConfig
 from huton.errors import CorruptRecord, FormatTooNew
-from huton.kv.backup import BackupReader, backup_blocks
-from huton.raft.types import DATA_VERSION, Member, RaftConfig
-from huton.replica import ReplicaConfig
 from huton.sim.checks.disaster_recovery import DisasterRecovery
 from huton.sim.fault_kinds import Fault
 from huton.sim.options import MS, SECOND, Options, WorkloadOptions

@@ -13,7 +13,7 @@ from typing import ClassVar
 
 import attr
 
-from huton.bootstrap import (
+from huton.core.bootstrap import (
     AddressesResolved,
     AddressProbed,
     BootstrapProtocol,
@@ -26,11 +26,11 @@ from huton.bootstrap import (
     SaveClusterInfo,
     SavePromise,
 )
-from huton.raft.types import MemberRole
+from huton.core.raft.types import MemberRole
+from huton.core.storage.interface import ClusterInfo
 from huton.sim.faults.bootstrap import BootstrapNode, BootstrapRun
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
-from huton.storage.interface import ClusterInfo
 
 __all__ = ["DiscoveryRun"]
 

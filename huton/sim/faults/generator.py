@@ -21,8 +21,8 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
-from huton.raft.types import DATA_VERSION
-from huton.replica.sessions.table import SESSION_OWNERS_SINCE
+from huton.core.raft.types import DATA_VERSION
+from huton.core.replica.sessions.table import SESSION_OWNERS_SINCE
 from huton.sim.events import TRIGGER_GAP_MAX
 from huton.sim.fault_kinds import (
     ALL_NODES,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from huton.raft.types import Index
+from huton.core.raft.types import Index
 from huton.sim.fault_kinds import ALL_NODES, FOLLOWER, LEADER, NODE, OTHER, REST, Fault
 from huton.sim.faults.admin import hand_over, reconfigure
 from huton.sim.faults.bootstrap import run_bootstrap

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 import attrs
 
-from huton.bootstrap import DialedAs, Effect, JoinCluster, PeerSeen, SaveClusterInfo, SavePromise
-from huton.peers.dialer import BACKOFF_MAX_NS
-from huton.raft.types import Configuration, Member
+from huton.core.bootstrap import DialedAs, Effect, JoinCluster, PeerSeen, SaveClusterInfo, SavePromise
+from huton.core.peers.dialer import BACKOFF_MAX_NS
+from huton.core.raft.types import Configuration, Member
+from huton.core.storage.interface import ClusterInfo, Identity
+from huton.core.wire import member_name
 from huton.sim.fault_kinds import Fault
 from huton.sim.faults.bootstrap import BootstrapNode, run_bootstrap
 from huton.sim.faults.discovery import DiscoveryRun
 from huton.sim.violation import Violation
-from huton.storage.interface import ClusterInfo, Identity
-from huton.wire import member_name
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from hashlib import blake2b
 
-from huton.raft.types import Configuration, Member
+from huton.core.raft.types import Configuration, Member
+from huton.core.storage.interface import ClusterInfo, Identity
+from huton.core.storage.memory import MemoryStorage
 from huton.sim.options import Options
-from huton.storage.interface import ClusterInfo, Identity
-from huton.storage.memory import MemoryStorage
 
 __all__ = ["InitialState", "bootstrap_cluster"]
 

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 import msgspec
 
+from huton.core.wire import PeerMessage, decode_message, encode_message
 from huton.errors import FrameError
 from huton.sim.rng import KeyedRandom
-from huton.wire import PeerMessage, decode_message, encode_message
 
 __all__ = ["corrupt_message", "find_int_fields"]
 

@@ -9,18 +9,18 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, Generic
 
+from huton.core.raft.effects import Persist, PersistSnapshot, ReadLog
+from huton.core.raft.events import LogRead, PersistFailed
+from huton.core.raft.types import Entry, Index
+from huton.core.replica import Checkpoint
+from huton.core.replica.disk_queue import DiskQueue, checkpoint_fits, free_space_after
+from huton.core.storage.interface import FreeSpace
+from huton.core.storage.memory import MemoryStorage
 from huton.errors import CorruptRecord
-from huton.raft.effects import Persist, PersistSnapshot, ReadLog
-from huton.raft.events import LogRead, PersistFailed
-from huton.raft.types import Entry, Index
-from huton.replica import Checkpoint
-from huton.replica.disk_queue import DiskQueue, checkpoint_fits, free_space_after
 from huton.sim.model.interfaces import Environment, MemberT
 from huton.sim.rng import UINT32_RANGE
 from huton.sim.run_state import UNLIMITED_BYTES
 from huton.sim.violation import Violation
-from huton.storage.interface import FreeSpace
-from huton.storage.memory import MemoryStorage
 
 __all__ = ["SimDisk"]
 

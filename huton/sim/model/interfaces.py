@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from huton.raft.state import RaftState
-from huton.raft.types import Configuration, Index, NodeId, RecoveredState, RequestId, Snapshot, Term
-from huton.replica import Effect, Event, Replica
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Configuration, Index, NodeId, RecoveredState, RequestId, Snapshot, Term
+from huton.core.replica import Effect, Event, Replica
+from huton.core.statemachine import ApplyContext, StateReader
+from huton.core.storage.memory import MemoryStorage
+from huton.core.wire import PeerMessage
 from huton.sim.options import Options
 from huton.sim.rng import KeyedRandom
 from huton.sim.violation import Violation
-from huton.statemachine import ApplyContext, StateReader
-from huton.storage.memory import MemoryStorage
-from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.run_state import RunState

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from huton.raft.events import PeerRestarted
-from huton.raft.types import Configuration
+from huton.core.raft.events import PeerRestarted
+from huton.core.raft.types import Configuration
 from huton.sim.model.interfaces import Environment
 
 if TYPE_CHECKING:

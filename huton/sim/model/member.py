@@ -14,8 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from huton.errors import CorruptRecord, OutcomeUnknown, SessionExpired, StorageFull
-from huton.raft.effects import (
+from huton.core.raft.effects import (
     ChangeFinished,
     ConfigurationChanged,
     DropSnapshot,
@@ -27,10 +26,10 @@ from huton.raft.effects import (
     RoleChanged,
     SendSnapshot,
 )
-from huton.raft.events import PeerUnreachable, SnapshotReceived, SnapshotSent, Timeout
-from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVote, RequestVote, RequestVoteReply
-from huton.raft.types import DATA_VERSION, Entry, Index, NodeId, RequestId, Role, Term
-from huton.replica import (
+from huton.core.raft.events import PeerUnreachable, SnapshotReceived, SnapshotSent, Timeout
+from huton.core.raft.messages import AppendEntries, AppendEntriesReply, PreVote, RequestVote, RequestVoteReply
+from huton.core.raft.types import DATA_VERSION, Entry, Index, NodeId, RequestId, Role, Term
+from huton.core.replica import (
     Answer,
     Checkpoint,
     DisputeChanged,
@@ -46,8 +45,13 @@ from huton.replica import (
     SubmitReads,
     WriteSource,
 )
-from huton.replica.clock_record import changed_record, restore_clock
-from huton.replica.outbox.outbox import Outbox
+from huton.core.replica.clock_record import changed_record, restore_clock
+from huton.core.replica.outbox.outbox import Outbox
+from huton.core.storage.interface import ClockRecord, SnapshotWriter
+from huton.core.storage.memory import MemoryStorage
+from huton.core.wire import ForwardWrites, PeerMessage, downgrade_message
+from huton.core.wire.messages import VERSIONED_MESSAGES
+from huton.errors import CorruptRecord, OutcomeUnknown, SessionExpired, StorageFull
 from huton.sim.model.clock import SimClock
 from huton.sim.model.disk import SimDisk
 from huton.sim.model.interfaces import Environment
@@ -55,10 +59,6 @@ from huton.sim.model.outbox_rules import CheckedOutbox
 from huton.sim.model.replica import make_replica
 from huton.sim.model.snapshot_transfer import SimSnapshotTransfer
 from huton.sim.options import NEWEST_PROTOCOL
-from huton.storage.interface import ClockRecord, SnapshotWriter
-from huton.storage.memory import MemoryStorage
-from huton.wire import ForwardWrites, PeerMessage, downgrade_message
-from huton.wire.messages import VERSIONED_MESSAGES
 
 __all__ = ["OutcomeCallback", "RequestOutcome", "SimInbox", "SimMember", "SimOutbox"]
 

@@ -12,14 +12,7 @@ from typing import Final
 
 import attr
 
-from huton.errors import RemoteError
-from huton.sim.model.corrupt_messages import corrupt_message
-from huton.sim.model.interfaces import ScriptedDeliveries
-from huton.sim.model.stale_messages import MessageHistory
-from huton.sim.options import NetworkOptions
-from huton.sim.rng import UINT32_RANGE, KeyedRandom
-from huton.sim.violation import Violation
-from huton.wire import (
+from huton.core.wire import (
     FRAME_BYTES_MAX,
     FrameKind,
     FrameReader,
@@ -28,6 +21,13 @@ from huton.wire import (
     encode_frame,
     encode_message,
 )
+from huton.errors import RemoteError
+from huton.sim.model.corrupt_messages import corrupt_message
+from huton.sim.model.interfaces import ScriptedDeliveries
+from huton.sim.model.stale_messages import MessageHistory
+from huton.sim.options import NetworkOptions
+from huton.sim.rng import UINT32_RANGE, KeyedRandom
+from huton.sim.violation import Violation
 
 __all__ = ["SimNetwork", "links_between"]
 

@@ -9,13 +9,13 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from huton.raft import Raft
-from huton.raft.messages import AppendEntries
-from huton.raft.types import Entry, NodeId
-from huton.replica.outbox import thrifty
-from huton.replica.outbox.outbox import Outbox
+from huton.core.raft import Raft
+from huton.core.raft.messages import AppendEntries
+from huton.core.raft.types import Entry, NodeId
+from huton.core.replica.outbox import thrifty
+from huton.core.replica.outbox.outbox import Outbox
+from huton.core.wire import PeerMessage
 from huton.sim.violation import Violation
-from huton.wire import PeerMessage
 
 __all__ = ["CheckedOutbox"]
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
-from huton.kv.renewals import RenewalForecast
-from huton.replica import ApplySlice
+from huton.core.kv.renewals import RenewalForecast
+from huton.core.replica import ApplySlice
+from huton.core.statemachine import StateReader
 from huton.sim.model.interfaces import Environment, MemberT
-from huton.statemachine import StateReader
 
 __all__ = ["ObservedForecast", "SimPacer"]
 

@@ -6,17 +6,17 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Generic
 
-from huton.base.pacing import Interrupted
+from huton._util.pacing import Interrupted
+from huton.core.kv.commands import frees_space
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.raft.types import RaftConfig, RecoveredState
+from huton.core.replica import AutopilotConfig, Replica, ReplicaConfig
+from huton.core.statemachine import ApplyContext, StateWriter
 from huton.errors import CommandFailed
-from huton.kv.commands import frees_space
-from huton.kv.machine import KeyValueMachine
-from huton.raft.types import RaftConfig, RecoveredState
-from huton.replica import AutopilotConfig, Replica, ReplicaConfig
 from huton.sim.model.interfaces import Environment, MemberT
 from huton.sim.model.pacer import ObservedForecast, SimPacer
 from huton.sim.options import MS
 from huton.sim.violation import Violation
-from huton.statemachine import ApplyContext, StateWriter
 
 __all__ = ["ObservedMachine", "make_replica"]
 

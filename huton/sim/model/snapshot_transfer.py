@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, Self, TypeVar
 
+from huton.core.raft.types import Term
+from huton.core.storage.interface import SnapshotReader, SnapshotWriter
 from huton.errors import CorruptRecord
-from huton.raft.types import Term
 from huton.sim.model.interfaces import Environment, MemberProtocol
 from huton.sim.violation import Violation
-from huton.storage.interface import SnapshotReader, SnapshotWriter
 
 __all__ = ["SimSnapshotTransfer"]
 

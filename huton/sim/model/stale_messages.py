@@ -8,8 +8,15 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from huton.raft.messages import AppendEntries, AppendEntriesReply, PreVote, PreVoteReply, RequestVote, RequestVoteReply
-from huton.wire import ForwardReads, ForwardWrites, PeerMessage, ReadAnswers, WriteAnswers
+from huton.core.raft.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    PreVote,
+    PreVoteReply,
+    RequestVote,
+    RequestVoteReply,
+)
+from huton.core.wire import ForwardReads, ForwardWrites, PeerMessage, ReadAnswers, WriteAnswers
 
 __all__ = ["MessageHistory"]
 

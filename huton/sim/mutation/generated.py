@@ -22,13 +22,27 @@ from huton.sim.mutation.mutants import PACKAGE_DIR
 __all__ = ["SIMULATED_CODE", "GeneratedMutant", "generate_mutants", "probed_source"]
 
 SIMULATED_CODE: Final = (
-    *("raft/", "replica/", "kv/", "statemachine/", "peers/", "wire/", "archive/"),
-    *("bootstrap/discovery.py", "bootstrap/join.py", "bootstrap/protocol.py", "bootstrap/responder.py"),
-    *("bootstrap/force_new_cluster.py", "storage/overlay.py", "storage/snapshots.py", "storage/journal.py"),
-    *("storage/mapped/publisher.py", "storage/mapped/tree.py", "node/direct_reads.py", "rpc/mapped_reader.py"),
-    *("rpc/client_protocol.py", "rpc/server_protocol.py", "rpc/failover.py"),
-    *("backend/leases/job_ledger.py", "backend/leases/lock_lease.py", "backend/transactions/transaction_buffer.py"),
-    *("backend/waiting/",),
+    *("core/raft/", "core/replica/", "core/kv/", "core/statemachine/", "core/peers/", "core/wire/", "core/archive/"),
+    *(
+        "core/bootstrap/discovery.py",
+        "core/bootstrap/join.py",
+        "core/bootstrap/protocol.py",
+        "core/bootstrap/responder.py",
+    ),
+    *("core/bootstrap/force_new_cluster.py", "core/storage/overlay.py", "_lmdb/snapshots.py", "_lmdb/journal.py"),
+    *(
+        "_lmdb/mapped/publisher.py",
+        "_lmdb/mapped/tree.py",
+        "_runtime/node/direct_reads.py",
+        "_runtime/rpc/mapped_reader.py",
+    ),
+    *("_runtime/rpc/client_protocol.py", "_runtime/rpc/server_protocol.py", "_runtime/rpc/failover.py"),
+    *(
+        "_runtime/backend/leases/job_ledger.py",
+        "_runtime/backend/leases/lock_lease.py",
+        "_runtime/backend/transactions/transaction_buffer.py",
+    ),
+    *("_runtime/backend/waiting/",),
 )
 """The packages and modules of huton whose logic the simulator runs, by the start of their paths."""
 

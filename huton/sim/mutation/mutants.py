@@ -7,7 +7,7 @@ Each mutant is a TOML file in ``tests/mutants`` of a checkout::
     source = "nodedb#161, tikv#1610"
 
     [[edit]]
-    module = "huton.raft.election"
+    module = "huton.core.raft.election"
     in = "handle_request_vote"
     old = "state.send_when_durable("
     new = "state.send("

@@ -16,6 +16,7 @@ from typing import Final
 import attrs
 import msgspec
 
+from huton._util.system.signals import CPU_LIMIT_EXIT_CODE, limit_cpu_time
 from huton.sim.campaign import reduce_gc_frequency
 from huton.sim.mix import fresh_schedule, fresh_settings
 from huton.sim.mutation.expression_probes import DIFFERENCES
@@ -23,7 +24,6 @@ from huton.sim.mutation.generated import GeneratedMutant, probed_source
 from huton.sim.mutation.mutants import package_copy
 from huton.sim.mutation.score import CopyFailed, cpu_seconds, fails_without_mutant, run_in_copy
 from huton.sim.runner import REAL_NODE_PROFILES, simulate
-from huton.system.signals import CPU_LIMIT_EXIT_CODE, limit_cpu_time
 
 __all__ = ["ProbedRun", "Verdict", "probe_campaign", "try_mutant"]
 

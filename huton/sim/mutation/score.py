@@ -20,14 +20,14 @@ from typing import Final
 
 import attrs
 
-from huton.base.text import read_text
+from huton._util.system.boot_clock import process_time
+from huton._util.text import read_text
 from huton.sim.campaign import CampaignConfig, reduce_gc_frequency
 from huton.sim.mix import fresh_schedule, fresh_settings
 from huton.sim.mutation.mutants import PACKAGE_DIR, Mutant, mutated_package, read_mutant
 from huton.sim.options import SECOND
 from huton.sim.runner import REAL_NODE_PROFILES, simulate
 from huton.sim.schedule import Schedule, read_schedule
-from huton.system.boot_clock import process_time
 
 __all__ = [
     "BUDGET_S",

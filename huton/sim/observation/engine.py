@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from huton.backend.changes import Batch
-from huton.raft.effects import MessageRefused, Persist
-from huton.raft.events import PersistDeferred
-from huton.raft.state import RaftState
-from huton.raft.types import LEADER, HardState, Index, RecoveredState, Role, Snapshot, Term
-from huton.replica import Effect, Event, Receive, Send
+from huton._runtime.backend.changes import Batch
+from huton.core.raft.effects import MessageRefused, Persist
+from huton.core.raft.events import PersistDeferred
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import LEADER, HardState, Index, RecoveredState, Role, Snapshot, Term
+from huton.core.replica import Effect, Event, Receive, Send
+from huton.core.statemachine import ApplyContext, StateReader
 from huton.sim.consistency.history import Operation
 from huton.sim.model.interfaces import Environment
 from huton.sim.observation.hooks import CheckHooks
@@ -18,7 +19,6 @@ from huton.sim.observation.scans import ScanObservation
 from huton.sim.observation.watch_model import WatchModel
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.sim.violation import Violation
-from huton.statemachine import ApplyContext, StateReader
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember

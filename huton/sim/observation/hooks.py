@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from huton.backend.changes import Batch
-from huton.raft.effects import MessageRefused, Persist
-from huton.raft.state import RaftState
-from huton.raft.types import HardState, Index, RecoveredState, Snapshot, Term
-from huton.replica import Event, Receive, Send
+from huton._runtime.backend.changes import Batch
+from huton.core.raft.effects import MessageRefused, Persist
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import HardState, Index, RecoveredState, Snapshot, Term
+from huton.core.replica import Event, Receive, Send
+from huton.core.statemachine import ApplyContext, StateReader
+from huton.core.wire import PeerMessage
 from huton.sim.consistency.history import Operation
 from huton.sim.observation.scans import ScanObservation
 from huton.sim.observation.watch_model import WatchModel
 from huton.sim.run_state import ObservedRaftState
 from huton.sim.violation import CheckInfo
-from huton.statemachine import ApplyContext, StateReader
-from huton.wire import PeerMessage
 
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember

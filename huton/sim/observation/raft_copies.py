@@ -4,12 +4,19 @@ from __future__ import annotations
 
 from typing import Final
 
-from huton.raft.effects import MessageRefused
-from huton.raft.events import SnapshotReceived
-from huton.raft.messages import AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply, Stored, TimeoutNow
-from huton.raft.state import RaftState
-from huton.raft.types import LEADER, NodeId
-from huton.replica import Receive
+from huton.core.raft.effects import MessageRefused
+from huton.core.raft.events import SnapshotReceived
+from huton.core.raft.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    RequestVote,
+    RequestVoteReply,
+    Stored,
+    TimeoutNow,
+)
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import LEADER, NodeId
+from huton.core.replica import Receive
 from huton.sim.run_state import RunState
 
 __all__ = ["RaftCopy", "RaftStep", "RaftSteps"]

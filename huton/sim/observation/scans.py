@@ -6,15 +6,15 @@ from collections.abc import Sequence
 
 import attrs
 
-from huton.kv.keyspace import KeyValue, count_keys, scan
-from huton.statemachine import StateReader
+from huton.core.kv.keyspace import KeyValue, count_keys, scan
+from huton.core.statemachine import StateReader
 
 __all__ = ["ScanObservation", "ScanRange", "observe_scan"]
 
 
 @attrs.frozen
 class ScanRange:
-    """The range arguments of ``huton.kv.keyspace.scan``."""
+    """The range arguments of ``huton.core.kv.keyspace.scan``."""
 
     start: bytes | None
     stop: bytes | None

@@ -6,7 +6,7 @@ from typing import Final
 
 import attr
 
-from huton.backend.changes import Batch
+from huton._runtime.backend.changes import Batch
 
 __all__ = ["WatchModel"]
 

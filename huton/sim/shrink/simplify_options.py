@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import attrs
 
-from huton.raft.membership import MEMBERSHIP_CHANGES_SINCE
+from huton.core.raft.membership import MEMBERSHIP_CHANGES_SINCE
 from huton.sim.fault_kinds import ALL_NODES, Fault, Trigger
 from huton.sim.options import MS, SECTIONS, NetworkOptions, Options, WorkloadOptions, member_names
 from huton.sim.schedule import Schedule

@@ -7,16 +7,12 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from huton.backend.waiting.watch_cursor import WatchCursor
-from huton.errors import NoLeader, RequestError
-from huton.eventloop.coroutines import start_coroutine
-from huton.rpc.errors import error_reply
-from huton.rpc.server_protocol import RpcRequestHandler
-from huton.sim.options import MS
-from huton.sim.process_backend import ProcessBackend, ProcessDied
-from huton.sim.tcp.rpc_server import RpcServerProcess
-from huton.wire import FRAME_BYTES_MAX, FrameReader
-from huton.wire.rpc import (
+from huton._runtime.backend.waiting.watch_cursor import WatchCursor
+from huton._runtime.eventloop.coroutines import start_coroutine
+from huton._runtime.rpc.errors import error_reply
+from huton._runtime.rpc.server_protocol import RpcRequestHandler
+from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.rpc import (
     RPC_VERSION,
     ClientHello,
     ClientReply,
@@ -25,6 +21,10 @@ from huton.wire.rpc import (
     decode_client_frame,
     encode_client_frame,
 )
+from huton.errors import NoLeader, RequestError
+from huton.sim.options import MS
+from huton.sim.process_backend import ProcessBackend, ProcessDied
+from huton.sim.tcp.rpc_server import RpcServerProcess
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -65,7 +65,7 @@ def ignore_result(_: object) -> None:
 def serve_failover(world: BaseWorld, streams: SimTcp, member: SimMember) -> None:
     """Start serving the clients of ``huton.sim.workloads.remote.failover`` in the current process of *member*.
 
-    This is the simulator's counterpart of ``huton.rpc.server``.
+    This is the simulator's counterpart of ``huton._runtime.rpc.server``.
     """
 
     def accept(sock: SimSocket) -> None:

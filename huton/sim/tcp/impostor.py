@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from huton.raft.types import DATA_VERSION, NodeId
+from huton.core.raft.types import DATA_VERSION, NodeId
+from huton.core.wire import FrameKind, Hello, PeerMessage, encode_frame, encode_handshake, encode_message
 from huton.sim.tcp.streams import SimSocket, SimTcp
-from huton.wire import FrameKind, Hello, PeerMessage, encode_frame, encode_handshake, encode_message
 
 __all__ = ["replay_as_impostor"]
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from huton.core.raft.types import Configuration
 from huton.errors import CorruptRecord
-from huton.raft.types import Configuration
 from huton.sim.model.links import Links
 from huton.sim.tcp.disk_rollback import roll_back_disk
 from huton.sim.tcp.member import MemberProcess, TcpNetwork
@@ -77,7 +77,7 @@ class TcpLinks(Links):
         return f"{member.name}:{PORT + self._moves.get(member.name, 0)}"
 
     def connect(self, member: SimMember) -> None:
-        """Do nothing, because ``huton.peers`` opens the connections between members by itself."""
+        """Do nothing, because ``huton.core.peers`` opens the connections between members by itself."""
 
     def configure(self, member: SimMember, configuration: Configuration) -> None:
         self._network.processes[member.name].configure(configuration)

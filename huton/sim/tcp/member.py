@@ -1,19 +1,20 @@
-"""The simulated TCP network, and the member processes that run the production ``huton.peers`` code on it."""
+"""The simulated TCP network, and the member processes that run the production ``huton.core.peers`` code on it."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
-from huton.bootstrap import BootstrapResponder, BootstrapTimeout, PeerSeen
+from huton.core.bootstrap import BootstrapResponder, BootstrapTimeout, PeerSeen
+from huton.core.peers import AddressBook, PeerConnection, Peers
+from huton.core.peers.connections import ConnectionTable
+from huton.core.peers.peers import DIAL_BACK_TIMEOUT_NS
+from huton.core.raft.events import PeerRestarted
+from huton.core.raft.messages import PreVote
+from huton.core.raft.types import Configuration, Member, NodeId, RecoveredState
+from huton.core.replica import Receive
+from huton.core.wire import AdminMessage, BootstrapMessage, DurableState, Hello, PeerMessage, ProcessId
 from huton.errors import DuplicateMember, OutdatedCopy, RemoteError
-from huton.peers import AddressBook, PeerConnection, Peers
-from huton.peers.connections import ConnectionTable
-from huton.peers.peers import DIAL_BACK_TIMEOUT_NS
-from huton.raft.events import PeerRestarted
-from huton.raft.messages import PreVote
-from huton.raft.types import Configuration, Member, NodeId, RecoveredState
-from huton.replica import Receive
 from huton.sim.model.corrupt_messages import corrupt_message
 from huton.sim.model.network import SimNetwork
 from huton.sim.tcp.disk_rollback import PendingTakeovers, record_admission
@@ -23,7 +24,6 @@ from huton.sim.tcp.peer_driver import PeerDriver, run_immediately
 from huton.sim.tcp.rpc_server import serve_rpc
 from huton.sim.tcp.streams import SimTcp
 from huton.sim.violation import Violation
-from huton.wire import AdminMessage, BootstrapMessage, DurableState, Hello, PeerMessage, ProcessId
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -124,7 +124,7 @@ class TcpNetwork(SimNetwork):
 
 
 class MemberProcess:
-    """One simulated process of a member. It implements the callbacks of ``huton.peers``.
+    """One simulated process of a member. It implements the callbacks of ``huton.core.peers``.
 
     The process may be a clone: a second process that starts from a copy of the member's disk.
 
@@ -232,7 +232,7 @@ class MemberProcess:
 
     @property
     def connections(self) -> ConnectionTable:
-        """The connections that ``huton.peers`` keeps track of in this process."""
+        """The connections that ``huton.core.peers`` keeps track of in this process."""
         return self._process.peers.connections
 
     @property

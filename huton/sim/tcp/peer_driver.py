@@ -1,7 +1,7 @@
 """The sockets that connect one simulated process to its peers.
 
-``huton.peers`` does no I/O itself, but returns effects that describe the I/O. This module executes those effects, as
-``huton.node.transport.connections`` does in production.
+``huton.core.peers`` does no I/O itself, but returns effects that describe the I/O. This module executes those effects, as
+``huton._runtime.node.transport.connections`` does in production.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final
 
-from huton.peers import Close, Detach, Dial, Flush, PeerConnection, PeerReport, Peers, SaveAddresses
-from huton.raft.types import NodeId
+from huton.core.peers import Close, Detach, Dial, Flush, PeerConnection, PeerReport, Peers, SaveAddresses
+from huton.core.raft.types import NodeId
+from huton.core.wire import PeerMessage
 from huton.sim.tcp.streams import CallLater, SimSocket, SimTcp
 from huton.sim.violation import Violation
-from huton.wire import PeerMessage
 
 __all__ = ["PeerDriver", "run_immediately"]
 
@@ -28,7 +28,7 @@ def run_immediately(action: Callable[[], object], source: str) -> None:
 
 
 class PeerDriver:
-    """Performs the I/O of ``huton.peers`` (the peer connection logic) for one process, on simulated TCP.
+    """Performs the I/O of ``huton.core.peers`` (the peer connection logic) for one process, on simulated TCP.
 
     Args:
         streams: the simulated network.

@@ -10,28 +10,28 @@ from typing import TYPE_CHECKING, Final, cast
 
 import attrs
 
-from huton.backend.monitoring.status import MemberStatus, NodeStatus
+from huton._runtime.backend.monitoring.status import MemberStatus, NodeStatus
+from huton._runtime.eventloop.coroutines import CallbackFuture, gather_in_order, start_coroutine
+from huton._server.common.listener import ConnectionStats
+from huton._server.common.reply_budget import ReplyBudget
+from huton._server.redis.handler import handle_connection
+from huton._server.redis.server_state import ServerState
+from huton._server.redis.session import RedisSession
+from huton.core.kv.commands import VALUE_BYTES_MAX
+from huton.core.raft.effects import ChangeFinished
+from huton.core.replica import Answer, CommandSource, LocalReadReady, Replica
+from huton.core.replica.watchers import Watcher, Watchers
+from huton.core.replica.write_types import RetriedCommand
+from huton.core.statemachine import StateReader
 from huton.errors import OutcomeUnknown
-from huton.eventloop.coroutines import CallbackFuture, gather_in_order, start_coroutine
-from huton.kv.commands import VALUE_BYTES_MAX
-from huton.raft.effects import ChangeFinished
-from huton.replica import Answer, CommandSource, LocalReadReady, Replica
-from huton.replica.watchers import Watcher, Watchers
-from huton.replica.write_types import RetriedCommand
-from huton.server.common.listener import ConnectionStats
-from huton.server.common.reply_budget import ReplyBudget
-from huton.server.redis.handler import handle_connection
-from huton.server.redis.server_state import ServerState
-from huton.server.redis.session import RedisSession
 from huton.sim.model.member import OutcomeCallback
 from huton.sim.options import SECOND
 from huton.sim.tcp.addresses import redis_address
 from huton.sim.tcp.streams import WINDOW_BYTES
 from huton.sim.violation import Violation
-from huton.statemachine import StateReader
 
 if TYPE_CHECKING:
-    from huton.eventloop.env import Clock, Env
+    from huton._runtime.eventloop.env import Clock, Env
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
     from huton.sim.tcp.streams import SimSocket, SimTcp
@@ -60,7 +60,7 @@ commands, and their replies are about the same size.
 
 
 def serve_redis(world: BaseWorld, streams: SimTcp, member: SimMember) -> None:
-    """Serve Redis clients from the current process of *member*, as ``huton.server.redis.server`` does."""
+    """Serve Redis clients from the current process of *member*, as ``huton._server.redis.server`` does."""
     backend = SimBackend(world, member)
     server = make_server(backend, _Random(world, member).getrandbits)
 
@@ -87,7 +87,7 @@ def make_server(backend: SimBackend, random_bits: Callable[[int], int], *, is_br
 
 
 class _SimTransport:
-    """The transport between a connection handler and its client; see ``huton.server.redis.transport``.
+    """The transport between a connection handler and its client; see ``huton._server.redis.transport``.
 
     Attributes:
         done: whether the connection handler has returned.
@@ -223,7 +223,7 @@ class _SimTransport:
 
 
 class SimBackend:
-    """The backend that Redis connection handlers use, for one process of a member; see ``huton.backend.submit``."""
+    """The backend that Redis connection handlers use, for one process of a member; see ``huton._runtime.backend.submit``."""
 
     value_bytes_max: Final = VALUE_BYTES_MAX
 

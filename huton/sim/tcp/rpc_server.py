@@ -6,12 +6,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from huton._runtime.rpc.server_protocol import RpcRequestHandler
+from huton.core.replica import Answer, LocalReadReady, Replica, WriteSource
+from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.rpc import decode_client_frame
 from huton.errors import RequestError
-from huton.replica import Answer, LocalReadReady, Replica, WriteSource
-from huton.rpc.server_protocol import RpcRequestHandler
 from huton.sim.tcp.addresses import rpc_address
-from huton.wire import FRAME_BYTES_MAX, FrameReader
-from huton.wire.rpc import decode_client_frame
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -24,7 +24,7 @@ Result = bytes | RequestError
 
 
 def serve_rpc(world: BaseWorld, streams: SimTcp, member: SimMember) -> None:
-    """Serve remote clients from the current process of *member*, as ``huton.rpc.server`` does."""
+    """Serve remote clients from the current process of *member*, as ``huton._runtime.rpc.server`` does."""
     node = RpcServerProcess(world, member)
 
     def accept(sock: SimSocket) -> None:

@@ -9,12 +9,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
+from huton.core.raft.effects import Persist
+from huton.core.raft.messages import AppendEntries, AppendEntriesReply
+from huton.core.raft.types import Role
+from huton.core.replica import Answer, Send
+from huton.core.replica.sessions.encoding import decode_commands
+from huton.core.wire import ForwardWrites
 from huton.errors import CommandFailed, OutcomeUnknown, RequestError
-from huton.raft.effects import Persist
-from huton.raft.messages import AppendEntries, AppendEntriesReply
-from huton.raft.types import Role
-from huton.replica import Answer, Send
-from huton.replica.sessions.encoding import decode_commands
 from huton.sim.explain.explanation import Explanation
 from huton.sim.explain.format_clients import format_client_io, format_payload
 from huton.sim.explain.format_commands import format_name, format_request, format_request_result
@@ -24,7 +25,6 @@ from huton.sim.explain.recording import MemberState, RecordedMessage, RecordedRe
 from huton.sim.options import MS, SECOND, format_duration
 from huton.sim.viewer.marks import mark_rows, transfer_rows
 from huton.sim.world import World
-from huton.wire import ForwardWrites
 
 __all__ = ["Commit", "find_commits", "page_data"]
 

@@ -6,10 +6,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from textwrap import shorten
 from typing import Any, Final
 
-from huton.raft.effects import Persist, PersistSnapshot, SendSnapshot
-from huton.raft.events import DiskSpaceChanged, PeerUnreachable, PersistFailed, SnapshotReceived
-from huton.raft.types import Role
-from huton.replica import CheckpointPersisted
+from huton.core.raft.effects import Persist, PersistSnapshot, SendSnapshot
+from huton.core.raft.events import DiskSpaceChanged, PeerUnreachable, PersistFailed, SnapshotReceived
+from huton.core.raft.types import Role
+from huton.core.replica import CheckpointPersisted
 from huton.sim.explain.format_commands import format_change, format_name
 from huton.sim.explain.format_messages import format_entry
 from huton.sim.explain.recording import RecordedStep, Recording

@@ -8,7 +8,7 @@ from html import escape
 from importlib.resources import files
 from typing import Any
 
-from huton.base.text import read_text
+from huton._util.text import read_text
 
 __all__ = ["render_page"]
 

@@ -12,19 +12,19 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, cast
 
-from huton.archive.catalog import Archived, Catalog, parse_archived
-from huton.archive.formats import wall_time_ms
-from huton.archive.history import TIMELINES, History, Timeline
-from huton.archive.plan import Retention
-from huton.archive.prefix import ClusterArchive
-from huton.archive.shipper import Shipper, ShippingRules
+from huton.core.archive.catalog import Archived, Catalog, parse_archived
+from huton.core.archive.formats import wall_time_ms
+from huton.core.archive.history import TIMELINES, History, Timeline
+from huton.core.archive.plan import Retention
+from huton.core.archive.prefix import ClusterArchive
+from huton.core.archive.shipper import Shipper, ShippingRules
+from huton.core.replica.applier import AppliedState
+from huton.core.storage.interface import Storage
 from huton.errors import CorruptRecord
-from huton.replica.applier import AppliedState
 from huton.sim.option_types import MS
 from huton.sim.violation import Violation
 from huton.sim.workloads.archive_store import SILENT, WALL_OFFSET_NS, Prefix, ShippingProcess, replay_objects
 from huton.sim.workloads.timelines import Deployment
-from huton.storage.interface import Storage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -9,13 +9,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, nullcontext
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
-from huton.archive.catalog import BASE, Archived, Catalog
-from huton.archive.replay import Replay, replay_archive
-from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.replica import Replica
+from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.core.archive.catalog import BASE, Archived, Catalog
+from huton.core.archive.replay import Replay, replay_archive
+from huton.core.replica import Replica
+from huton.core.storage.interface import Identity, SnapshotReader, Storage
+from huton.core.storage.memory import MemoryStorage
 from huton.sim.option_types import MS
-from huton.storage.interface import Identity, SnapshotReader, Storage
-from huton.storage.memory import MemoryStorage
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -6,12 +6,12 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from huton.kv.backup_schedule import BackupCommand, ClaimBackup, RecordBackup, read_schedule
-from huton.kv.commands import decode_command, decode_result
-from huton.kv.results import ChangeResult
+from huton.core.kv.backup_schedule import BackupCommand, ClaimBackup, RecordBackup, read_schedule
+from huton.core.kv.commands import decode_command, decode_result
+from huton.core.kv.results import ChangeResult
+from huton.core.statemachine import ApplyContext
 from huton.sim.base_check import Check
 from huton.sim.run_state import RunState
-from huton.statemachine import ApplyContext
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -49,7 +49,7 @@ class BackupScheduleCheck(Check):
     """One member at a time has the claim on the next backup, and each backup or failure is recorded once."""
 
     name = "backup-schedule"
-    source = "huton/kv/backup_schedule.py"
+    source = "huton/core/kv/backup_schedule.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.backend.submit import submit
-from huton.kv.backup_schedule import BackupCommand, ClaimBackup, RecordBackup, RecordBackupFailure, read_schedule
-from huton.kv.results import ChangeResult
+from huton._runtime.backend.submit import submit
+from huton.core.kv.backup_schedule import BackupCommand, ClaimBackup, RecordBackup, RecordBackupFailure, read_schedule
+from huton.core.kv.results import ChangeResult
 from huton.sim.option_types import MS
 from huton.sim.process_backend import ProcessBackend
 from huton.sim.workloads.backup_check import BackupScheduleCheck

@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from huton.backend.interface import TransactionBackend
-from huton.backend.replica_backend import ReplicaBackend
-from huton.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._runtime.backend.interface import TransactionBackend
+from huton._runtime.backend.replica_backend import ReplicaBackend
+from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.core.kv.machine import KeyValue
 from huton.errors import Conflict, NotUpgraded, OutcomeUnknown, RequestError
-from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.kv.machine import KeyValue
 from huton.sim.consistency.serializability import BucketKey, ObservedTransaction
 from huton.sim.options import MS
 from huton.sim.process_backend import ProcessBackend, ProcessDied, SimWriteBackend

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from huton.errors import CommandFailed
-from huton.kv.commands import (
+from huton.core.kv.commands import (
     Clear,
     Command,
     Delete,
@@ -18,8 +17,9 @@ from huton.kv.commands import (
     TransactionCommand,
     encode_command,
 )
-from huton.kv.size_limit import SIZE_LIMITS_SINCE, read_account
-from huton.replica import Answer
+from huton.core.kv.size_limit import SIZE_LIMITS_SINCE, read_account
+from huton.core.replica import Answer
+from huton.errors import CommandFailed
 from huton.sim.options import MS
 from huton.sim.rng import UINT32_RANGE
 

@@ -9,8 +9,9 @@ import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
+from huton.core.kv.redis.calls import Call, evaluate_call
+from huton.core.statemachine import StateReader
 from huton.errors import CommandFailed
-from huton.kv.redis.calls import Call, evaluate_call
 from huton.sim.options import MS
 from huton.sim.rng import UINT32_RANGE
 from huton.sim.violation import Violation
@@ -23,7 +24,6 @@ from huton.sim.workloads.pops import (
     PopProcess,
     newest_state,
 )
-from huton.statemachine import StateReader
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

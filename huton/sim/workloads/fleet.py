@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from huton.kv.commands import Set, encode_command
-from huton.raft.events import ChangeMembers, TransferLeadership
-from huton.raft.types import Configuration, Member, MemberRole, NodeId
-from huton.replica import PrepareStop
+from huton.core.kv.commands import Set, encode_command
+from huton.core.raft.events import ChangeMembers, TransferLeadership
+from huton.core.raft.types import Configuration, Member, MemberRole, NodeId
+from huton.core.replica import PrepareStop
 from huton.sim.violation import Violation
 
 if TYPE_CHECKING:

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from itertools import count
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from huton.backend.submit import submit
+from huton._runtime.backend.submit import submit
+from huton.core.kv.queues.commands import ChangeLimits, Settlement, TakeJobs
+from huton.core.kv.results import Delivery, TakeResult
 from huton.errors import NotUpgraded, RequestError
-from huton.kv.queues.commands import ChangeLimits, Settlement, TakeJobs
-from huton.kv.results import Delivery, TakeResult
 from huton.sim.options import MS
 from huton.sim.workloads.locks import LockClient
 from huton.sim.workloads.queues.api import ApiUser

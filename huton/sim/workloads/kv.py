@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import attrs
 
-from huton.errors import CommandFailed, CompareFailed, OutcomeUnknown
-from huton.kv.commands import (
+from huton.core.kv.commands import (
     COMMAND_SINCE,
     CompareAndSet,
     Delete,
@@ -23,8 +22,9 @@ from huton.kv.commands import (
     decode_result,
     encode_command,
 )
-from huton.kv.keyspace import get_entry
-from huton.replica import Answer, LocalReadReady
+from huton.core.kv.keyspace import get_entry
+from huton.core.replica import Answer, LocalReadReady
+from huton.errors import CommandFailed, CompareFailed, OutcomeUnknown
 from huton.sim.consistency.history import Operation
 from huton.sim.observation.scans import ScanRange, observe_scan
 from huton.sim.rng import UINT32_RANGE

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from huton.api.rate_limits import submit_hit
-from huton.backend.leases.lock_lease import local_lease
-from huton.backend.submit import submit
+from huton._api.rate_limits import submit_hit
+from huton._runtime.backend.leases.lock_lease import local_lease
+from huton._runtime.backend.submit import submit
+from huton.core.kv.conditions import LockHeld
+from huton.core.kv.coordination.rate_limits import Hit
+from huton.core.kv.coordination.semaphores import AcquirePermit, ForceReleasePermit, RenewPermit
+from huton.core.kv.results import ChangeResult, LockResult
 from huton.errors import NotUpgraded, Overloaded, RequestError
-from huton.kv.conditions import LockHeld
-from huton.kv.coordination.rate_limits import Hit
-from huton.kv.coordination.semaphores import AcquirePermit, ForceReleasePermit, RenewPermit
-from huton.kv.results import ChangeResult, LockResult
 from huton.sim.options import MS, SECOND
 from huton.sim.process_backend import ProcessBackend, ProcessDied, ProcessSleeper
 from huton.sim.rng import UINT32_RANGE

@@ -9,14 +9,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from huton.backend.leases.lock_lease import LockLease, local_lease
-from huton.backend.submit import submit, submit_transaction
+from huton._runtime.backend.leases.lock_lease import LockLease, local_lease
+from huton._runtime.backend.submit import submit, submit_transaction
+from huton._runtime.eventloop.coroutines import CallbackFuture, Coroutine
+from huton.core.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt, Renew, Set, TransactionCommand
+from huton.core.kv.conditions import LockHeld
+from huton.core.kv.coordination.locks import ReleasePart
+from huton.core.kv.results import LockResult
 from huton.errors import NotUpgraded, Overloaded, RequestError
-from huton.eventloop.coroutines import CallbackFuture, Coroutine
-from huton.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt, Renew, Set, TransactionCommand
-from huton.kv.conditions import LockHeld
-from huton.kv.coordination.locks import ReleasePart
-from huton.kv.results import LockResult
 from huton.sim.options import MS, SECOND
 from huton.sim.process_backend import PAUSE_POLL_NS, ProcessBackend, ProcessDied, ProcessSleeper, process_has_ended
 from huton.sim.rng import UINT32_RANGE

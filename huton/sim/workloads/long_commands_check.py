@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from huton.raft.cluster_clock import NEVER
-from huton.raft.events import PeerUnreachable, Timeout
-from huton.raft.messages import PreVote
-from huton.raft.state import RaftState
-from huton.raft.types import Index, NodeId, RecoveredState, Role
-from huton.replica import Event, PeerReachable, Replica, Send
-from huton.replica.patience import NOTICE_TIMEOUTS, PATIENCE_TIMEOUTS
+from huton.core.raft.cluster_clock import NEVER
+from huton.core.raft.events import PeerUnreachable, Timeout
+from huton.core.raft.messages import PreVote
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Index, NodeId, RecoveredState, Role
+from huton.core.replica import Event, PeerReachable, Replica, Send
+from huton.core.replica.patience import NOTICE_TIMEOUTS, PATIENCE_TIMEOUTS
+from huton.core.statemachine import ApplyContext
+from huton.core.wire.forwarding import LONG_WORK_SINCE, LongWork
 from huton.sim.base_check import Check
 from huton.sim.observation.raft_copies import RaftStep, RaftSteps
 from huton.sim.options import Options
 from huton.sim.run_state import RunState
 from huton.sim.violation import BrokenStepRule, require
-from huton.statemachine import ApplyContext
-from huton.wire.forwarding import LONG_WORK_SINCE, LongWork
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -35,7 +35,7 @@ class LongCommandsCheck(Check):
     """
 
     name = "long-commands"
-    source = "huton/replica/long_entries.py"
+    source = "huton/core/replica/long_entries.py"
 
     @classmethod
     def applies_to(cls, options: Options) -> bool:

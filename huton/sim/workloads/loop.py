@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar, Final
 
+from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.core.replica import Overtaken
 from huton.errors import NotUpgraded, RequestError
-from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.replica import Overtaken
 from huton.sim.process_backend import ProcessDied
 
 if TYPE_CHECKING:

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.raft.effects import ChangeFinished
-from huton.raft.events import ChangeMembers, TransferLeadership
-from huton.raft.types import Configuration, Member, MemberRole, NodeId
+from huton.core.raft.effects import ChangeFinished
+from huton.core.raft.events import ChangeMembers, TransferLeadership
+from huton.core.raft.types import Configuration, Member, MemberRole, NodeId
 from huton.sim.liveness import format_pending_work
 from huton.sim.rng import UINT32_RANGE
 from huton.sim.violation import Violation

@@ -11,19 +11,19 @@ from contextlib import closing, suppress
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Final
 
-from huton.api.publishing import publish_command
-from huton.backend.submit import require_version, submit, submit_transaction
-from huton.backend.waiting.message_cursor import MessageCursor, MessagePosition
+from huton._api.publishing import publish_command
+from huton._runtime.backend.submit import require_version, submit, submit_transaction
+from huton._runtime.backend.waiting.message_cursor import MessageCursor, MessagePosition
+from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.core.kv.commands import VALUE_BYTES_MAX, TransactionCommand, decode_command
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.results import CallResult
+from huton.core.kv.scripts.operation import ScriptCall
+from huton.core.kv.values.messages import SHARD_CHANNELS_SINCE, SPUBLISH
+from huton.core.replica.channels import Publication
+from huton.core.replica.subscribers import Subscriber
+from huton.core.replica.watchers import Watcher
 from huton.errors import CommandFailed, MessagesLost, NotUpgraded, RequestError
-from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.kv.commands import VALUE_BYTES_MAX, TransactionCommand, decode_command
-from huton.kv.redis.calls import Call
-from huton.kv.results import CallResult
-from huton.kv.scripts.operation import ScriptCall
-from huton.kv.values.messages import SHARD_CHANNELS_SINCE, SPUBLISH
-from huton.replica.channels import Publication
-from huton.replica.subscribers import Subscriber
-from huton.replica.watchers import Watcher
 from huton.sim.options import MS
 from huton.sim.process_backend import ProcessBackend, ProcessDied, ProcessSleeper
 from huton.sim.tcp.redis_server import SimBackend

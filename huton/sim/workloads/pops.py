@@ -10,27 +10,27 @@ import re
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
+from huton._runtime.eventloop.coroutines import CallbackFuture, gather_in_order, start_coroutine
+from huton._server.redis.handler import handle_connection
+from huton._server.redis.resp import encode
+from huton._server.redis.session import RedisSession
+from huton.core.kv.commands import decode_command
+from huton.core.kv.keyspace import get_record, record_revisions
+from huton.core.kv.receipts import SettleReceipts
+from huton.core.kv.redis.calls import Call
+from huton.core.replica import CommandSource
+from huton.core.statemachine import StateReader
 from huton.errors import OutcomeUnknown
-from huton.eventloop.coroutines import CallbackFuture, gather_in_order, start_coroutine
-from huton.kv.commands import decode_command
-from huton.kv.keyspace import get_record, record_revisions
-from huton.kv.receipts import SettleReceipts
-from huton.kv.redis.calls import Call
-from huton.replica import CommandSource
-from huton.server.redis.handler import handle_connection
-from huton.server.redis.resp import encode
-from huton.server.redis.session import RedisSession
 from huton.sim.options import MS, SECOND
 from huton.sim.process_backend import ProcessSleeper, process_has_ended
 from huton.sim.rng import UINT32_RANGE
 from huton.sim.tcp.redis_server import SimBackend, make_server
 from huton.sim.violation import Violation
 from huton.sim.workloads.locks import LockClient
-from huton.statemachine import StateReader
 
 if TYPE_CHECKING:
-    from huton.backend.submit import ReadWriteBackend
-    from huton.server.redis.transport import RedisTransport
+    from huton._runtime.backend.submit import ReadWriteBackend
+    from huton._server.redis.transport import RedisTransport
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from huton.kv.redis.replies import FailureReply, SetReply
-from huton.kv.scripts.store import digest
+from huton.core.kv.redis.replies import FailureReply, SetReply
+from huton.core.kv.scripts.store import digest
 
 __all__ = [
     "BUCKET",

@@ -9,17 +9,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from huton.backend.submit import submit
+from huton._runtime.backend.submit import submit
+from huton.core.kv.commands import TransactionCommand
+from huton.core.kv.redis.refusals import REFUSALS_ABORT_SINCE
+from huton.core.kv.redis.replies import FailureReply, decode_reply, error_text
+from huton.core.kv.results import RESULT_TOO_LONG, CallResult, FailureResult, TransactionResult
+from huton.core.kv.scripts.cursors import NUMERIC_CURSORS_SINCE
+from huton.core.kv.scripts.operation import NO_SCRIPT, ScriptCall
+from huton.core.kv.scripts.redis_api import EXTENDED_API_SINCE
+from huton.core.kv.scripts.store import digest
+from huton.core.replica import Overtaken
 from huton.errors import CommandFailed, command_failed
-from huton.kv.commands import TransactionCommand
-from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
-from huton.kv.redis.replies import FailureReply, decode_reply, error_text
-from huton.kv.results import RESULT_TOO_LONG, CallResult, FailureResult, TransactionResult
-from huton.kv.scripts.cursors import NUMERIC_CURSORS_SINCE
-from huton.kv.scripts.operation import NO_SCRIPT, ScriptCall
-from huton.kv.scripts.redis_api import EXTENDED_API_SINCE
-from huton.kv.scripts.store import digest
-from huton.replica import Overtaken
 from huton.sim.process_backend import ProcessBackend
 from huton.sim.violation import Violation
 from huton.sim.workloads.loop import LoopingClient

@@ -10,14 +10,14 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final
 
-from huton.backend.subscriber_counts import ReceiverEstimate, count_subscribers
+from huton._runtime.backend.subscriber_counts import ReceiverEstimate, count_subscribers
+from huton._runtime.eventloop.coroutines import CallbackFuture
+from huton._server.redis.subscriptions import Subscriptions
+from huton.core.wire.census import CensusKind
 from huton.errors import RequestError
-from huton.eventloop.coroutines import CallbackFuture
-from huton.server.redis.subscriptions import Subscriptions
 from huton.sim.options import MS
 from huton.sim.tcp.redis_server import SimBackend
 from huton.sim.violation import Violation
-from huton.wire.census import CensusKind
 
 __all__ = ["subscribe_and_count"]
 

@@ -8,22 +8,22 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.access.policy import Permissions, Role
+from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton._runtime.rpc.server_protocol import RpcRequestHandler
+from huton.core.access.policy import Permissions, Role
+from huton.core.kv.commands import decode_result, encode_command
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.redis.replies import decode_reply
+from huton.core.kv.results import CallResult
+from huton.core.replica import Replica
+from huton.core.replica.sessions.table import SESSION_OWNERS_SINCE
+from huton.core.wire.rpc import EndSession, WriteRequest
 from huton.errors import RequestError
-from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.kv.commands import decode_result, encode_command
-from huton.kv.redis.calls import Call
-from huton.kv.redis.replies import decode_reply
-from huton.kv.results import CallResult
-from huton.replica import Replica
-from huton.replica.sessions.table import SESSION_OWNERS_SINCE
-from huton.rpc.server_protocol import RpcRequestHandler
 from huton.sim.option_types import MS
 from huton.sim.violation import Violation
 from huton.sim.workloads.app.arguments import Draw
 from huton.sim.workloads.app.history import AppHistory
 from huton.sim.workloads.app.remote import RemoteWriter
-from huton.wire.rpc import EndSession, WriteRequest
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -10,32 +10,32 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final, cast
 
-from huton.archive.catalog import Catalog
-from huton.archive.history import History, decode_history
-from huton.archive.plan import Retention, choices, history_of_start, restore_plan
-from huton.archive.prefix import ClusterArchive, claim_numbers, survey_prefix
-from huton.archive.replay import forked_records
-from huton.archive.shipper import Shipper, ShippingRules
+from huton.core.archive.catalog import Catalog
+from huton.core.archive.history import History, decode_history
+from huton.core.archive.plan import Retention, choices, history_of_start, restore_plan
+from huton.core.archive.prefix import ClusterArchive, claim_numbers, survey_prefix
+from huton.core.archive.replay import forked_records
+from huton.core.archive.shipper import Shipper, ShippingRules
+from huton.core.kv.backup_schedule import ClaimBackup
+from huton.core.kv.commands import Command, Set, encode_command
+from huton.core.kv.keyspace import get_record
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.kv.queues.commands import PutJobs
+from huton.core.kv.queues.state import LAST_JOB_ID_KEY
+from huton.core.kv.timeline import TIMELINE_KEY
+from huton.core.raft.effects import Persist
+from huton.core.raft.events import Persisted, Timeout
+from huton.core.raft.types import DATA_VERSION, Configuration, Member, RaftConfig, RequestId
+from huton.core.replica import Replica, ReplicaConfig
+from huton.core.replica.applier import AppliedState
+from huton.core.replica.driver_interface import Checkpoint, CheckpointPersisted, Event, Submit
+from huton.core.statemachine import FIRST_KEY
+from huton.core.storage.interface import ClusterInfo, Identity, Storage
+from huton.core.storage.memory import MemoryStorage
 from huton.errors import CorruptRecord
-from huton.kv.backup_schedule import ClaimBackup
-from huton.kv.commands import Command, Set, encode_command
-from huton.kv.keyspace import get_record
-from huton.kv.machine import KeyValueMachine
-from huton.kv.queues.commands import PutJobs
-from huton.kv.queues.state import LAST_JOB_ID_KEY
-from huton.kv.timeline import TIMELINE_KEY
-from huton.raft.effects import Persist
-from huton.raft.events import Persisted, Timeout
-from huton.raft.types import DATA_VERSION, Configuration, Member, RaftConfig, RequestId
-from huton.replica import Replica, ReplicaConfig
-from huton.replica.applier import AppliedState
-from huton.replica.driver_interface import Checkpoint, CheckpointPersisted, Event, Submit
 from huton.sim.option_types import MS
 from huton.sim.violation import Violation
 from huton.sim.workloads.archive_store import SILENT, WALL_OFFSET_NS, Prefix, ShippingProcess, replay_objects
-from huton.statemachine import FIRST_KEY
-from huton.storage.interface import ClusterInfo, Identity, Storage
-from huton.storage.memory import MemoryStorage
 
 __all__ = ["Deployment"]
 

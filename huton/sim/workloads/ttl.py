@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from huton.kv.commands import (
+from huton.core.kv.commands import (
     Append,
     Clear,
     Expire,

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
+from huton.core.kv.commands import Command, encode_command
+from huton.core.kv.limits import RAISED_LIMITS_SINCE
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.redis.command_table import CALLS_SINCE
+from huton.core.replica import Answer
 from huton.errors import CommandFailed
-from huton.kv.commands import Command, encode_command
-from huton.kv.limits import RAISED_LIMITS_SINCE
-from huton.kv.redis.calls import Call
-from huton.kv.redis.command_table import CALLS_SINCE
-from huton.replica import Answer
 from huton.sim.model.member import RequestOutcome
 from huton.sim.workloads.app.history import AppHistory
 from huton.sim.workloads.datatypes.actions import GROUPS, Actor

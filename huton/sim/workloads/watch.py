@@ -1,6 +1,6 @@
 """The watch workload: watchers resume on other members, read slowly, and must eventually see the final state.
 
-The watchers use the production ``huton.backend.waiting.watch_cursor``. ``huton/sim/checks/watching.py`` compares each
+The watchers use the production ``huton._runtime.backend.waiting.watch_cursor``. ``huton/sim/checks/watching.py`` compares each
 batch of changes that a watcher receives with the changes that the committed commands made.
 """
 
@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from huton.backend.changes import Batch
-from huton.backend.waiting.watch_cursor import WatchCursor
+from huton._runtime.backend.changes import Batch
+from huton._runtime.backend.waiting.watch_cursor import WatchCursor
+from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.core.replica.watchers import Watcher
 from huton.errors import RequestError
-from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.replica.watchers import Watcher
 from huton.sim.observation.watch_model import WatchModel
 from huton.sim.options import MS
 from huton.sim.process_backend import ProcessBackend, ProcessDied

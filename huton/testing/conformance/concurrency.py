@@ -11,7 +11,7 @@ from itertools import count
 from random import Random
 from typing import Final
 
-from huton.api.protocols import BucketProtocol
+from huton._api.protocols import BucketProtocol
 from huton.errors import CompareFailed
 from huton.sim.consistency.history import OperationKind
 from huton.testing.conformance.harness import TICK_NS, expect, run_clients

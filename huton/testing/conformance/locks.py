@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from huton.api.protocols import LockProtocol, LocksProtocol
+from huton._api.protocols import LockProtocol, LocksProtocol
 from huton.errors import LockLost, LockTaken
 from huton.testing.conformance.harness import expect, expect_error, run_clients, sleep, within_deadline
 

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from math import inf
 from typing import Any, Final
 
-from huton.api.protocols import BucketProtocol, LocalReadsProtocol, NodeProtocol
+from huton._api.protocols import BucketProtocol, LocalReadsProtocol, NodeProtocol
+from huton.core.kv.machine import KeyValue
 from huton.errors import CompareFailed, InvalidRequest, NotAnInteger
-from huton.kv.machine import KeyValue
 from huton.testing.conformance.concurrency import check_concurrent_clients
 from huton.testing.conformance.harness import expect, expect_error, sleep, within_deadline
 from huton.testing.conformance.locks import check_locks

@@ -8,7 +8,7 @@ from itertools import count
 from random import Random
 from typing import Final
 
-from huton.api.protocols import BucketProtocol, TransactionBucketProtocol, TransactionProtocol, TransactionsProtocol
+from huton._api.protocols import BucketProtocol, TransactionBucketProtocol, TransactionProtocol, TransactionsProtocol
 from huton.errors import Conflict
 from huton.testing.conformance.harness import TICK_NS, expect, expect_error, run_clients, sleep
 from huton.testing.consistency import SeenTransaction, check_serializable

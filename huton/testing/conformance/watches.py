@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from huton.api.protocols import WatchedBucketProtocol, WatchesProtocol, WatchProtocol
-from huton.backend.changes import Batch
+from huton._api.protocols import WatchedBucketProtocol, WatchesProtocol, WatchProtocol
+from huton._runtime.backend.changes import Batch
 from huton.testing.conformance.harness import expect, run_clients, within_deadline
 
 __all__ = ["check_watches"]

@@ -12,18 +12,18 @@ from typing import Final
 import attrs
 
 from huton import sync
-from huton.base.declined import DECLINED, Declined
+from huton._runtime.eventloop.thread_guard import Closed
+from huton._runtime.rpc.mapped_reader import MappedReader
+from huton._util.declined import DECLINED, Declined
+from huton.core.kv.keyspace import numbered_prefix
+from huton.core.kv.queries import EntriesQuery, ScanQuery, TransactionQuery
+from huton.core.storage.long_keys import PLAIN_KEY_BYTES_MAX
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull, ViewExpired
-from huton.eventloop.thread_guard import Closed
-from huton.kv.keyspace import numbered_prefix
-from huton.kv.queries import EntriesQuery, ScanQuery, TransactionQuery
-from huton.rpc.mapped_reader import MappedReader
 from huton.sim.checks import LINEARIZABILITY_UNKNOWN
 from huton.sim.consistency.history import Operation, format_operation
 from huton.sim.consistency.linearizability import VerdictKind, check
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
-from huton.storage.long_keys import PLAIN_KEY_BYTES_MAX
 from huton.testing.real_nodes.host import NodeProcess
 from huton.testing.real_nodes.scheduler import Process
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, current

@@ -6,11 +6,11 @@ import re
 from contextlib import suppress
 from functools import partial
 
+from huton._lmdb.directory import JOURNAL_FILE
+from huton._lmdb.env import DATA_FILE
+from huton._lmdb.journal import RECORD_HEADER
 from huton.errors import CorruptRecord
 from huton.sim.options import SECOND
-from huton.storage.directory import JOURNAL_FILE
-from huton.storage.journal import RECORD_HEADER
-from huton.storage.lmdb_env import DATA_FILE
 from huton.testing.real_nodes.clients import KEYS, Client
 from huton.testing.real_nodes.host import NodeProcess
 

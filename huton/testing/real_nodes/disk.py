@@ -18,9 +18,9 @@ from typing import Any, Final
 import attrs
 import lmdb
 
+from huton._lmdb.directory import JOURNAL_FILE
+from huton._lmdb.env import DATA_FILE
 from huton.sim.options import MS
-from huton.storage.directory import JOURNAL_FILE
-from huton.storage.lmdb_env import DATA_FILE
 from huton.testing.real_nodes.scheduler import Scheduler, calling_process
 from huton.testing.runtime.threads import SimulatedLock
 

@@ -15,18 +15,18 @@ import attrs
 import trio
 
 from huton import sync
-from huton.api.embedded import open_embedded
-from huton.backend.local import LocalBackend
+from huton._api.embedded import open_embedded
+from huton._lmdb.storage import LmdbStorage
+from huton._runtime.backend.local import LocalBackend
+from huton._runtime.node.core import NodeCore
+from huton._runtime.node.system import system_env
+from huton._runtime.node.thread_writes import WriteInbox
+from huton._util.system.locks import _pack_lock
 from huton.config import Config
+from huton.core.storage.interface import Storage
 from huton.errors import StorageError
-from huton.node.core import NodeCore
-from huton.node.system import system_env
-from huton.node.thread_writes import WriteInbox
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
-from huton.storage.interface import Storage
-from huton.storage.lmdb import LmdbStorage
-from huton.system.locks import _pack_lock
 from huton.testing.real_nodes.disk import Disk, Image
 from huton.testing.real_nodes.durability import CheckedStorage, DurableLog
 from huton.testing.real_nodes.network import ProcessNetwork
@@ -226,18 +226,18 @@ def _fcntl(real: Callable[..., object], fd: int, command: int, *args: object) ->
 
 REPLACEMENTS: Final[Mapping[str, Callable[..., object]]] = {
     **{f"os.{name}": _on_disk(Disk.sync) for name in ("fsync", "fdatasync") if hasattr(os, name)},
-    "huton.system.files.pwrite": _on_disk(Disk.pwrite),
+    "huton._util.system.files.pwrite": _on_disk(Disk.pwrite),
     "os.statvfs": _on_disk(Disk.statvfs),
     "lmdb.open": _on_disk(Disk.open_lmdb),
     # All simulated processes share one real process, within which only ``flock`` locks conflict.
     "fcntl.lockf": lambda real, fd, operation: fcntl.flock(fd, operation),
     "fcntl.fcntl": _fcntl,
     "trio.lowlevel.TrioToken.run_sync_soon": _wake_trio,
-    "huton.api.embedded.serve_inspection_socket": _skip_task,
-    "huton.eventloop.slices.thread_time": lambda real: time.monotonic(),
+    "huton._api.embedded.serve_inspection_socket": _skip_task,
+    "huton._runtime.eventloop.slices.thread_time": lambda real: time.monotonic(),
     **{
         f"huton.{module}.boot_clock_ns": lambda real: time.monotonic_ns()
-        for module in ("node.system", "node.direct_reads", "rpc.mapped_reader")
+        for module in ("_runtime.node.system", "_runtime.node.direct_reads", "_runtime.rpc.mapped_reader")
     },
 }
 """What simulated threads call instead of each function. A replacement takes the original as its first argument."""

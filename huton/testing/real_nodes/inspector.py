@@ -12,16 +12,16 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from huton.base.declined import DECLINED
-from huton.kv.keyspace import get_entry, get_expiry
-from huton.kv.queries import CountQuery, EntryQuery, ReadContext, ScanQuery, TransactionQuery
-from huton.raft.types import LEADER
-from huton.replica import Replica
-from huton.rpc.mapped_reader import MappedReader
+from huton._lmdb.mapped.layout import CHANGES_FILE
+from huton._lmdb.mapped.tree import MappedTree, Unreadable
+from huton._runtime.rpc.mapped_reader import MappedReader
+from huton._util.declined import DECLINED
+from huton.core.kv.keyspace import get_entry, get_expiry
+from huton.core.kv.queries import CountQuery, EntryQuery, ReadContext, ScanQuery, TransactionQuery
+from huton.core.raft.types import LEADER
+from huton.core.replica import Replica
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
-from huton.storage.mapped.layout import CHANGES_FILE
-from huton.storage.mapped.tree import MappedTree, Unreadable
 from huton.testing.real_nodes.clients import BUCKET, KEYS, LONG_KEYS, History
 from huton.testing.real_nodes.host import Host, NodeProcess
 from huton.testing.real_nodes.scheduler import Process

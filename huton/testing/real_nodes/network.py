@@ -8,7 +8,7 @@ from typing import Final, cast
 
 import trio
 
-from huton.eventloop.wakeup import Wakeup
+from huton._runtime.eventloop.wakeup import Wakeup
 from huton.sim.options import MS
 from huton.testing.real_nodes.scheduler import Process
 from huton.testing.runtime.cooperative_thread import CooperativeThread

@@ -14,16 +14,16 @@ from typing import Final, TypeVar
 
 import trio
 
-from huton.api.locks import Lock
-from huton.api.node import Node
-from huton.api.queues.job import Job
-from huton.backend.fencing import FencingToken
-from huton.backend.remote.open import run_backend
+from huton._api.locks import Lock
+from huton._api.node import Node
+from huton._api.queues.job import Job
+from huton._runtime.backend.fencing import FencingToken
+from huton._runtime.backend.remote.open import run_backend
+from huton._runtime.node.system import system_clock
+from huton._runtime.rpc.client_protocol import PendingCalls
+from huton._runtime.rpc.endpoints import ClientConfig, make_clients
+from huton.core.replica.sessions.client import ClientSession
 from huton.errors import LeaseLost, LockLost, MessagesLost, NoLeader, OutcomeUnknown
-from huton.node.system import system_clock
-from huton.replica.sessions.client import ClientSession
-from huton.rpc.client_protocol import PendingCalls
-from huton.rpc.endpoints import ClientConfig, make_clients
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
 from huton.testing.real_nodes.host import Host

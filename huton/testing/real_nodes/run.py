@@ -17,8 +17,8 @@ from typing import Any, Final
 
 import attrs
 
+from huton._runtime.rpc.mapped_reader import MappedReader
 from huton.config import Config
-from huton.rpc.mapped_reader import MappedReader
 from huton.sim.options import MS, SECOND
 from huton.sim.report import RunReport, describe_failure
 from huton.sim.schedule import Schedule

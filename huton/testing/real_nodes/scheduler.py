@@ -15,7 +15,7 @@ from typing import Final, cast
 
 import trio
 
-from huton.backend.simulation_hook import SimulationHook, simulated_process
+from huton._runtime.backend.simulation_hook import SimulationHook, simulated_process
 from huton.sim.options import MS, SECOND
 from huton.sim.trace import Trace
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, Killed, current, unwind
@@ -24,10 +24,20 @@ __all__ = ["SHARED_MODULES", "Process", "Scheduler", "calling_process", "run_tri
 
 SHARED_MODULES: Final = dict.fromkeys(
     (
-        *("huton.node.direct_reads", "huton.node.cross_thread", "huton.node.thread_writes", "huton.node.disk"),
-        *("huton.node.read_snapshots", "huton.storage.overlay", "huton.storage.journal", "huton.storage.lmdb"),
-        *("huton.storage.lmdb_log", "huton.storage.lmdb_state", "huton.storage.mapped.publisher"),
-        *("huton.storage.mapped.tree", "huton.rpc.mapped_reader"),
+        *(
+            "huton._runtime.node.direct_reads",
+            "huton._runtime.node.cross_thread",
+            "huton._runtime.node.thread_writes",
+            "huton._runtime.node.disk",
+        ),
+        *(
+            "huton._runtime.node.read_snapshots",
+            "huton.core.storage.overlay",
+            "huton._lmdb.journal",
+            "huton._lmdb.storage",
+        ),
+        *("huton._lmdb.log", "huton._lmdb.state", "huton._lmdb.mapped.publisher"),
+        *("huton._lmdb.mapped.tree", "huton._runtime.rpc.mapped_reader"),
     )
 )
 """The modules whose data several threads or processes use at once. Threads are preempted only in these."""

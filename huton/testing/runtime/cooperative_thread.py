@@ -16,9 +16,9 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import Final, NamedTuple, NoReturn, Protocol
 
-from huton.base.public import public
+from huton._util.public import public
+from huton._util.system.boot_clock import thread_cpu_clock
 from huton.errors import HutonError
-from huton.system.boot_clock import thread_cpu_clock
 
 __all__ = [
     "NEVER",

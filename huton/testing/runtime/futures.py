@@ -10,8 +10,8 @@ import concurrent.futures
 from collections.abc import Callable, Generator
 from typing import Any
 
-from huton.backend.simulation_hook import ErrorWatcher, simulated_process
-from huton.system.observed_loop import ObservedLoop
+from huton._runtime.backend.simulation_hook import ErrorWatcher, simulated_process
+from huton._util.system.observed_loop import ObservedLoop
 
 __all__ = ["WatchedFuture", "WatchedLoop", "watch_submission"]
 

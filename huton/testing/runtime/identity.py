@@ -16,7 +16,7 @@ from importlib import import_module
 from multiprocessing.process import BaseProcess
 from typing import Any, Final
 
-from huton.system.forks import real_pid
+from huton._util.system.forks import real_pid
 from huton.testing.runtime.cooperative_thread import CooperativeThread, ProcessIdentity, unsimulated
 
 __all__ = ["IDENTITY_FUNCTIONS", "IDENTITY_METHODS", "PROC_FUNCTIONS", "SIMULATED_PIDS"]

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import trio
 
-from huton.backend.simulation_hook import simulated_process
+from huton._runtime.backend.simulation_hook import simulated_process
 from huton.testing.runtime.cooperative_thread import NotSimulated
 from huton.testing.runtime.network import ANY, LOOPBACK, is_address, is_loopback
 from huton.testing.runtime.sockets import FIRST_FILENO, ProcessSockets, SimulatedSocket

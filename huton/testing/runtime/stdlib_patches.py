@@ -25,7 +25,7 @@ from typing import Any, Final, NoReturn
 
 import trio
 
-from huton.bridge.trio_thread import TrioLoop
+from huton._api.bridge.trio_thread import TrioLoop
 from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated, current, unsimulated
 from huton.testing.runtime.file_locks import FILE_LOCK_FUNCTIONS
 from huton.testing.runtime.futures import watch_submission

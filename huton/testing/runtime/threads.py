@@ -19,7 +19,7 @@ from typing import Any, Final, Protocol, cast
 import outcome
 import trio
 
-from huton.backend.simulation_hook import SimulationHook, simulated_process
+from huton._runtime.backend.simulation_hook import SimulationHook, simulated_process
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current, unsimulated
 from huton.testing.runtime.futures import WatchedFuture
 from huton.testing.runtime.wall_clock import set_builtin_attributes

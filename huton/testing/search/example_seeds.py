@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Final
 from zlib import crc32
 
-from huton.base.pytest_session import running_items
+from huton._util.pytest_session import running_items
 
 __all__ = ["SEEDS_DEFAULT", "seeds_of_example"]
 

@@ -10,10 +10,10 @@ from typing import Final
 
 import attrs
 
+from huton._util.system.terminal import command_with_variable
 from huton.sim.explain import Explanation, Recording
 from huton.sim.options import SECOND
 from huton.sim.viewer import page_data, render_page
-from huton.system.terminal import command_with_variable
 from huton.testing.event_log import ProgramEventLog
 from huton.testing.search.rerun import check_reproducible, current_test_id
 from huton.testing.search.seed_search import FailedRun, SeedSearch

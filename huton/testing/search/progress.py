@@ -10,8 +10,8 @@ from contextlib import nullcontext
 from typing import Final
 from weakref import WeakValueDictionary
 
-from huton.base.public import public
-from huton.base.pytest_session import SUMMARY_PROPERTY, after_test, running_items
+from huton._util.public import public
+from huton._util.pytest_session import SUMMARY_PROPERTY, after_test, running_items
 from huton.sim.fault_kinds import Fault
 from huton.testing.calls import SourceLine
 from huton.testing.clock_faults import CLOCK_SKEW

@@ -16,7 +16,7 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from huton.base.pytest_session import configs
+from huton._util.pytest_session import configs
 from huton.testing.search.under_hypothesis import hypothesis_context
 
 if TYPE_CHECKING:

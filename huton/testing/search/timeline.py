@@ -9,10 +9,11 @@ from typing import Final, Literal
 
 import attrs
 
+from huton.core.kv.bucket_writer import EXPIRED
+from huton.core.raft.types import RequestId
+from huton.core.replica import Answer
+from huton.core.wire import OutcomeStatus, WriteOutcome
 from huton.errors import OutcomeUnknown
-from huton.kv.bucket_writer import EXPIRED
-from huton.raft.types import RequestId
-from huton.replica import Answer
 from huton.sim.explain import Recording
 from huton.sim.explain.format_commands import format_outcome, format_value
 from huton.sim.explain.format_steps import format_fault
@@ -23,7 +24,6 @@ from huton.sim.viewer.data import find_commits
 from huton.testing.calls import Call, SourceLine
 from huton.testing.clock_faults import CLOCK_SKEW, format_step
 from huton.testing.event_log import ProgramEventLog
-from huton.wire import OutcomeStatus, WriteOutcome
 
 __all__ = ["TimelineRow", "build_timeline", "select_rows"]
 

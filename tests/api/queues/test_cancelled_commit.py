@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import huton
-from huton.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
 from tests.support.waiting import until
 
 

@@ -13,8 +13,8 @@ import pytest
 import trio
 
 import huton
+from huton.core.kv.queues.fields import QUEUES_SINCE
 from huton.errors import InvalidRequest, LeaseLost, NotUpgraded, WrongProcess
-from huton.kv.queues.fields import QUEUES_SINCE
 from tests.api.queues.runtimes import RUNTIMES
 from tests.node.cluster import local_cluster
 from tests.support.forking import forked_child

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import huton
-from huton.kv.commands import Increment, decode_command
+from huton.core.kv.commands import Increment, decode_command
 from huton.sim.model.pacer import SLICES, SimPacer
 from huton.sim.model.replica import ObservedMachine
 from huton.sim.options import Options

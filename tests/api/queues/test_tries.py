@@ -16,7 +16,7 @@ import pytest
 import trio
 
 import huton
-from huton.backend.leases import job_ledger
+from huton._runtime.backend.leases import job_ledger
 from huton.testing import open_cluster
 from tests.api.queues.runtimes import RUNTIMES
 from tests.support.waiting import DEADLINE_S, wait_until

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from huton.backend.leases.lock_lease import RETRY_NS, LockLease, local_lease
+from huton._runtime.backend.leases.lock_lease import RETRY_NS, LockLease, local_lease
+from huton._runtime.eventloop.coroutines import CallbackFuture, Coroutine
+from huton.core.kv.commands import Acquire
+from huton.core.kv.coordination.locks import get_lock
+from huton.core.replica import CommandSource
 from huton.errors import NoLeader
-from huton.eventloop.coroutines import CallbackFuture, Coroutine
-from huton.kv.commands import Acquire
-from huton.kv.coordination.locks import get_lock
-from huton.replica import CommandSource
 from tests.backend.fake_backend import FakeBackend, run_now
 
 S = 1_000_000_000

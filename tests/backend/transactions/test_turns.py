@@ -18,11 +18,11 @@ import pytest
 import trio
 
 import huton
-from huton.api.retries import ATTEMPTS_MAX, TURN_S
-from huton.backend.transactions.turns import Turns
-from huton.kv.coordination.locks import scan_locks
-from huton.kv.queries import TurnsQuery
-from huton.server.http.locks import locks_json
+from huton._api.retries import ATTEMPTS_MAX, TURN_S
+from huton._runtime.backend.transactions.turns import Turns
+from huton._server.http.locks import locks_json
+from huton.core.kv.coordination.locks import scan_locks
+from huton.core.kv.queries import TurnsQuery
 from huton.testing import SyncCluster
 from tests.support.waiting import DEADLINE_S
 

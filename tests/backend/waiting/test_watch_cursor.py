@@ -8,11 +8,11 @@ from random import Random
 import pytest
 from pytest import MonkeyPatch
 
-from huton.backend.changes import Batch, Change
-from huton.backend.submit import put
-from huton.backend.waiting import watch_cursor as module
-from huton.backend.waiting.watch_cursor import PAGE_KEYS, WatchCursor
-from huton.kv.commands import (
+from huton._runtime.backend.changes import Batch, Change
+from huton._runtime.backend.submit import put
+from huton._runtime.backend.waiting import watch_cursor as module
+from huton._runtime.backend.waiting.watch_cursor import PAGE_KEYS, WatchCursor
+from huton.core.kv.commands import (
     Append,
     Clear,
     Command,
@@ -24,9 +24,9 @@ from huton.kv.commands import (
     TransactionCommand,
     encode_command,
 )
-from huton.kv.keyspace import record_value
-from huton.kv.machine import KeyValueMachine
-from huton.statemachine import context
+from huton.core.kv.keyspace import record_value
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.statemachine import context
 from tests.backend.fake_backend import FakeBackend, run_now
 
 SECOND = 1_000_000_000

@@ -12,8 +12,8 @@ import pytest
 from click.testing import CliRunner
 
 import huton
-import huton.backend.remote.handlers
-import huton.server.http.buckets
+import huton._runtime.backend.remote.handlers
+import huton._server.http.buckets
 from huton.cli import main
 from tests.support.waiting import DEADLINE_S
 
@@ -35,7 +35,7 @@ def test_an_older_node_answers_only_three_reads(tmp_path: Path, monkeypatch: pyt
     async def never(_connection: object) -> bool:
         return False
 
-    monkeypatch.setattr(huton.backend.remote.handlers, "wants_http", never)
+    monkeypatch.setattr(huton._runtime.backend.remote.handlers, "wants_http", never)
     with huton.sync.open(tmp_path, shared=False, request_timeout=DEADLINE_S) as node:
         node.bucket("0").set("k", b"v")
 
@@ -54,7 +54,7 @@ def test_a_node_with_another_temporary_directory_is_found(tmp_path: Path, monkey
 
 
 def test_buckets_are_listed_across_pages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(huton.server.http.buckets, "PAGE_BUCKETS", 2)
+    monkeypatch.setattr(huton._server.http.buckets, "PAGE_BUCKETS", 2)
     with huton.sync.open(tmp_path, shared=False, request_timeout=DEADLINE_S) as node:
         for name in (b"a", b"a\0", b"c", b"emptied", b"\xff"):
             node.bucket(name).set("k", b"v")
@@ -73,7 +73,7 @@ def test_an_embedded_node_does_not_load_the_http_server(tmp_path: Path) -> None:
         "import sys, huton\n"
         f"with huton.sync.open(sys.argv[1], shared=False, request_timeout={DEADLINE_S}) as node:\n"
         "    node.bucket('b').set('k', b'v')\n"
-        "print([name for name in sys.modules if name.startswith(('h11', 'huton.server.http'))])"
+        "print([name for name in sys.modules if name.startswith(('h11', 'huton._server.http'))])"
     )
 
     assert subprocess.check_output([sys.executable, "-c", code, tmp_path], text=True) == "[]\n"

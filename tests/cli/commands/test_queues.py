@@ -11,12 +11,12 @@ from click.testing import CliRunner
 from click.testing import _NamedTextIOWrapper as Stdin
 from prometheus_client.parser import text_string_to_metric_families
 
-from huton.backend.monitoring import status_builder
+from huton._runtime.backend.monitoring import status_builder
 from huton.cli import main
 from huton.cli.client.http_client import HttpClient
+from huton.core.kv.queues import reads
+from huton.core.kv.queues.commands import JobSettings, PutJobs, TakeJobs
 from huton.errors import NoLeader
-from huton.kv.queues import reads
-from huton.kv.queues.commands import JobSettings, PutJobs, TakeJobs
 from tests.access.harness import connect, http, open_secured, secret
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium

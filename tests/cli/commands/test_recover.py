@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
+from huton._lmdb.storage import LmdbStorage
 from huton.cli import main
-from huton.raft.types import Configuration, Member
-from huton.storage.interface import ClusterInfo, Identity
-from huton.storage.lmdb import LmdbStorage
+from huton.core.raft.types import Configuration, Member
+from huton.core.storage.interface import ClusterInfo, Identity
 from tests.node.cluster import free_address
 from tests.storage.harness import entry, open_lmdb_storage, persist, persist_term
 

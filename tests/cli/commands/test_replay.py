@@ -13,7 +13,7 @@ from click.testing import CliRunner
 import huton.sync
 from huton.cli.commands.replay import replay
 from huton.tasks import Tasks
-from huton.tasks import replay as dry_runs
+from huton.tasks import _replay as dry_runs
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]

@@ -9,8 +9,8 @@ from urllib.request import urlopen
 import pytest
 
 import huton.sync
-from huton.backend.runs import limits
-from huton.runs.records import keys_of
+from huton._runtime.runs.admin import limits
+from huton._runtime.runs.records import keys_of
 from huton.tasks import Tasks
 from tests.cli.commands.test_tasks import MARKUP, invoke
 from tests.node.cluster import free_address

@@ -12,10 +12,10 @@ from functools import partial
 import pytest
 
 import huton.sync
-from huton.backend.runs import reads, workers
-from huton.kv.queues.commands import CreateMark, JobSettings, PutJobs, TakeJobs
-from huton.runs.announcements import Announcement
-from huton.runs.records import Step
+from huton._runtime.runs.admin import reads, workers
+from huton._runtime.runs.records import Step
+from huton._runtime.worker_channels import Announcement
+from huton.core.kv.queues.commands import CreateMark, JobSettings, PutJobs, TakeJobs
 from huton.tasks import Tasks
 from tests.access.harness import open_secured
 from tests.cli.commands.test_tasks import MARKUP, add, get, invoke, numbers, run

@@ -12,13 +12,13 @@ import pytest
 from click.testing import CliRunner
 
 import huton
-from huton.backend.runs import reads
-from huton.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._runtime.eventloop import slices
+from huton._runtime.runs.admin import reads
+from huton._runtime.runs.records import Step
+from huton._server.http import diagnostics
 from huton.cli.commands.tasks import tasks as command
-from huton.eventloop import slices
-from huton.kv.queues.commands import JobSettings, PutJobs, TakeJobs
-from huton.runs.records import Step
-from huton.server.http import diagnostics
+from huton.core.kv.queues.commands import JobSettings, PutJobs, TakeJobs
 from huton.tasks import TaskCancelled, TaskFailed, Tasks
 from tests.access.harness import http, open_secured, secret
 from tests.server.harness import in_thread, open_servers

@@ -15,8 +15,8 @@ from http.cookies import SimpleCookie
 from pathlib import Path
 from typing import Any, Final
 
+from huton._runtime.shared.directory import OWNER_FILE
 from huton.config import Address
-from huton.rpc.shared_directory import OWNER_FILE
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
 

@@ -24,10 +24,10 @@ from django.test import override_settings
 
 import huton
 from huton.contrib.django import HutonCache, aget_node, encoding, get_node
-from huton.kv import limits
-from huton.kv.buckets import SetSizeLimit
-from huton.kv.commands import COMMAND_SINCE
-from huton.raft.types import DATA_VERSION
+from huton.core.kv import limits
+from huton.core.kv.buckets import SetSizeLimit
+from huton.core.kv.commands import COMMAND_SINCE
+from huton.core.raft.types import DATA_VERSION
 from tests.support.agents import free_addresses
 from tests.support.full_store import SMALL_QUOTA, fill
 from tests.support.waiting import DEADLINE_S, wait_until

@@ -7,9 +7,9 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.test import override_settings
 
+from huton._runtime.runs.records import State
 from huton.contrib.django.management.commands.huton_worker import Command
 from huton.contrib.django.task_backend.checks import BACKEND, check_task_backends
-from huton.runs.records import State
 
 
 def test_an_older_django_gets_a_clear_error(monkeypatch: pytest.MonkeyPatch) -> None:

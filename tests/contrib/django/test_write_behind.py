@@ -17,8 +17,8 @@ from django.core.signals import request_finished
 from django.test import override_settings
 
 import huton
-from huton.backend import write_behind
-from huton.backend.write_behind import PENDING_MAX, WriteBehind
+from huton._runtime.backend import write_behind
+from huton._runtime.backend.write_behind import PENDING_MAX, WriteBehind
 from huton.contrib.django import HutonCache, get_node
 from tests.support.waiting import DEADLINE_S, until
 
@@ -124,7 +124,7 @@ def test_the_option_is_a_flag(directory: Path) -> None:
 EXITING = """
 import multiprocessing, sys, trio
 from django.conf import settings
-from huton.backend import write_behind
+from huton._runtime.backend import write_behind
 from huton.contrib.django import HutonCache
 
 async def slow_put(*args, put=write_behind.put):

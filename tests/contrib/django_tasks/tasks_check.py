@@ -31,11 +31,11 @@ from django.test.utils import setup_test_environment, teardown_test_environment
 from django.utils import timezone
 
 import huton
-from huton.backend.transactions import groups
+from huton._runtime.backend.transactions import groups
+from huton._runtime.runs.records import State, busy_key, keys_of
 from huton.contrib.django import HutonTaskBackend, get_node
 from huton.contrib.django.task_backend.options import parse_task_options
 from huton.contrib.django.task_backend.worker import WorkerLost
-from huton.runs.records import State, busy_key, keys_of
 from huton.tasks import TaskCancelled, Tasks, TaskTimeout
 from tests.contrib.django.servers import ROOT, User, node_pid, wait_until_serving
 from tests.repository.test_docs import blocks_of, open_shell, run_block

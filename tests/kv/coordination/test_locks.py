@@ -8,8 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.errors import CommandFailed
-from huton.kv.commands import (
+from huton.core.kv.commands import (
     Acquire,
     AcquireAttempt,
     Clear,
@@ -21,8 +20,8 @@ from huton.kv.commands import (
     Withdraw,
     encode_command,
 )
-from huton.kv.conditions import LockHeld
-from huton.kv.coordination.locks import (
+from huton.core.kv.conditions import LockHeld
+from huton.core.kv.coordination.locks import (
     CLAIM_WINDOW_NS,
     LEGACY_SWEEP_INTERVAL_NS,
     QUEUE_FULL,
@@ -36,8 +35,9 @@ from huton.kv.coordination.locks import (
     is_held,
     scan_locks,
 )
-from huton.kv.results import ChangeResult, LockResult, RevisionResult, TransactionResult
-from huton.statemachine import ApplyContext, ChangeRecord
+from huton.core.kv.results import ChangeResult, LockResult, RevisionResult, TransactionResult
+from huton.core.statemachine import ApplyContext, ChangeRecord
+from huton.errors import CommandFailed
 from tests.kv.test_machine import MachineHarness
 from tests.support.changes import all_changes
 

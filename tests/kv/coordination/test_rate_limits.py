@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from huton.core.kv.coordination.rate_limits import SWEEP_INTERVAL_NS, Hit
+from huton.core.kv.limits import INTEGER_MAX, TTL_NS_MAX
+from huton.core.kv.results import BAD_COMMAND, HitResult
 from huton.errors import CommandFailed
-from huton.kv.coordination.rate_limits import SWEEP_INTERVAL_NS, Hit
-from huton.kv.limits import INTEGER_MAX, TTL_NS_MAX
-from huton.kv.results import BAD_COMMAND, HitResult
 from huton.sim.checks.reference_limiters import TokenBucketModel
 from tests.kv.test_machine import MachineHarness
 

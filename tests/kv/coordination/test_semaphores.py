@@ -6,12 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.errors import CommandFailed
-from huton.kv.commands import Acquire, Release, TransactionCommand
-from huton.kv.conditions import LockHeld
-from huton.kv.coordination import locks
-from huton.kv.coordination.locks import CLAIM_WINDOW_NS, QUEUE_FULL, SWEEP_INTERVAL_NS_MAX
-from huton.kv.coordination.semaphores import (
+from huton.core.kv.commands import Acquire, Release, TransactionCommand
+from huton.core.kv.conditions import LockHeld
+from huton.core.kv.coordination import locks
+from huton.core.kv.coordination.locks import CLAIM_WINDOW_NS, QUEUE_FULL, SWEEP_INTERVAL_NS_MAX
+from huton.core.kv.coordination.semaphores import (
     PERMITS_MAX,
     AcquirePermit,
     ForceReleasePermit,
@@ -20,7 +19,8 @@ from huton.kv.coordination.semaphores import (
     permit_available_at,
     scan_semaphores,
 )
-from huton.kv.results import BAD_COMMAND, ChangeResult, LockResult
+from huton.core.kv.results import BAD_COMMAND, ChangeResult, LockResult
+from huton.errors import CommandFailed
 from huton.sim.checks.reference_limiters import SemaphoreModel
 from tests.kv.test_machine import MachineHarness
 

@@ -6,9 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from huton.errors import CommandFailed, InvalidRequest, NotAnInteger, ValueTooLarge, WrongType
-from huton.kv.buckets import bucket_usage
-from huton.kv.commands import (
+from huton.core.kv.buckets import bucket_usage
+from huton.core.kv.commands import (
     AddDecimal,
     Append,
     Clear,
@@ -25,14 +24,14 @@ from huton.kv.commands import (
     encode_command,
     frees_space,
 )
-from huton.kv.conditions import ValueIs
-from huton.kv.keyspace import count_keys, get_entry, get_value
-from huton.kv.limits import LIMITS
-from huton.kv.queries import CallQuery, ReadContext, encode_query, evaluate_query
-from huton.kv.redis.call_context import CallContext
-from huton.kv.redis.calls import evaluate_call
-from huton.kv.redis.command_table import CALLS_SINCE, TABLE, WRITE, TableRow, Words
-from huton.kv.redis.replies import (
+from huton.core.kv.conditions import ValueIs
+from huton.core.kv.keyspace import count_keys, get_entry, get_value
+from huton.core.kv.limits import LIMITS
+from huton.core.kv.queries import CallQuery, ReadContext, encode_query, evaluate_query
+from huton.core.kv.redis.call_context import CallContext
+from huton.core.kv.redis.calls import evaluate_call
+from huton.core.kv.redis.command_table import CALLS_SINCE, TABLE, WRITE, TableRow, Words
+from huton.core.kv.redis.replies import (
     NULL_ARRAY,
     FailureReply,
     PairsReply,
@@ -41,11 +40,12 @@ from huton.kv.redis.replies import (
     encode_reply,
     format_double,
 )
-from huton.kv.results import FailureResult
-from huton.kv.scratch import ScratchState
-from huton.kv.trees.audit import audit_collections
-from huton.kv.work import TOO_MUCH_WORK
-from huton.statemachine import ApplyContext
+from huton.core.kv.results import FailureResult
+from huton.core.kv.scratch import ScratchState
+from huton.core.kv.trees.audit import audit_collections
+from huton.core.kv.work import TOO_MUCH_WORK
+from huton.core.statemachine import ApplyContext
+from huton.errors import CommandFailed, InvalidRequest, NotAnInteger, ValueTooLarge, WrongType
 from tests.kv.call_harness import BUCKET, CallHarness, make_call
 
 SECOND = 10**9

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from huton.kv.redis.patterns import compile_pattern
+from huton.core.kv.redis.patterns import compile_pattern
 
 alphabet = st.sampled_from(b"ab-]^")
 keys = st.lists(alphabet, max_size=8).map(bytes)

@@ -6,13 +6,13 @@ from collections.abc import Callable
 
 import pytest
 
+from huton.core.kv import results
+from huton.core.kv.commands import Command, SetSizeLimit, TransactionCommand
+from huton.core.kv.limits import LIMITS
+from huton.core.kv.redis.refusals import REFUSALS_ABORT_SINCE
+from huton.core.kv.scripts.operation import ScriptCall
+from huton.core.kv.transactions import evaluate_reads
 from huton.errors import CommandFailed
-from huton.kv import results
-from huton.kv.commands import Command, SetSizeLimit, TransactionCommand
-from huton.kv.limits import LIMITS
-from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
-from huton.kv.scripts.operation import ScriptCall
-from huton.kv.transactions import evaluate_reads
 from tests.kv.call_harness import BUCKET, CallHarness, make_call
 
 REFUSALS = {

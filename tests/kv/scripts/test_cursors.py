@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from huton._server.redis.server_state import ScanCursors
+from huton.core.kv.scripts.repair import audit_scripts
 from huton.errors import CommandFailed
-from huton.kv.scripts.repair import audit_scripts
-from huton.server.redis.server_state import ScanCursors
 from tests.kv.scripts.harness import Scripts, operation
 
 NAMES = [b"%03d" % number + b"x" * 300 for number in range(70)]

@@ -7,16 +7,16 @@ import sys
 
 import pytest
 
-from huton.access.policy import Permissions, Role
+from huton.core.access.policy import Permissions, Role
+from huton.core.kv.commands import TransactionCommand
+from huton.core.kv.redis.replies import FailureReply
+from huton.core.kv.results import FailureResult
+from huton.core.kv.scripts import store
+from huton.core.kv.scripts.operation import ENTRY_WORK_MAX, NO_SCRIPT
+from huton.core.kv.scripts.redis_api import NEEDS_SPACE
+from huton.core.kv.work import TOO_MUCH_WORK
+from huton.core.statemachine import ENTRY_FULL
 from huton.errors import CommandFailed, PermissionDenied
-from huton.kv.commands import TransactionCommand
-from huton.kv.redis.replies import FailureReply
-from huton.kv.results import FailureResult
-from huton.kv.scripts import store
-from huton.kv.scripts.operation import ENTRY_WORK_MAX, NO_SCRIPT
-from huton.kv.scripts.redis_api import NEEDS_SPACE
-from huton.kv.work import TOO_MUCH_WORK
-from huton.statemachine import ENTRY_FULL
 from tests.kv.scripts.harness import Scripts, operation
 
 pytestmark = pytest.mark.usefixtures("low_limits")

@@ -6,11 +6,11 @@ import tracemalloc
 
 import pytest
 
-from huton.base.pacing import CURRENT
+from huton._util.pacing import CURRENT
+from huton.core.kv.limits import V9_VALUE_BYTES_MAX
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.redis.refusals import Unsupported
 from huton.errors import CommandFailed
-from huton.kv.limits import V9_VALUE_BYTES_MAX
-from huton.kv.redis.calls import Call
-from huton.kv.redis.refusals import Unsupported
 from tests.kv.call_harness import BUCKET, CallHarness
 from tests.kv.scripts.harness import Scripts
 

@@ -23,7 +23,7 @@ import redis
 import trustme
 
 import huton.sync
-from huton.base.keys import CLUSTER_KEY, encode_key
+from huton._util.security.keys import CLUSTER_KEY, encode_key
 from tests.libraries.environments import Environment, prepare
 from tests.libraries.expectations import Expectation
 from tests.node.cluster import free_address

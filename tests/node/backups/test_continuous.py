@@ -20,13 +20,13 @@ import trio
 from click.testing import CliRunner, Result
 
 import huton
-from huton.archive import replay
-from huton.archive.shipper import ShippingRules
-from huton.base.text import EscapingFormatter
+from huton._runtime.backups.archive_store import DirectoryStore
+from huton._server.http.diagnostics import _diagnose_backups
+from huton._util.text import EscapingFormatter
 from huton.cli.commands.backup import backup
 from huton.cli.commands.restore import _parse_seconds, restore
-from huton.node.backups.archive_store import DirectoryStore
-from huton.server.http.diagnostics import _diagnose_backups
+from huton.core.archive import replay
+from huton.core.archive.shipper import ShippingRules
 from tests.node.cluster import local_cluster
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.memory_store import URL, MemoryStore, use_memory_store
@@ -41,7 +41,7 @@ SETTINGS = {"backup_log_interval": 0.1, "backup_interval": 300 * 86_400}
 @pytest.fixture(autouse=True)
 def _storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("huton.node.backups.restore._observer", [lambda _step, file: nullcontext(file)])
+    monkeypatch.setattr("huton._runtime.node.restore._observer", [lambda _step, file: nullcontext(file)])
     use_memory_store(monkeypatch)
     Path("backups").mkdir()
 
@@ -307,7 +307,7 @@ def test_a_start_needs_no_write_access_to_the_directory(monkeypatch: pytest.Monk
 
 
 def test_a_restored_copy_claims_its_numbers_at_its_first_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("huton.backend.node_backups.CLAIM_WAIT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._runtime.backups.service.CLAIM_WAIT_S", DEADLINE_S)
     with start("first") as db:
         ship(db, b"good")
         Path("file").write_bytes(b"".join(db.backup()))
@@ -326,7 +326,7 @@ def test_a_long_replay_gets_a_base_before_the_node_serves(monkeypatch: pytest.Mo
         ship(db, b"1")
         ship(db, b"2")
     monkeypatch.setattr(ShippingRules, "replay_share", lambda _, objects: 2 * (len(objects) > 1))
-    monkeypatch.setattr("huton.backend.node_backups.FINAL_BACKUP_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._runtime.backups.service.FINAL_BACKUP_TIMEOUT_S", DEADLINE_S)
 
     with start("second") as db:
         assert any(f"{db.status().cluster_id}.archive/bases/" in name for name in MemoryStore.objects.copy())

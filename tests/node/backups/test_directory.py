@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 import trio
 
+from huton._runtime.backups import directory as backup_directory
+from huton._runtime.backups.directory import BackupFile
+from huton._runtime.backups.target import StoredBackups
+from huton._util.system import files
 from huton.config import Config
+from huton.core.kv.backup import backup_blocks
 from huton.errors import CorruptRecord
-from huton.kv.backup import backup_blocks
-from huton.node.backups import directory as backup_directory
-from huton.node.backups.directory import BackupFile
-from huton.node.backups.target import StoredBackups
-from huton.system import files
 from tests.storage.dict_state import DictState
 from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # an autouse fixture
 from tests.support.waiting import DEADLINE_S, until

@@ -8,9 +8,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from huton.base.object_url import parse_object_url
-from huton.node.backups import object_store
-from huton.node.backups.object_store import ObjectStore, is_temporary
+from huton._runtime import object_store
+from huton._runtime.object_store import ObjectStore, is_temporary
+from huton._util.object_url import parse_object_url
 
 
 class GenericError(Exception):

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import huton
-from huton.archive.lineage import list_backups
-from huton.node.backups.directory import backup_name
+from huton._runtime.backups.directory import backup_name
+from huton.core.archive.lineage import list_backups
 from tests.support.memory_store import URL, MemoryStore, use_memory_store
 from tests.support.waiting import DEADLINE_S, wait_until
 

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import trio
 
-import huton.node.backups.online
+import huton._runtime.backend.backup_stream
 from huton import Closed, Node, NoLeader, OutcomeUnknown, ViewExpired, open_node
-from huton.kv.backup import BackupReader
+from huton.core.kv.backup import BackupReader
 from tests.node.cluster import local_cluster, local_contents, single_node_config, wait_caught_up, write
 from tests.support.waiting import DEADLINE_S, until
 
@@ -93,8 +93,8 @@ async def test_idle_backup_expires(tmp_path: Path) -> None:
 @pytest.mark.slow
 async def test_backup_is_throttled_during_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The backup pauses before a block only if there was a write since the previous block."""
-    monkeypatch.setattr(huton.node.backups.online, "DUTY_CYCLE_DIVISOR", 1 << 30)
-    monkeypatch.setattr(huton.node.backups.online, "PAUSE_NS_MAX", 100_000_000)
+    monkeypatch.setattr(huton._runtime.backend.backup_stream, "DUTY_CYCLE_DIVISOR", 1 << 30)
+    monkeypatch.setattr(huton._runtime.backend.backup_stream, "PAUSE_NS_MAX", 100_000_000)
     async with open_node(single_node_config(tmp_path, view_age_max=DEADLINE_S)) as node:
         await node.wait_ready()
         await write(node, 2_000)
@@ -105,7 +105,7 @@ async def test_backup_is_throttled_during_writes(tmp_path: Path, monkeypatch: py
             await anext(blocks)
             assert trio.current_time() - begun >= 0.1
 
-            monkeypatch.setattr(huton.node.backups.online, "PAUSE_NS_MAX", 10 * DEADLINE_S * 10**9)
+            monkeypatch.setattr(huton._runtime.backend.backup_stream, "PAUSE_NS_MAX", 10 * DEADLINE_S * 10**9)
             with trio.fail_after(DEADLINE_S):
                 assert len([block async for block in blocks]) > 1
 

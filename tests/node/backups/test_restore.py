@@ -11,7 +11,7 @@ import attrs
 import pytest
 import trio
 
-import huton.storage.bulk_load
+import huton._lmdb.bulk_load
 from huton import CompareFailed, Config, ConfigError, Node, StorageError, open_node
 from huton.config import Address
 from tests.node.cluster import free_address, local_contents, single_node_config, write
@@ -37,7 +37,7 @@ def restore_config(directory: Path, backup: Path, **settings: Any) -> Config:
 async def test_restored_cluster_continues_from_the_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Keys keep their revisions. The cluster has a new id, and never reuses a revision of the old one."""
     machine = Machine()
-    monkeypatch.setattr("huton.node.direct_reads.boot_clock_ns", machine.now)
+    monkeypatch.setattr("huton._runtime.node.direct_reads.boot_clock_ns", machine.now)
     async with machine.run(tmp_path / "old", view_age_max=DEADLINE_S) as node:
         await write(node, 2_000)
         brief, revision = node.bucket("brief"), await node.bucket("c").set(b"k", b"old")
@@ -123,7 +123,7 @@ async def test_interrupted_restore_starts_over(tmp_path: Path, monkeypatch: pyte
         raise OSError(5, "Input/output error")
 
     with monkeypatch.context() as patched:
-        patched.setattr(huton.storage.bulk_load, "sync_directory", fail)
+        patched.setattr(huton._lmdb.bulk_load, "sync_directory", fail)
         with pytest.raises(StorageError, match="Input/output error"):
             async with open_node(config) as node:
                 await node.wait_ready()

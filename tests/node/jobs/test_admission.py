@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from huton._runtime.node.jobs.admission import RefusalLog
 from huton.errors import StorageFull
-from huton.node.jobs.admission import RefusalLog
 
 
 def test_refusals_are_logged_at_most_once_a_minute(caplog):

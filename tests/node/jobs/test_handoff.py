@@ -9,12 +9,12 @@ import pytest
 import trio
 
 import huton
-from huton.backend.remote import waiters
-from huton.kv.commands import encode_command
-from huton.kv.queues.commands import PutJobs, TakeJobs
-from huton.kv.queues.state import QUEUE_NAMESPACE
-from huton.node.jobs import handoff as job_handoff
-from huton.node.request_waiters import WriteWaiters
+from huton._runtime.backend.remote import waiters
+from huton._runtime.node.jobs import handoff as job_handoff
+from huton._runtime.node.request_waiters import WriteWaiters
+from huton.core.kv.commands import encode_command
+from huton.core.kv.queues.commands import PutJobs, TakeJobs
+from huton.core.kv.queues.state import QUEUE_NAMESPACE
 from tests.node.cluster import local_cluster
 from tests.support.waiting import DEADLINE_S, until
 
@@ -37,7 +37,7 @@ def batches(monkeypatch):
     monkeypatch.setattr(WriteWaiters, "submit_batch", record)
     monkeypatch.setattr(job_handoff, "HOLD_NS", 3600 * 10**9)
     monkeypatch.setattr(waiters, "CLAIM_S", 3600)
-    monkeypatch.setattr("huton.api.queues.consumer.IDLE_CHECK_NS", 3600 * 10**9)
+    monkeypatch.setattr("huton._api.queues.consumer.IDLE_CHECK_NS", 3600 * 10**9)
     return sizes
 
 

@@ -11,20 +11,20 @@ import attrs
 import pytest
 import trio
 
-from huton.api.open import open_node
-from huton.bootstrap import BootstrapProtocol
+from huton._api.open import open_node
+from huton._lmdb.storage import LmdbStorage
+from huton._runtime.eventloop import poller
+from huton._runtime.node import snapshot_transfer
+from huton._runtime.node.admin import MembershipAdmin
+from huton._runtime.node.logs.errors import ErrorLog, format_error
+from huton._runtime.node.read_snapshots import ReadSnapshot
+from huton._runtime.node.system import system_env
 from huton.config import Config
+from huton.core.bootstrap import BootstrapProtocol
+from huton.core.peers import PeerConnection, Peers
+from huton.core.raft.messages import PreVoteReply
+from huton.core.raft.types import Term
 from huton.errors import StorageError, ViewExpired
-from huton.eventloop import poller
-from huton.node import snapshot_transfer
-from huton.node.admin import MembershipAdmin
-from huton.node.logs.errors import ErrorLog, format_error
-from huton.node.read_snapshots import ReadSnapshot
-from huton.node.system import system_env
-from huton.peers import PeerConnection, Peers
-from huton.raft.messages import PreVoteReply
-from huton.raft.types import Term
-from huton.storage.lmdb import LmdbStorage
 from tests.node.cluster import local_cluster, single_node_config, wait_caught_up, write
 from tests.node.transport.harness import RecordingNode
 from tests.support.waiting import until

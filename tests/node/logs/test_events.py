@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from huton.node.histogram import BOUNDS_NS, LatencyHistogram
-from huton.node.logs.events import EVENTS_MAX, EventLog
-from huton.raft.effects import RoleChanged
-from huton.raft.types import Configuration, Member, MemberRole, NodeId, Role, Term
+from huton._runtime.node.histogram import BOUNDS_NS, LatencyHistogram
+from huton._runtime.node.logs.events import EVENTS_MAX, EventLog
+from huton.core.raft.effects import RoleChanged
+from huton.core.raft.types import Configuration, Member, MemberRole, NodeId, Role, Term
 
 
 class FakeClock:

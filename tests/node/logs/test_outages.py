@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from huton.node.logs import outages as outage_log
-from huton.raft.types import NodeId
+from huton._runtime.node.logs import outages as outage_log
+from huton.core.raft.types import NodeId
 from tests.node.cluster import local_cluster
 from tests.support.waiting import until
 

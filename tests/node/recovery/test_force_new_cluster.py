@@ -14,7 +14,9 @@ import pytest
 import trio
 
 from huton import CompareFailed, Config, CorruptRecord, OutdatedCopy, StorageError, open_node
-from huton.node.recovery.force_new_cluster import (
+from huton._lmdb.salvage import SalvagedDirectory
+from huton._lmdb.verify import open_file_tree
+from huton._runtime.node.recovery.force_new_cluster import (
     close_all,
     force_new_cluster,
     is_quorum,
@@ -22,10 +24,8 @@ from huton.node.recovery.force_new_cluster import (
     local_member,
     open_salvaged_directories,
 )
-from huton.node.recovery.probe import probe_members
-from huton.node.system import system_env
-from huton.storage.lmdb_verify import open_file_tree
-from huton.storage.salvage import SalvagedDirectory
+from huton._runtime.node.recovery.probe import probe_members
+from huton._runtime.node.system import system_env
 from tests.node.cluster import local_cluster, local_contents, single_node_config, write
 from tests.node.test_tls import make_tls
 from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # an autouse fixture
@@ -155,8 +155,8 @@ async def test_probe_reports_which_members_are_alive(
     tmp_path: Path, lock: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A stopped member is not alive, and neither is one that was replaced by a new data directory."""
-    monkeypatch.setattr("huton.node.system.CONNECT_TIMEOUT_S", DEADLINE_S)
-    monkeypatch.setattr("huton.node.recovery.probe.HANDSHAKE_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._runtime.node.system.CONNECT_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._runtime.node.recovery.probe.HANDSHAKE_TIMEOUT_S", DEADLINE_S)
     settings: dict[str, Any] = {"peer_secret": lock if lock == "a secret" else None}
     if lock == "certificates":
         settings["tls"] = make_tls(tmp_path / "tls", "n1", "n2", "n3")
@@ -174,7 +174,7 @@ async def test_probe_reports_which_members_are_alive(
         assert await ask() == {"n2": True, "n3": True}
         # A stall of the probing process must not make a member look dead.
         with monkeypatch.context() as patch:
-            patch.setattr("huton.node.recovery.probe.system_env", env_with_one_timeout)
+            patch.setattr("huton._runtime.node.recovery.probe.system_env", env_with_one_timeout)
             assert await ask() == {"n2": True, "n3": True}
         # A member that refuses the handshake still counts as alive.
         assert await ask(peer_secret="another one", tls=None) == {"n2": True, "n3": True}
@@ -224,7 +224,7 @@ async def test_readable_part_of_corrupt_state_is_recovered(
     tmp_path: Path, part: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A normal start refuses the corrupt state. Recovery keeps all other keys, and the writes since the checkpoint."""
-    monkeypatch.setattr("huton.node.recovery.startup.VERIFY_BUDGET_NS", 10**12)
+    monkeypatch.setattr("huton._runtime.node.recovery.startup.VERIFY_BUDGET_NS", 10**12)
     path = tmp_path / "data"
     file = path / "state.0" / "data.mdb"
     stored = {b"%05d" % number: bytes(300) for number in range(2_000)}

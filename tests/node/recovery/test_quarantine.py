@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.api.node import Node
+from huton._api.node import Node
+from huton._runtime.node.core import NodeCore
+from huton._runtime.node.recovery import repair, startup
+from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, is_disputed, open_salvaged_directories
+from huton._server.http.diagnostics import diagnose
+from huton.core.replica import Replica
 from huton.errors import NoLeader, ViewExpired
-from huton.node.core import NodeCore
-from huton.node.recovery import repair, startup
-from huton.node.recovery.force_new_cluster import force_new_cluster, is_disputed, open_salvaged_directories
-from huton.replica import Replica
-from huton.server.http.diagnostics import diagnose
 from tests.node.cluster import LocalCluster, local_cluster, write
 from tests.support.command import huton
 from tests.support.waiting import until

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 import trio
 
-from huton.api.open import open_node
+from huton._api.open import open_node
+from huton._lmdb.pages import BRANCH, NODE, Page
+from huton._lmdb.verify import open_file_tree
+from huton._runtime.node.driver import ReplicaDriver
+from huton.core.raft.events import Timeout
 from huton.errors import CorruptRecord, NoLeader, OutcomeUnknown, StorageError
-from huton.node.driver import ReplicaDriver
-from huton.raft.events import Timeout
-from huton.storage.lmdb_pages import BRANCH, NODE, Page
-from huton.storage.lmdb_verify import open_file_tree
 from tests.node.cluster import local_cluster, local_contents, single_node_config, wait_caught_up, write
 from tests.support.waiting import DEADLINE_S, until
 
@@ -26,7 +26,7 @@ TINY: dict[str, Any] = {"checkpoint_bytes": 50_000, "log_entries_kept": 10, "log
 
 @pytest.fixture(autouse=True)
 def _verify_the_whole_state_at_startup(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("huton.node.recovery.startup.VERIFY_BUDGET_NS", DEADLINE_S * 10**9)
+    monkeypatch.setattr("huton._runtime.node.recovery.startup.VERIFY_BUDGET_NS", DEADLINE_S * 10**9)
 
 
 def damage(data_dir: Path) -> None:
@@ -86,8 +86,8 @@ async def test_member_that_meets_damage_while_applying_stops_and_is_repaired(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its next start finds the damage, although it has no time to check the whole state."""
-    monkeypatch.setattr("huton.node.recovery.startup.VERIFY_BUDGET_NS", 0)
-    monkeypatch.setattr("huton.node.scrub.PAUSE_NS", 10**12)
+    monkeypatch.setattr("huton._runtime.node.recovery.startup.VERIFY_BUDGET_NS", 0)
+    monkeypatch.setattr("huton._runtime.node.scrub.PAUSE_NS", 10**12)
     async with local_cluster(tmp_path, checkpoint_bytes=50_000) as cluster:
         leader = cluster.node(await cluster.leader())
         away = next(name for name in cluster.names if name != leader.name)
@@ -112,7 +112,7 @@ async def test_member_that_meets_damage_while_applying_stops_and_is_repaired(
 @pytest.mark.slow
 async def test_scrub_stops_a_running_node_on_corruption(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The corruption is found even if no client reads the page."""
-    monkeypatch.setattr("huton.node.scrub.PAUSE_NS", 1_000_000)
+    monkeypatch.setattr("huton._runtime.node.scrub.PAUSE_NS", 1_000_000)
     config = single_node_config(tmp_path, **TINY)
     with pytest.raises(CorruptRecord, match=r"page \d+ is damaged"):
         async with open_node(config) as node:
@@ -126,7 +126,7 @@ async def test_scrub_retries_when_too_many_files_or_views_are_open(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Neither error is a disk failure."""
-    monkeypatch.setattr("huton.node.scrub.PAUSE_NS", 1_000_000)
+    monkeypatch.setattr("huton._runtime.node.scrub.PAUSE_NS", 1_000_000)
     failures = [OSError(errno.EMFILE, "Too many open files"), StorageError("254 scans are unfinished")]
 
     def fail(*args: object) -> bytes | None:
@@ -134,7 +134,7 @@ async def test_scrub_retries_when_too_many_files_or_views_are_open(
             raise failures.pop()
         return None
 
-    monkeypatch.setattr("huton.storage.lmdb.scrub_from", fail)
+    monkeypatch.setattr("huton._lmdb.storage.scrub_from", fail)
     async with open_node(single_node_config(tmp_path)) as node:
         await node.wait_ready()
         await until(lambda: not failures, "both errors")
@@ -158,7 +158,7 @@ async def test_no_event_follows_a_step_that_met_damage(tmp_path: Path, monkeypat
     with trio.fail_after(DEADLINE_S), pytest.raises(CorruptRecord):
         async with open_node(single_node_config(tmp_path)) as node:
             await node.wait_ready()
-            monkeypatch.setattr("huton.replica.Replica.step", fail)
+            monkeypatch.setattr("huton.core.replica.Replica.step", fail)
             monkeypatch.setattr(ReplicaDriver, "_step_batch", step_with_late_event)
             with suppress(OutcomeUnknown):
                 await node.bucket("b").set(b"k", b"v")

@@ -9,14 +9,23 @@ from pathlib import Path
 
 import trio
 
+from huton._runtime.eventloop.env import Env
+from huton._runtime.eventloop.reactor import Reactor
+from huton._runtime.node.transport.connections import PeerTransport
 from huton.config import Address, Config
+from huton.core.peers import AddressBook, Peers
+from huton.core.raft.types import Member, NodeId
+from huton.core.wire import (
+    AdminMessage,
+    BootstrapMessage,
+    DurableState,
+    Frame,
+    FrameReader,
+    Hello,
+    PeerMessage,
+    ProcessId,
+)
 from huton.errors import RemoteError, WrongCluster
-from huton.eventloop.env import Env
-from huton.eventloop.reactor import Reactor
-from huton.node.transport.connections import PeerTransport
-from huton.peers import AddressBook, Peers
-from huton.raft.types import Member, NodeId
-from huton.wire import AdminMessage, BootstrapMessage, DurableState, Frame, FrameReader, Hello, PeerMessage, ProcessId
 from tests.node.cluster import free_address
 from tests.support.steady_clock import SteadyClock
 

@@ -10,14 +10,13 @@ import pytest
 import trio
 import trio.testing
 
-from huton.api.node import Node
-from huton.api.open import open_node
-from huton.errors import WrongCluster
-from huton.node.transport import handshake_policy
-from huton.peers import connection, incoming
-from huton.raft.messages import PreVoteReply
-from huton.raft.types import DATA_VERSION, Member, NodeId, Term
-from huton.wire import (
+from huton._api.node import Node
+from huton._api.open import open_node
+from huton._runtime.node.transport import handshake_policy
+from huton.core.peers import connection, incoming
+from huton.core.raft.messages import PreVoteReply
+from huton.core.raft.types import DATA_VERSION, Member, NodeId, Term
+from huton.core.wire import (
     FRAME_BYTES_MAX,
     BootstrapAborted,
     ForwardWrites,
@@ -33,6 +32,7 @@ from huton.wire import (
     encode_handshake,
     encode_message,
 )
+from huton.errors import WrongCluster
 from tests.node.cluster import single_node_config
 from tests.node.transport.harness import CLUSTER, RecordingNode
 from tests.support.waiting import DEADLINE_S, until
@@ -45,8 +45,8 @@ NON_MEMBER = NodeId("unknown#" + "5" * 32)
 @pytest.fixture(autouse=True)
 def _long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(incoming, "HANDSHAKE_TIMEOUT_NS", 2 * DEADLINE_S * 10**9)
-    monkeypatch.setattr("huton.node.system.USER_TIMEOUT_MS", DEADLINE_S * 1000)
-    monkeypatch.setattr("huton.node.system.CONNECT_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._runtime.node.system.USER_TIMEOUT_MS", DEADLINE_S * 1000)
+    monkeypatch.setattr("huton._runtime.node.system.CONNECT_TIMEOUT_S", DEADLINE_S)
 
 
 # ------------------------------------------------------------------ incoming connections

@@ -9,11 +9,11 @@ import pytest
 import trio
 import trio.testing
 
-from huton.base.address import parse_address
+from huton._runtime.node.transport.listener import listen, watch_address
+from huton._runtime.node.transport.names import resolve_all
+from huton._util.address import parse_address
 from huton.config import make_directory_config
 from huton.errors import AddressUnavailable
-from huton.node.transport.listener import listen, watch_address
-from huton.node.transport.names import resolve_all
 
 
 class FakeNetwork:

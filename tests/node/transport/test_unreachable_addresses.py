@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from huton.core.peers import AddressBook
+from huton.core.wire import MemberAddress
 from huton.errors import InvalidRequest
-from huton.peers import AddressBook
-from huton.wire import MemberAddress
 from tests.node.cluster import LocalCluster, local_cluster, wait_caught_up
 from tests.storage.harness import open_lmdb_storage
 from tests.support.waiting import until

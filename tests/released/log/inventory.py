@@ -9,16 +9,16 @@ from pathlib import Path
 import attrs
 
 import huton
-from huton.kv.limits import Limits
-from huton.kv.scripts.redis_api import EXTENDED_API_SINCE, REDIS
-from huton.lua.library.builtin import Builtin
-from huton.lua.library.cjson_settings import CONFIGURABLE_CJSON
-from huton.lua.library.cmsgpack import CMSGPACK
-from huton.lua.library.globals import standard_globals
-from huton.lua.values import Table
+from huton.core.kv.limits import Limits
+from huton.core.kv.scripts.redis_api import EXTENDED_API_SINCE, REDIS
+from huton.core.lua.library.builtin import Builtin
+from huton.core.lua.library.cjson_settings import CONFIGURABLE_CJSON
+from huton.core.lua.library.cmsgpack import CMSGPACK
+from huton.core.lua.library.globals import standard_globals
+from huton.core.lua.values import Table
 
 PACKAGE = Path(huton.__file__).parent
-REPLICATED = ("kv", "lua", "statemachine", "replica/sessions")
+REPLICATED = ("core/kv", "core/lua", "core/statemachine", "core/replica/sessions")
 
 
 def lua_functions(version: int) -> dict[str, Builtin]:
@@ -37,7 +37,7 @@ def constants() -> dict[str, Path]:
 
     A field of ``Limits`` whose default has no constant counts as one, such as ``limits.work``.
     """
-    limits = PACKAGE / "kv" / "limits.py"
+    limits = PACKAGE / "core/kv" / "limits.py"
     named = re.findall(r"(?m)^    (\w+): int = [A-Z]", limits.read_text())
     found = {f"limits.{name}": limits for name in attrs.fields_dict(Limits) if name not in named}
     for path in sorted(path for package in REPLICATED for path in (PACKAGE / package).rglob("*.py")):

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from huton.kv.commands import TransactionCommand
-from huton.kv.conditions import RangeUnchanged
-from huton.kv.keyspace import ELEMENT_OVERHEAD_BYTES
-from huton.kv.receipts import PopWithReceipt
-from huton.kv.redis.calls import Call
-from huton.kv.values.keys import Delete, Get
-from huton.kv.values.strings import Set
-from huton.replica.sessions.encoding import REGISTER_SESSION, encode_batch, encode_command, encode_open_client_session
+from huton.core.kv.commands import TransactionCommand
+from huton.core.kv.conditions import RangeUnchanged
+from huton.core.kv.keyspace import ELEMENT_OVERHEAD_BYTES
+from huton.core.kv.receipts import PopWithReceipt
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.values.keys import Delete, Get
+from huton.core.kv.values.strings import Set
+from huton.core.replica.sessions.encoding import (
+    REGISTER_SESSION,
+    encode_batch,
+    encode_command,
+    encode_open_client_session,
+)
 from tests.released.log.recorder import BUCKET, MIB, SECOND, Recorder, call, encode, multi, script, section
 from tests.released.log.replay import FILLER
 

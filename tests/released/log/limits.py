@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from itertools import product
 
-from huton.kv.buckets import SetSizeLimit
-from huton.kv.commands import Sweep, TransactionCommand
-from huton.kv.conditions import RangeUnchanged
-from huton.kv.coordination.locks import Acquire
-from huton.kv.coordination.rate_limits import Hit
-from huton.kv.coordination.semaphores import AcquirePermit
-from huton.kv.queues.commands import (
+from huton.core.kv.buckets import SetSizeLimit
+from huton.core.kv.commands import Sweep, TransactionCommand
+from huton.core.kv.conditions import RangeUnchanged
+from huton.core.kv.coordination.locks import Acquire
+from huton.core.kv.coordination.rate_limits import Hit
+from huton.core.kv.coordination.semaphores import AcquirePermit
+from huton.core.kv.queues.commands import (
     DeleteDeadJobs,
     DeleteJobs,
     JobSettings,
@@ -25,12 +25,12 @@ from huton.kv.queues.commands import (
     TakeJobs,
     TakeJobsApart,
 )
-from huton.kv.redis.replies import decode_reply
-from huton.kv.scripts.operation import ScriptCall
-from huton.kv.values.keys import Clear, Get
-from huton.kv.values.pops import Popped, PutBack
-from huton.kv.values.strings import Set, SetMany, SetWithOptions
-from huton.replica.sessions.encoding import (
+from huton.core.kv.redis.replies import decode_reply
+from huton.core.kv.scripts.operation import ScriptCall
+from huton.core.kv.values.keys import Clear, Get
+from huton.core.kv.values.pops import Popped, PutBack
+from huton.core.kv.values.strings import Set, SetMany, SetWithOptions
+from huton.core.replica.sessions.encoding import (
     REGISTER_SESSION,
     encode_batch,
     encode_close_client_session,

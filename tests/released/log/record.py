@@ -16,7 +16,7 @@ import subprocess
 from pathlib import Path
 from zipfile import ZIP_LZMA, ZipFile, ZipInfo
 
-from huton.raft.types import DATA_VERSION
+from huton.core.raft.types import DATA_VERSION
 from tests.released.log import large_limits, limits, workloads  # noqa: F401  # they fill SECTIONS
 from tests.released.log.inventory import PACKAGE, constants
 from tests.released.log.recorder import SECTIONS, Recorder, encode

@@ -8,17 +8,17 @@ from typing import Any
 
 import msgspec
 
+from huton.core.kv.commands import Sweep, TransactionCommand, decode_result
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.redis.replies import FailureReply, decode_reply
+from huton.core.kv.results import CallResult, FailureResult, TransactionResult
+from huton.core.kv.scripts.operation import ScriptCall
+from huton.core.raft.types import DATA_VERSION
+from huton.core.replica.sessions.encoding import NO_SESSION, encode_batch
+from huton.core.statemachine import ApplyContext
+from huton.core.wire.forwarding import WriteOutcome
 from huton.errors import CommandFailed
-from huton.kv.commands import Sweep, TransactionCommand, decode_result
-from huton.kv.redis.calls import Call
-from huton.kv.redis.replies import FailureReply, decode_reply
-from huton.kv.results import CallResult, FailureResult, TransactionResult
-from huton.kv.scripts.operation import ScriptCall
-from huton.raft.types import DATA_VERSION
-from huton.replica.sessions.encoding import NO_SESSION, encode_batch
 from huton.sim.workloads.datatypes.generator import BUCKETS, UNIX_TIME_NS
-from huton.statemachine import ApplyContext
-from huton.wire.forwarding import WriteOutcome
 from tests.released.log.replay import Entry, Member, Section, to_pieces
 
 BUCKET = BUCKETS[0]

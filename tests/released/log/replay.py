@@ -16,14 +16,14 @@ from zlib import crc32
 import attrs
 import msgspec
 
-from huton.kv.machine import KeyValueMachine
-from huton.kv.redis.calls import Call
-from huton.replica.change_history import ChangeHistory
-from huton.replica.driver_interface import ReplicaConfig
-from huton.replica.revisions import Revisions
-from huton.replica.sessions.table import SessionTable
-from huton.storage.overlay import Overlay
-from huton.wire.forwarding import WriteOutcome
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.kv.redis.calls import Call
+from huton.core.replica.change_history import ChangeHistory
+from huton.core.replica.driver_interface import ReplicaConfig
+from huton.core.replica.revisions import Revisions
+from huton.core.replica.sessions.table import SessionTable
+from huton.core.storage.overlay import Overlay
+from huton.core.wire.forwarding import WriteOutcome
 
 FILLER = b"~"
 """Long values consist of this byte. The file stores only the length of a long run of it."""

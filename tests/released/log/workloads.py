@@ -10,22 +10,30 @@ from typing import Any
 from msgspec import Struct, inspect
 from msgspec.structs import astuple, replace
 
-from huton.kv.commands import COMMAND_SINCE, TransactionCommand
-from huton.kv.conditions import ValueIs
-from huton.kv.coordination.locks import Acquire
-from huton.kv.coordination.rate_limits import Hit
-from huton.kv.coordination.semaphores import AcquirePermit
-from huton.kv.declarations import Operation
-from huton.kv.queues.commands import JobSettings, PurgeQueue, PutJobs, QueueOperation, SettleJobs, Settlement, TakeJobs
-from huton.kv.receipts import PopWithReceipt, SettleReceipts
-from huton.kv.redis.command_table import TABLE
-from huton.kv.scripts.missing import MISSING_COMMANDS, MISSING_NAMES
-from huton.kv.scripts.operation import ScriptCall
-from huton.kv.scripts.store import digest
-from huton.kv.values.strings import SetWithOptions
-from huton.raft.cluster_clock import GAP_NS_MAX
-from huton.raft.types import DATA_VERSION
-from huton.replica.sessions.encoding import REGISTER_SESSION, encode_command, encode_open_client_session
+from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand
+from huton.core.kv.conditions import ValueIs
+from huton.core.kv.coordination.locks import Acquire
+from huton.core.kv.coordination.rate_limits import Hit
+from huton.core.kv.coordination.semaphores import AcquirePermit
+from huton.core.kv.declarations import Operation
+from huton.core.kv.queues.commands import (
+    JobSettings,
+    PurgeQueue,
+    PutJobs,
+    QueueOperation,
+    SettleJobs,
+    Settlement,
+    TakeJobs,
+)
+from huton.core.kv.receipts import PopWithReceipt, SettleReceipts
+from huton.core.kv.redis.command_table import TABLE
+from huton.core.kv.scripts.missing import MISSING_COMMANDS, MISSING_NAMES
+from huton.core.kv.scripts.operation import ScriptCall
+from huton.core.kv.scripts.store import digest
+from huton.core.kv.values.strings import SetWithOptions
+from huton.core.raft.cluster_clock import GAP_NS_MAX
+from huton.core.raft.types import DATA_VERSION
+from huton.core.replica.sessions.encoding import REGISTER_SESSION, encode_command, encode_open_client_session
 from huton.sim.workloads.datatypes.generator import BUCKETS, KEYS, SYNTAX, CommandGenerator, command_names
 from tests.lua.programs import Generator, mutate
 from tests.released.log.inventory import lua_functions

@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from huton.node.logs.events import describe_decision
-from huton.raft.configurations import BANNED_MAX, DECISIONS_MAX, decode_configuration, encode_configuration
-from huton.raft.events import ChangeMembers
-from huton.raft.types import Configuration, Decision, DecisionKind, Member, MemberRole
-from huton.replica import Receive
-from huton.replica.autopilot.policy import MEMBERS_KEPT_MAX, ClusterView, MemberView, decide, find_obstacle, may_stop
-from huton.wire.autopilot import Phase, PhaseApproved, PhaseReport
+from huton._runtime.node.logs.events import describe_decision
+from huton.core.raft.configurations import BANNED_MAX, DECISIONS_MAX, decode_configuration, encode_configuration
+from huton.core.raft.events import ChangeMembers
+from huton.core.raft.types import Configuration, Decision, DecisionKind, Member, MemberRole
+from huton.core.replica import Receive
+from huton.core.replica.autopilot.policy import (
+    MEMBERS_KEPT_MAX,
+    ClusterView,
+    MemberView,
+    decide,
+    find_obstacle,
+    may_stop,
+)
+from huton.core.wire.autopilot import Phase, PhaseApproved, PhaseReport
 from tests.replica.cluster import Cluster
 
 DOWN = {"is_up": False, "is_caught_up": False}

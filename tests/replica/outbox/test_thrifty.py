@@ -5,10 +5,10 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from huton.raft.messages import AppendEntries, AppendEntriesReply, Stored
-from huton.raft.types import Entry, EntryKind
-from huton.replica import Receive
-from huton.replica.outbox.thrifty import (
+from huton.core.raft.messages import AppendEntries, AppendEntriesReply, Stored
+from huton.core.raft.types import Entry, EntryKind
+from huton.core.replica import Receive
+from huton.core.replica.outbox.thrifty import (
     APPEND_DELAY_NS,
     EARLY_FLUSH_NS,
     FLUSH_INTERVAL_NS,

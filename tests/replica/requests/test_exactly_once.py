@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from huton.core.raft.types import NodeId
+from huton.core.replica import Answer, Receive
+from huton.core.replica.sessions.encoding import decode_commands, encode_batch
+from huton.core.wire import ForwardWrites, PeerMessage
 from huton.errors import NoLeader, Overloaded
-from huton.raft.types import NodeId
-from huton.replica import Answer, Receive
-from huton.replica.sessions.encoding import decode_commands, encode_batch
-from huton.wire import ForwardWrites, PeerMessage
 from tests.replica.cluster import Cluster
 
 

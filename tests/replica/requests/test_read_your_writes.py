@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
+from huton.core.raft.events import Persisted
+from huton.core.raft.messages import AppendEntriesReply
+from huton.core.raft.types import Index, NodeId, RequestId
+from huton.core.replica import Answer, ClientWrite, Submit
+from huton.core.replica.requests.read_your_writes import APPLY_TIMEOUT_NS, BACKOFF_NS, ReadYourWrites
+from huton.core.replica.requests.router import FOLLOWER_COMMIT_WRITES_MAX
+from huton.core.replica.sessions.client import ClientSession
+from huton.core.replica.sessions.table import CLIENT_SESSION_ID_BASE
+from huton.core.wire import OutcomeStatus, WriteAnswers
 from huton.errors import NoLeader, SessionExpired, command_failed
-from huton.raft.events import Persisted
-from huton.raft.messages import AppendEntriesReply
-from huton.raft.types import Index, NodeId, RequestId
-from huton.replica import Answer, ClientWrite, Submit
-from huton.replica.requests.read_your_writes import APPLY_TIMEOUT_NS, BACKOFF_NS, ReadYourWrites
-from huton.replica.requests.router import FOLLOWER_COMMIT_WRITES_MAX
-from huton.replica.sessions.client import ClientSession
-from huton.replica.sessions.table import CLIENT_SESSION_ID_BASE
-from huton.wire import OutcomeStatus, WriteAnswers
 from tests.replica.cluster import Cluster
 
 DONE = Answer(RequestId(1), b"done")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from huton.core.raft.types import Index, NodeId, RaftConfig, RequestId, Term
+from huton.core.replica import Answer, LocalReadReady, ReplicaConfig
+from huton.core.replica.requests.reads import PendingReads
 from huton.errors import NoLeader
-from huton.raft.types import Index, NodeId, RaftConfig, RequestId, Term
-from huton.replica import Answer, LocalReadReady, ReplicaConfig
-from huton.replica.requests.reads import PendingReads
 
 ME, OTHER = NodeId("me"), NodeId("other")
 

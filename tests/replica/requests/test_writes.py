@@ -4,6 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
+from huton.core.raft.types import NodeId, RaftConfig, RequestId, Term
+from huton.core.replica import Answer, ReplicaConfig
+from huton.core.replica.requests.writes import Leadership, PendingWrites
+from huton.core.replica.sessions.encoding import REGISTER_SESSION, encode_batch, encode_command, pack_outcomes
+from huton.core.replica.sessions.table import ALREADY_ACKED
+from huton.core.wire import OutcomeStatus, WriteOutcome
 from huton.errors import (
     CommandFailed,
     InvalidRequest,
@@ -13,12 +19,6 @@ from huton.errors import (
     SessionExpired,
     StorageFull,
 )
-from huton.raft.types import NodeId, RaftConfig, RequestId, Term
-from huton.replica import Answer, ReplicaConfig
-from huton.replica.requests.writes import Leadership, PendingWrites
-from huton.replica.sessions.encoding import REGISTER_SESSION, encode_batch, encode_command, pack_outcomes
-from huton.replica.sessions.table import ALREADY_ACKED
-from huton.wire import OutcomeStatus, WriteOutcome
 
 ME, OTHER = NodeId("me"), NodeId("other")
 FIRST, SECOND = (OTHER, Term(1)), (OTHER, Term(3))

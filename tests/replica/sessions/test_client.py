@@ -2,32 +2,32 @@
 
 from __future__ import annotations
 
-from huton.bootstrap.force_new_cluster import REVISION_BUMP
-from huton.errors import SessionExpired
-from huton.raft.types import Index, NodeId, RaftConfig, RequestId, Term
-from huton.replica import ClientWrite, ReplicaConfig, SessionOver
-from huton.replica.change_history import ChangeHistory
-from huton.replica.requests.writes import PendingWrites
-from huton.replica.revisions import Revisions, revision_record
-from huton.replica.sessions.client import ClientSession, decode_session_id
-from huton.replica.sessions.encoding import (
+from huton.core.bootstrap.force_new_cluster import REVISION_BUMP
+from huton.core.raft.types import Index, NodeId, RaftConfig, RequestId, Term
+from huton.core.replica import ClientWrite, ReplicaConfig, SessionOver
+from huton.core.replica.change_history import ChangeHistory
+from huton.core.replica.requests.writes import PendingWrites
+from huton.core.replica.revisions import Revisions, revision_record
+from huton.core.replica.sessions.client import ClientSession, decode_session_id
+from huton.core.replica.sessions.encoding import (
     OPEN_CLIENT_SESSION,
     encode_batch,
     encode_close_client_session,
     encode_command,
     encode_open_client_session,
 )
-from huton.replica.sessions.table import (
+from huton.core.replica.sessions.table import (
     CLIENT_SESSION_ID_BASE,
     SALTED_SESSIONS_SINCE,
     SESSION_OWNERS_SINCE,
     SessionTable,
     session_owner,
 )
-from huton.storage.interface import Identity
-from huton.storage.memory import MemoryStorage
-from huton.storage.overlay import Overlay
-from huton.wire import OutcomeStatus, WriteOutcome
+from huton.core.storage.interface import Identity
+from huton.core.storage.memory import MemoryStorage
+from huton.core.storage.overlay import Overlay
+from huton.core.wire import OutcomeStatus, WriteOutcome
+from huton.errors import SessionExpired
 from tests.replica.sessions.test_table import Counter
 from tests.storage.dict_state import DictState
 

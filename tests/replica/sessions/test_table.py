@@ -8,12 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.errors import CommandFailed, CorruptRecord
-from huton.replica.change_history import ChangeHistory
-from huton.replica.revisions import Revisions
-from huton.replica.sessions.client import decode_session_id
-from huton.replica.sessions.encoding import OPEN_CLIENT_SESSION, REGISTER_SESSION, encode_batch, encode_command
-from huton.replica.sessions.table import (
+from huton.core.replica.change_history import ChangeHistory
+from huton.core.replica.revisions import Revisions
+from huton.core.replica.sessions.client import decode_session_id
+from huton.core.replica.sessions.encoding import OPEN_CLIENT_SESSION, REGISTER_SESSION, encode_batch, encode_command
+from huton.core.replica.sessions.table import (
     ALREADY_ACKED,
     RESULT_CACHE_FULL,
     SEQUENCE_GAP_MAX,
@@ -21,11 +20,12 @@ from huton.replica.sessions.table import (
     SessionTable,
     decode_session,
 )
-from huton.statemachine import ApplyContext, StateReader, StateWriter
-from huton.storage.interface import Identity
-from huton.storage.memory import MemoryStorage
-from huton.storage.overlay import Overlay
-from huton.wire import OutcomeStatus, WriteOutcome
+from huton.core.statemachine import ApplyContext, StateReader, StateWriter
+from huton.core.storage.interface import Identity
+from huton.core.storage.memory import MemoryStorage
+from huton.core.storage.overlay import Overlay
+from huton.core.wire import OutcomeStatus, WriteOutcome
+from huton.errors import CommandFailed, CorruptRecord
 from tests.storage.dict_state import DictState
 
 IDLE = 1000

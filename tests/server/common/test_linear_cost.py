@@ -14,14 +14,14 @@ from collections.abc import Callable, Iterator
 import h11
 import pytest
 
+from huton._server.http.messages import HeaderWhitespaceCheck, HttpProblem, split_target
+from huton._server.http.preconditions import parse_preconditions
+from huton._server.http.server import HEADER_BYTES_MAX
+from huton._server.redis.numbers import add_float
+from huton._server.redis.resp import CommandParser, split_inline
 from huton.config import parse_address
+from huton.core.kv.redis.patterns import compile_pattern
 from huton.errors import HutonError
-from huton.kv.redis.patterns import compile_pattern
-from huton.server.http.messages import HeaderWhitespaceCheck, HttpProblem, split_target
-from huton.server.http.preconditions import parse_preconditions
-from huton.server.http.server import HEADER_BYTES_MAX
-from huton.server.redis.numbers import add_float
-from huton.server.redis.resp import CommandParser, split_inline
 
 LONG = 100_000
 SECONDS_MAX = 1.0

@@ -12,10 +12,10 @@ import pytest
 import trio
 import trustme
 
+from huton._server.common import lingering_close
+from huton._server.http import server as http_server
 from huton.cli.client.http_client import HttpClient
 from huton.errors import InvalidRequest
-from huton.server.common import lingering_close
-from huton.server.http import server as http_server
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, asleep_at_least
 

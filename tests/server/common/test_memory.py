@@ -14,13 +14,13 @@ import trio.testing
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from huton.base.log_limiter import RateLimitedLog
+from huton._runtime.node.system import system_env
+from huton._server.common import listener, reply_budget
+from huton._server.common.listener import ClientSlot, ConnectionStats, listen
+from huton._server.common.reply_budget import ReplyBudget, get_reply_budget
+from huton._server.redis import client_io as resp_client
+from huton._util.log_limiter import RateLimitedLog
 from huton.config import Address
-from huton.node.system import system_env
-from huton.server.common import listener, reply_budget
-from huton.server.common.listener import ClientSlot, ConnectionStats, listen
-from huton.server.common.reply_budget import ReplyBudget, get_reply_budget
-from huton.server.redis import client_io as resp_client
 from tests.node.cluster import single_node_config
 from tests.server.harness import Servers, open_servers, read_until, wait_until_only_client
 from tests.support.waiting import asleep_at_least, until

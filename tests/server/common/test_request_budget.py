@@ -10,15 +10,15 @@ import pytest
 import trio
 import trio.testing
 
-from huton.server.common import listener, request_budget
-from huton.server.common.request_budget import (
+from huton._server.common import listener, request_budget
+from huton._server.common.request_budget import (
     IDLE_TIMEOUT_S,
     REQUEST_BYTES_MAX,
     RequestBudget,
     RequestReservation,
     get_request_budget,
 )
-from huton.server.redis.resp import ARGUMENT_OVERHEAD_BYTES, COMMAND_BYTES_MAX, CommandParser
+from huton._server.redis.resp import ARGUMENT_OVERHEAD_BYTES, COMMAND_BYTES_MAX, CommandParser
 from tests.server.harness import Servers, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, asleep_at_least, until
 
@@ -101,7 +101,7 @@ async def test_client_may_pause_when_no_other_client_waits(
 async def test_client_with_partial_command_is_not_evicted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a password, starting a command is enough to count as a client."""
     monkeypatch.setattr(listener, "UNAUTHENTICATED_MAX", 1)
-    monkeypatch.setattr("huton.server.redis.server.CONNECTIONS_MAX", 3)
+    monkeypatch.setattr("huton._server.redis.server.CONNECTIONS_MAX", 3)
     request, answer = REQUESTS["resp"]
     async with open_servers(tmp_path) as servers, await servers.connect_resp() as client:
         await client.send_all(request[:-1])

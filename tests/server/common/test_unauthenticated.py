@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.server.common import listener
+from huton._server.common import listener
 from tests.server.harness import Servers, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, asleep_at_least, until
 
@@ -36,8 +36,8 @@ async def test_oldest_unauthenticated_connection_is_evicted(
 ) -> None:
     """Silent connections lock out no probes, operators or clients, and their eviction is logged."""
     monkeypatch.setattr(listener, "UNAUTHENTICATED_MAX", 1)
-    monkeypatch.setattr("huton.server.http.server.CONNECTIONS_MAX", 3)
-    monkeypatch.setattr("huton.server.redis.server.CONNECTIONS_MAX", 3)
+    monkeypatch.setattr("huton._server.http.server.CONNECTIONS_MAX", 3)
+    monkeypatch.setattr("huton._server.redis.server.CONNECTIONS_MAX", 3)
     async with open_servers(tmp_path, password="p", token="t") as servers, await connect(servers, kind) as client:
         await client.send_all(hello)
         assert (await client.receive_some(1000)).startswith(answer)
@@ -81,7 +81,7 @@ async def test_authentication_deadline_is_not_extended_by_traffic(
 ) -> None:
     """The connection is closed after ``AUTH_TIMEOUT_S`` even if it keeps sending."""
     monkeypatch.setattr(listener, "AUTH_TIMEOUT_S", 0.3)
-    monkeypatch.setattr("huton.server.redis.server.AUTH_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("huton._server.redis.server.AUTH_TIMEOUT_S", 0.3)
     async with open_servers(tmp_path, password="p", token="t") as servers, await connect(servers, kind) as stream:
         with trio.fail_after(DEADLINE_S), pytest.raises((trio.BrokenResourceError, AssertionError)):
             while True:
@@ -102,7 +102,7 @@ async def test_a_tls_handshake_timeout_is_logged(
 
 async def test_idle_connection_stays_open_without_password(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Connection pools open connections before they need them."""
-    monkeypatch.setattr("huton.server.redis.server.AUTH_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("huton._server.redis.server.AUTH_TIMEOUT_S", 0.1)
     async with open_servers(tmp_path) as servers, await servers.connect_resp() as stream:
         await asleep_at_least(0.3)
         await stream.send_all(b"PING\r\n")

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from huton._server.http.auth import allowed_hosts, is_allowed_host
+from huton._server.http.server import serve_http
 from huton.config import Address
 from huton.errors import ConfigError
-from huton.server.http.auth import allowed_hosts, is_allowed_host
-from huton.server.http.server import serve_http
 from tests.server import harness as helpers
 from tests.server.harness import in_thread, open_servers
 from tests.support.agents import Agent, make_agents, stop_on_exit

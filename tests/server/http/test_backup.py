@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from huton.core.kv.backup import BackupReader
 from huton.errors import NoLeader, RequestError
-from huton.kv.backup import BackupReader
 from tests.node.cluster import write
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.support.waiting import until

@@ -59,7 +59,7 @@ async def test_the_selected_key_reports_a_patch_beyond_the_bytes_shown(tmp_path:
 
 async def test_a_page_is_bounded_and_follows_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the watch can cause the second page, because the periodic one is switched off."""
-    monkeypatch.setattr("huton.server.http.browse.INTERVAL_S_MAX", 1000)
+    monkeypatch.setattr("huton._server.http.browse.INTERVAL_S_MAX", 1000)
     async with open_servers(tmp_path) as servers:
         bucket = servers.node.bucket("b")
         await bucket.set_many({"a": b"", **{f"k{number:03}": b"x" * 200 for number in range(60)}})

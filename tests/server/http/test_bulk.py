@@ -12,10 +12,10 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.backend.submit import ReadWriteBackend
+from huton._runtime.backend.submit import ReadWriteBackend
+from huton._server.http import bulk
+from huton._server.http.messages import HttpProblem, QueryParameters, Request
 from huton.errors import NoLeader, OutcomeUnknown, RequestError
-from huton.server.http import bulk
-from huton.server.http.messages import HttpProblem, QueryParameters, Request
 from tests.server.harness import open_servers
 from tests.server.http.test_server import Client, key_path, run_with_client
 

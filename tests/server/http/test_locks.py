@@ -11,12 +11,12 @@ import pytest
 import trio
 import trio.testing
 
-from huton.api.node import make_server_context
-from huton.backend.submit import submit
+from huton._api.node import make_server_context
+from huton._runtime.backend.submit import submit
+from huton.core.kv.commands import Acquire, Release
+from huton.core.kv.coordination.locks import LockRecord, get_lock
+from huton.core.kv.results import ChangeResult
 from huton.errors import LockLost
-from huton.kv.commands import Acquire, Release
-from huton.kv.coordination.locks import LockRecord, get_lock
-from huton.kv.results import ChangeResult
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.test_server import Client, run_with_client
 from tests.support.command import huton

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from huton._server.http.routes import ROUTES
 from huton.config import Address
-from huton.server.http.routes import ROUTES
 from tests.node.cluster import free_address
 from tests.server.harness import Servers, in_thread, open_servers
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -31,7 +31,7 @@ async def test_any_node_lists_members_and_accepts_admin_operations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Transfer leadership to each member, then remove one."""
-    monkeypatch.setattr("huton.server.http.members.REPORT_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._server.http.members.REPORT_TIMEOUT_S", DEADLINE_S)
 
     def run_client(servers: Servers) -> None:
         for name in ("n1", "n2", "n3", "n1"):

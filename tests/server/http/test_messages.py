@@ -10,10 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from huton import errors
-from huton.server.http.bulk import list_keys
-from huton.server.http.keys import get_key, put_key
-from huton.server.http.messages import HttpProblem, split_target, to_http_problem
-from huton.server.http.routes import find_route
+from huton._server.http.bulk import list_keys
+from huton._server.http.keys import get_key, put_key
+from huton._server.http.messages import HttpProblem, split_target, to_http_problem
+from huton._server.http.routes import find_route
 
 
 @given(st.binary(min_size=1, max_size=64), st.binary(min_size=1, max_size=400))

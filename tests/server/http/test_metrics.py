@@ -9,7 +9,7 @@ from typing import Any, Final
 import pytest
 import trio
 
-from huton.backend.monitoring.status_builder import BUCKETS_MAX
+from huton._runtime.backend.monitoring.status_builder import BUCKETS_MAX
 from tests.node.cluster import wait_caught_up
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.support.jobs import add_dead_jobs, add_run

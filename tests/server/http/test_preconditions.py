@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.server.http.messages import HttpProblem
-from huton.server.http.preconditions import Preconditions, Revisions, parse_preconditions
+from huton._server.http.messages import HttpProblem
+from huton._server.http.preconditions import Preconditions, Revisions, parse_preconditions
 
 MATCH, NONE_MATCH = b"if-match", b"if-none-match"
 

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from huton.backend.monitoring import status_builder
+from huton._runtime.backend.monitoring import status_builder
 from tests.server.harness import open_servers, read_until
 from tests.support.waiting import DEADLINE_S
 

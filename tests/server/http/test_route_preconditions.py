@@ -8,9 +8,9 @@ from urllib.parse import quote
 
 import pytest
 
-from huton.kv.queues.commands import PutJobs
-from huton.runs.records import Call, State, keys_of
-from huton.server.http.routes import ROUTES
+from huton._runtime.runs.records import Call, State, keys_of
+from huton._server.http.routes import ROUTES
+from huton.core.kv.queues.commands import PutJobs
 from tests.server.harness import Servers, open_servers, read_until
 from tests.support.jobs import apply
 
@@ -60,7 +60,7 @@ async def test_reads_without_an_etag_evaluate_preconditions(tmp_path: Path) -> N
 
 
 async def test_an_error_takes_precedence_over_a_precondition(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("huton.server.http.routes.READY_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("huton._server.http.routes.READY_TIMEOUT_S", 0.01)
     async with open_servers(tmp_path, 3, ready=False) as servers:
         assert (await ask(servers, "GET", "/ready", "If-None-Match: *"))[9:12] == b"503"
         assert (await ask(servers, "OPTIONS", "/ready", 'If-Match: "1"'))[9:12] == b"204"

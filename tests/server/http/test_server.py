@@ -22,10 +22,10 @@ import pytest
 import trio
 import trio.testing
 
+from huton._server.http import keys
+from huton._server.http import server as http_server
 from huton.config import Address
 from huton.errors import OutcomeUnknown
-from huton.server.http import keys
-from huton.server.http import server as http_server
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, until
 
@@ -310,7 +310,7 @@ async def test_health_and_readiness_probes(tmp_path: Path, monkeypatch: pytest.M
         await run_with_client(servers, ask(200))
         await servers.cluster.stop("n2", "n3")
         await until(lambda: servers.node.status().leader is None, "quorum loss")
-        monkeypatch.setattr("huton.server.http.routes.READY_TIMEOUT_S", 0.1)
+        monkeypatch.setattr("huton._server.http.routes.READY_TIMEOUT_S", 0.1)
         await run_with_client(servers, ask(503))
 
 

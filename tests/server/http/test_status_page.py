@@ -17,13 +17,24 @@ import attrs
 import pytest
 import trio
 
-from huton.backend.monitoring.metrics import ClientMetrics, Histogram, Metrics
-from huton.backend.monitoring.metrics_history import SAMPLE_INTERVAL_NS, SAMPLES_MAX, MetricsHistory, MetricsSample
-from huton.backend.monitoring.status import AutopilotStatus, MemberReport, MemberStatus, NodeStatus, StatusDetails
-from huton.backend.monitoring.status_builder import HISTOGRAM_BOUNDS_S
+from huton._runtime.backend.monitoring.metrics import ClientMetrics, Histogram, Metrics
+from huton._runtime.backend.monitoring.metrics_history import (
+    SAMPLE_INTERVAL_NS,
+    SAMPLES_MAX,
+    MetricsHistory,
+    MetricsSample,
+)
+from huton._runtime.backend.monitoring.status import (
+    AutopilotStatus,
+    MemberReport,
+    MemberStatus,
+    NodeStatus,
+    StatusDetails,
+)
+from huton._runtime.backend.monitoring.status_builder import HISTOGRAM_BOUNDS_S
+from huton._server.http.diagnostics import LOW_SPACE_BYTES, diagnose
+from huton._server.http.server import serve_http
 from huton.cli.commands.restore import _parse_seconds
-from huton.server.http.diagnostics import LOW_SPACE_BYTES, diagnose
-from huton.server.http.server import serve_http
 from tests.server import harness as helpers
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.server.http.chromium import CHROMIUM, Chromium
@@ -95,7 +106,7 @@ async def test_page_has_strict_security_policy(tmp_path: Path, monkeypatch: pyte
 @pytest.mark.slow
 async def test_overview_contains_all_page_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Control characters in names are escaped."""
-    monkeypatch.setattr("huton.server.http.members.REPORT_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("huton._server.http.members.REPORT_TIMEOUT_S", DEADLINE_S)
     async with open_servers(tmp_path, size=3) as servers:
         await servers.node.bucket("<b>\x1b[31m").set(b"k", b"v")
         await servers.node.bucket("users").get(b"k")
@@ -132,7 +143,7 @@ PAGE_TEXT = "document.body?.innerText ?? ''"
 @needs_chromium
 async def test_sign_in_with_token_by_keyboard(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A wrong token is rejected, no data is shown before sign-in, and names cannot inject scripts."""
-    monkeypatch.setattr("huton.server.http.diagnostics.SLOW_SYNC_S", DEADLINE_S)
+    monkeypatch.setattr("huton._server.http.diagnostics.SLOW_SYNC_S", DEADLINE_S)
     bad = "<img src=x onerror=document.title='broken'>"
 
     def read(url: str) -> None:
@@ -368,7 +379,7 @@ async def test_metrics_history_covers_15_minutes_and_ends_now() -> None:
 def test_restore_accepts_the_times_on_the_page(tmp_path: Path) -> None:
     now = int(time.time())
     with Chromium(tmp_path) as browser:
-        browser.run(files("huton.server.http").joinpath("page/common.js").read_text())
+        browser.run(files("huton._server.http").joinpath("page/common.js").read_text())
         for zone in ("UTC", "Asia/Kathmandu", "America/St_Johns"):
             browser.call("Emulation.setTimezoneOverride", timezoneId=zone)
             assert _parse_seconds(browser.run(f"formatTime({now})")) == now

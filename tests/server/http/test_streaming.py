@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.backend.server_context import ServerContext
-from huton.server.http import routes, server
-from huton.server.http.messages import Request, Response
-from huton.server.http.routes import Route
+from huton._runtime.backend.server_context import ServerContext
+from huton._server.http import routes, server
+from huton._server.http.messages import Request, Response
+from huton._server.http.routes import Route
 from tests.server.harness import open_servers, read_until
 from tests.support.waiting import until
 

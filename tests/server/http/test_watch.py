@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.server.http import server, watch
+from huton._server.http import server, watch
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, until
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from huton.kv.values.pops import BLOCKING_POPS
-from huton.server.redis.command_table import COMMANDS, listed_commands
+from huton._server.redis.command_table import COMMANDS, listed_commands
+from huton.core.kv.values.pops import BLOCKING_POPS
 from tests.server.harness import open_servers, read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

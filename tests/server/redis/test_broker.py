@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from huton._server.redis import deliveries
+from huton._server.redis.commands import pops
+from huton.core.kv import receipts
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
-from huton.kv import receipts
-from huton.server.redis import deliveries
-from huton.server.redis.commands import pops
 from tests.node.cluster import free_address
 from tests.server.harness import read_until
 from tests.server.redis.commands.test_pops import EXCHANGES, open_clients

@@ -12,16 +12,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.backend.submit import put, read_entries
-from huton.kv.keyspace import list_buckets, scan
-from huton.server.common.listener import ConnectionStats
-from huton.server.common.reply_budget import ReplyBudget
-from huton.server.redis import connection as resp_connection
-from huton.server.redis.command_spec import ReadCommand, SetCommand, WriteCommand
-from huton.server.redis.connection import FLUSH_BYTES, FLUSH_INTERVAL_NS, RUN_COMMANDS_MAX, CommandRun, RedisConnection
-from huton.server.redis.resp import Reply
-from huton.server.redis.server_state import ServerState
-from huton.server.redis.session import RedisSession
+from huton._runtime.backend.submit import put, read_entries
+from huton._server.common.listener import ConnectionStats
+from huton._server.common.reply_budget import ReplyBudget
+from huton._server.redis import connection as resp_connection
+from huton._server.redis.command_spec import ReadCommand, SetCommand, WriteCommand
+from huton._server.redis.connection import FLUSH_BYTES, FLUSH_INTERVAL_NS, RUN_COMMANDS_MAX, CommandRun, RedisConnection
+from huton._server.redis.resp import Reply
+from huton._server.redis.server_state import ServerState
+from huton._server.redis.session import RedisSession
+from huton.core.kv.keyspace import list_buckets, scan
 from tests.backend.fake_backend import FakeBackend, run_now
 from tests.server.redis.test_resp import packed
 

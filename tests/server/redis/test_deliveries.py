@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from huton._server.redis.deliveries import Deliveries
+from huton.core.kv.commands import decode_command
 from huton.errors import NoLeader
-from huton.kv.commands import decode_command
-from huton.server.redis.deliveries import Deliveries
 
 RECEIPT = bytes(16)
 

@@ -9,13 +9,13 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from huton._runtime.eventloop.coroutines import CallbackFuture, Coroutine, gather_in_order
+from huton._server.common.reply_budget import SMALL_MESSAGE_BYTES
+from huton._server.redis import handler
+from huton.core.kv.limits import V9_KEY_BYTES_MAX
+from huton.core.kv.redis.command_table import CALLS_SINCE
+from huton.core.kv.results import DeleteResult, encode_result
 from huton.errors import CorruptRecord, Overloaded, RemoteError, RequestError
-from huton.eventloop.coroutines import CallbackFuture, Coroutine, gather_in_order
-from huton.kv.limits import V9_KEY_BYTES_MAX
-from huton.kv.redis.command_table import CALLS_SINCE
-from huton.kv.results import DeleteResult, encode_result
-from huton.server.common.reply_budget import SMALL_MESSAGE_BYTES
-from huton.server.redis import handler
 from tests.server.redis.test_pipeline import connect, exchange, run_to_completion
 from tests.server.redis.test_resp import packed
 

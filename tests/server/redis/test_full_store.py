@@ -9,8 +9,8 @@ import pytest
 import redis
 
 import huton.sync
-from huton.kv import receipts
-from huton.server.redis.deliveries import Deliveries
+from huton._server.redis.deliveries import Deliveries
+from huton.core.kv import receipts
 from tests.node.cluster import free_address
 from tests.support.waiting import DEADLINE_S, wait_until
 

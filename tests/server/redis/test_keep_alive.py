@@ -8,9 +8,9 @@ import redis.asyncio
 import trio
 import trustme
 
-from huton.eventloop import slices
-from huton.server.redis import keep_alive
-from huton.server.redis.keep_alive import KEEP_ALIVE
+from huton._runtime.eventloop import slices
+from huton._server.redis import keep_alive
+from huton._server.redis.keep_alive import KEEP_ALIVE
 from tests.server.harness import open_servers, read_until
 from tests.support.waiting import DEADLINE_S
 

@@ -12,22 +12,22 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from huton._server.common.listener import ConnectionStats
+from huton._server.common.reply_budget import ReplyBudget
+from huton._server.redis import bulk, write_batching
+from huton._server.redis.connection import RedisConnection
+from huton._server.redis.pipeline import execute_run
+from huton._server.redis.server_state import ServerState
+from huton._server.redis.session import RedisSession
+from huton.core.kv.commands import VALUE_BYTES_MAX, SetSizeLimit, encode_command, frees_space
+from huton.core.kv.keyspace import get_entry
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.raft.effects import Persist
+from huton.core.raft.events import Persisted, Timeout
+from huton.core.raft.types import DATA_VERSION, NodeId, RaftConfig, RequestId, Role
+from huton.core.replica import Answer, CommandSource, Event, LocalReadReady, Replica, ReplicaConfig, Submit, SubmitReads
+from huton.core.statemachine import StateReader
 from huton.errors import Overloaded, RequestError
-from huton.kv.commands import VALUE_BYTES_MAX, SetSizeLimit, encode_command, frees_space
-from huton.kv.keyspace import get_entry
-from huton.kv.machine import KeyValueMachine
-from huton.raft.effects import Persist
-from huton.raft.events import Persisted, Timeout
-from huton.raft.types import DATA_VERSION, NodeId, RaftConfig, RequestId, Role
-from huton.replica import Answer, CommandSource, Event, LocalReadReady, Replica, ReplicaConfig, Submit, SubmitReads
-from huton.server.common.listener import ConnectionStats
-from huton.server.common.reply_budget import ReplyBudget
-from huton.server.redis import bulk, write_batching
-from huton.server.redis.connection import RedisConnection
-from huton.server.redis.pipeline import execute_run
-from huton.server.redis.server_state import ServerState
-from huton.server.redis.session import RedisSession
-from huton.statemachine import StateReader
 from tests.replica.cluster import recovered_state_of
 from tests.server.redis.model import Model, pipelines
 from tests.server.redis.test_resp import packed
@@ -235,8 +235,8 @@ def test_uniform_runs_have_the_replies_and_records_of_other_runs(seed: int, monk
 
     in_bulk = serve()
     monkeypatch.setattr(bulk, "COMMANDS_MIN", 1_000)
-    monkeypatch.setattr("huton.server.redis.connection._is_uniform", lambda *_: False)
-    monkeypatch.setattr("huton.server.redis.connection._encode_uniform", lambda _: b"")
+    monkeypatch.setattr("huton._server.redis.connection._is_uniform", lambda *_: False)
+    monkeypatch.setattr("huton._server.redis.connection._encode_uniform", lambda _: b"")
 
     assert in_bulk == serve()
 

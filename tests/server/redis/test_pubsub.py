@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from huton.replica import census, subscribers
-from huton.server.redis import session
-from huton.server.redis.commands import pubsub
+from huton._server.redis import session
+from huton._server.redis.commands import pubsub
+from huton.core.replica import census, subscribers
 from tests.access.harness import log_in, open_secured, resp
 from tests.server.harness import make_server_context, open_servers, read_until
 

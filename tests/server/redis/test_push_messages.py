@@ -10,8 +10,8 @@ import trio
 import trio.lowlevel
 import trustme
 
-from huton.server.redis import server, session
-from huton.server.redis.session import RedisSession
+from huton._server.redis import server, session
+from huton._server.redis.session import RedisSession
 from tests.server.harness import open_servers, read_until
 from tests.support.waiting import DEADLINE_S
 

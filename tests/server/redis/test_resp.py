@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from huton.server.redis import resp
-from huton.server.redis.resp import (
+from huton._server.redis import resp
+from huton._server.redis.resp import (
     ARGUMENTS_MAX,
     COMMAND_BYTES_MAX,
     INLINE_BYTES_MAX,

@@ -15,14 +15,14 @@ import trio
 import trustme
 from redis.sentinel import MasterNotFoundError, Sentinel
 
+from huton._runtime.eventloop.coroutines import InTask
+from huton._runtime.node.transport import redis_ports
+from huton._server.redis import deliveries, discovery, keep_alive
+from huton._server.redis.commands import pops, pubsub
 from huton.config import parse_address
+from huton.core.kv import receipts
+from huton.core.replica.contact import ContactTracker
 from huton.errors import NoLeader
-from huton.eventloop.coroutines import InTask
-from huton.kv import receipts
-from huton.node.transport import redis_ports
-from huton.replica.contact import ContactTracker
-from huton.server.redis import deliveries, discovery, keep_alive
-from huton.server.redis.commands import pops, pubsub
 from tests.node.cluster import free_address
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, sleep_at_least, until, wait_until

@@ -18,18 +18,18 @@ import redis
 import trio
 from hypothesis import given, settings
 
-from huton.backend import submit as port
-from huton.backend.monitoring.status import MemberStatus, NodeStatus
+from huton._runtime.backend import submit as port
+from huton._runtime.backend.monitoring.status import MemberStatus, NodeStatus
+from huton._server.common import listener
+from huton._server.common.listener import ConnectionStats
+from huton._server.common.reply_budget import ReplyBudget
+from huton._server.redis import client_io as resp_client
+from huton._server.redis import connection as resp_connection
+from huton._server.redis import server as resp
+from huton._server.redis.command_table import listed_commands
+from huton._server.redis.server_state import LOADING_NS, ServerState
+from huton.core.kv.limits import LIMITS
 from huton.errors import NoLeader
-from huton.kv.limits import LIMITS
-from huton.server.common import listener
-from huton.server.common.listener import ConnectionStats
-from huton.server.common.reply_budget import ReplyBudget
-from huton.server.redis import client_io as resp_client
-from huton.server.redis import connection as resp_connection
-from huton.server.redis import server as resp
-from huton.server.redis.command_table import listed_commands
-from huton.server.redis.server_state import LOADING_NS, ServerState
 from tests.backend.fake_backend import FakeBackend
 from tests.server.harness import Servers, in_thread, open_servers, read_until, wait_until_only_client
 from tests.server.redis.model import LONG_KEY, Model, pipelines

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 import redis
 
-from huton.api.node import make_server_context
-from huton.backend.submit import submit_transaction
-from huton.eventloop.coroutines import CallbackFuture
-from huton.kv.commands import COMMAND_SINCE, MARKS_SINCE, Delete, MarkAbsent, Set, TransactionCommand
-from huton.raft.types import DATA_VERSION
-from huton.server.redis.watch_tracking import KeyWatches
+from huton._api.node import make_server_context
+from huton._runtime.backend.submit import submit_transaction
+from huton._runtime.eventloop.coroutines import CallbackFuture
+from huton._server.redis.watch_tracking import KeyWatches
+from huton.core.kv.commands import COMMAND_SINCE, MARKS_SINCE, Delete, MarkAbsent, Set, TransactionCommand
+from huton.core.raft.types import DATA_VERSION
 from tests.backend.fake_backend import FakeBackend, run_now
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.support.waiting import until

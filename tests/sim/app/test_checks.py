@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from huton.kv.bucket_writer import BucketWriter
-from huton.kv.keyspace import BUCKET_COUNT, bucket_key, expiry_key
-from huton.kv.values import strings
+from huton.core.kv.bucket_writer import BucketWriter
+from huton.core.kv.keyspace import BUCKET_COUNT, bucket_key, expiry_key
+from huton.core.kv.values import strings
 from huton.sim.checks.whole_state import IndexesMatchData, WholeStateEqualsReplay
 from huton.sim.options import MS, SECOND, WorkloadOptions
 from huton.sim.runner import simulate

@@ -9,15 +9,15 @@ from typing import Any, Final, get_args
 import msgspec
 import pytest
 
-from huton.api.bucket import Bucket
-from huton.api.bucket_view import BucketView
-from huton.api.transaction_bucket import TransactionBucket
-from huton.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command
-from huton.kv.conditions import Condition
-from huton.kv.queries import Query
-from huton.kv.redis.command_table import TABLE
-from huton.kv.timeline import BeginTimeline
-from huton.server.redis.command_table import listed_commands
+from huton._api.bucket import Bucket
+from huton._api.bucket_view import BucketView
+from huton._api.transaction_bucket import TransactionBucket
+from huton._server.redis.command_table import listed_commands
+from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand, decode_command
+from huton.core.kv.conditions import Condition
+from huton.core.kv.queries import Query
+from huton.core.kv.redis.command_table import TABLE
+from huton.core.kv.timeline import BeginTimeline
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.mix import ROTATIONS
 from huton.sim.options import SECOND

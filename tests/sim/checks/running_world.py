@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from huton.raft.events import Timeout
-from huton.raft.state import RaftState
-from huton.replica import Effect, Event
+from huton.core.raft.events import Timeout
+from huton.core.raft.state import RaftState
+from huton.core.replica import Effect, Event
 from huton.sim.checks import Violation
 from huton.sim.model.member import SimMember
 from huton.sim.schedule import SECOND

@@ -8,10 +8,10 @@ from pathlib import Path
 import attrs
 import pytest
 
-from huton.kv.keyspace import NEXT_EXPIRY_KEY
-from huton.raft.effects import DropSnapshot, Persist
-from huton.raft.events import PeerUnreachable, Persisted, SnapshotReceived, SnapshotSent, Timeout
-from huton.raft.messages import (
+from huton.core.kv.keyspace import NEXT_EXPIRY_KEY
+from huton.core.raft.effects import DropSnapshot, Persist
+from huton.core.raft.events import PeerUnreachable, Persisted, SnapshotReceived, SnapshotSent, Timeout
+from huton.core.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     Message,
@@ -20,10 +20,12 @@ from huton.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
-from huton.raft.types import Entry, EntryKind, HardState, Index, RequestId, Role, Snapshot, Term
-from huton.replica import Answer, Receive, Send, SubmitReads
-from huton.replica.requests.read_your_writes import APPLY_TIMEOUT_NS
-from huton.replica.sessions.table import Session
+from huton.core.raft.types import Entry, EntryKind, HardState, Index, RequestId, Role, Snapshot, Term
+from huton.core.replica import Answer, Receive, Send, SubmitReads
+from huton.core.replica.requests.read_your_writes import APPLY_TIMEOUT_NS
+from huton.core.replica.sessions.table import Session
+from huton.core.statemachine import ApplyContext
+from huton.core.wire import ForwardReads, WriteAnswers
 from huton.sim.checks import CHECKS, Check
 from huton.sim.checks.acked_entries import AckedEntriesRetained
 from huton.sim.checks.clients import ReadYourWritesCheck
@@ -36,8 +38,6 @@ from huton.sim.model.member import SimMember
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate
 from huton.sim.world import World
-from huton.statemachine import ApplyContext
-from huton.wire import ForwardReads, WriteAnswers
 from tests.sim.checks.running_world import (
     check_step,
     follower_of,
@@ -796,7 +796,7 @@ def test_leader_without_quorum_or_working_disk_steps_down(
 ) -> None:
     """A leader steps down if an election timeout elapses without a successful round of heartbeats. (thesis §6.2)"""
     leader = leader_of(world)
-    monkeypatch.setattr("huton.raft.durability.Durability.oldest_pending_since", lambda durability: pending_since)
+    monkeypatch.setattr("huton.core.raft.durability.Durability.oldest_pending_since", lambda durability: pending_since)
     peer = next(iter(raft_state(leader).progress))
 
     def lead_on() -> None:

@@ -5,8 +5,9 @@ from pathlib import Path
 import attrs
 import pytest
 
-from huton.kv import expiry
-from huton.replica import Send
+from huton.core.kv import expiry
+from huton.core.replica import Send
+from huton.core.wire import OutcomeStatus, WriteAnswers, WriteOutcome
 from huton.sim.base_check import blames_clocks
 from huton.sim.checks.exemptions import FailureCauses
 from huton.sim.fault_kinds import Fault
@@ -18,7 +19,6 @@ from huton.sim.schedule import change_schedule, read_schedule
 from huton.sim.violation import Violation
 from huton.sim.workloads.long_commands_check import LongCommandsCheck
 from huton.sim.world import World
-from huton.wire import OutcomeStatus, WriteAnswers, WriteOutcome
 
 SCHEDULES = Path(__file__).parents[3] / "sim" / "schedules"
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from huton.kv.commands import Command, Delete, Increment, Set, encode_command
-from huton.kv.keyspace import get_value
-from huton.kv.machine import KeyValueMachine
+from huton.core.kv.commands import Command, Delete, Increment, Set, encode_command
+from huton.core.kv.keyspace import get_value
+from huton.core.kv.machine import KeyValueMachine
+from huton.core.statemachine import ApplyContext
+from huton.core.storage.overlay import Overlay
 from huton.sim.reference_replay import ReferenceReplay
-from huton.statemachine import ApplyContext
-from huton.storage.overlay import Overlay
 from tests.storage.dict_state import DictState
 
 BUCKET = b"sim"

@@ -5,10 +5,10 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from huton.kv.commands import encode_command
-from huton.kv.values.strings import Set
-from huton.raft.events import ChangeMembers
-from huton.raft.types import DATA_VERSION, Member, MemberRole
+from huton.core.kv.commands import encode_command
+from huton.core.kv.values.strings import Set
+from huton.core.raft.events import ChangeMembers
+from huton.core.raft.types import DATA_VERSION, Member, MemberRole
 from huton.sim import liveness
 from huton.sim.schedule import SECOND
 from huton.sim.world import World

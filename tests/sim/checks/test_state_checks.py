@@ -5,13 +5,14 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from huton.raft.effects import Persist
-from huton.raft.events import SnapshotReceived
-from huton.raft.messages import AppendEntriesReply
-from huton.raft.state import ReadRound
-from huton.raft.types import Entry, EntryKind, HardState, Index, Snapshot, Term
-from huton.replica import Receive
-from huton.replica.sessions.encoding import REGISTER_SESSION, encode_command
+from huton.core.raft.effects import Persist
+from huton.core.raft.events import SnapshotReceived
+from huton.core.raft.messages import AppendEntriesReply
+from huton.core.raft.state import ReadRound
+from huton.core.raft.types import Entry, EntryKind, HardState, Index, Snapshot, Term
+from huton.core.replica import Receive
+from huton.core.replica.sessions.encoding import REGISTER_SESSION, encode_command
+from huton.core.wire import OutcomeStatus, WriteOutcome
 from huton.sim.checks import durability
 from huton.sim.checks.cluster_time import ClusterTimeCheck
 from huton.sim.checks.counters import CounterAccuracy
@@ -20,7 +21,6 @@ from huton.sim.model.clock import SimClock
 from huton.sim.observation.scans import ScanRange, observe_scan
 from huton.sim.workloads.kv import BUCKET
 from huton.sim.world import World
-from huton.wire import OutcomeStatus, WriteOutcome
 from tests.sim.checks.running_world import (
     check_step,
     follower_of,

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from huton.raft.log import RaftLog
+from huton.core.raft.log import RaftLog
 from huton.sim.__main__ import main
 from huton.sim.exhaust import commands, refutations, search
 from huton.sim.exhaust.refutations import Refutation, read_record, write_record
@@ -81,9 +81,9 @@ def test_list_shows_every_scope() -> None:
         (("exhaust", "reads", "--full"), "expected scope names or --full, got both"),
         (("exhaust", "--mutant", "nothing"), "no mutant's name starts with nothing"),
         (("exhaust", "--mutant", "M30"), "expected one mutant, got M30-former"),
-        (("exhaust", "--mutant", "Q1"), "Q1-busy-session-ends does not change huton.raft"),
+        (("exhaust", "--mutant", "Q1"), "Q1-busy-session-ends does not change huton.core.raft"),
         (("exhaust-mutants", "Q1-"), "has no line for this selection"),
-        (("exhaust-mutants", "Q1-", "--record"), "none of these mutants changes huton.raft"),
+        (("exhaust-mutants", "Q1-", "--record"), "none of these mutants changes huton.core.raft"),
         (("exhaust-mutants", "--record", "--one-per-scope"), "got both"),
     ],
 )
@@ -101,7 +101,7 @@ def test_the_record_has_25_mutants_of_the_core_and_covers_every_scope() -> None:
     recorded = {item.mutant for item in read_record()}
 
     assert len(recorded) >= 25
-    assert all(edit.module.startswith("huton.raft.") for name in recorded for edit in mutants[name].edits)
+    assert all(edit.module.startswith("huton.core.raft.") for name in recorded for edit in mutants[name].edits)
     assert {item.scope for item in read_record()} == set(SCOPES)
 
 

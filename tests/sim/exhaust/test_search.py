@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import attrs
 import pytest
 
-from huton.raft import follower, state
-from huton.raft.types import NodeId
+from huton.core.raft import follower, state
+from huton.core.raft.types import NodeId
 from huton.sim.exhaust.actions import (
     Action,
     Change,
@@ -183,7 +183,7 @@ def test_the_search_refuses_a_field_that_the_key_does_not_list(monkeypatch: pyte
 
 def test_a_counterexample_includes_the_replies_that_it_needs(monkeypatch: pytest.MonkeyPatch) -> None:
     """The search sends a rejection eagerly, but the counterexample must show the step that sent it."""
-    monkeypatch.setattr("huton.raft.replication.handle_rejection", lambda *arguments: 1 // 0)
+    monkeypatch.setattr("huton.core.raft.replication.handle_rejection", lambda *arguments: 1 // 0)
 
     found = Search(SCOPES["replication"]).run()
 

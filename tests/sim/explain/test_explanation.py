@@ -9,8 +9,7 @@ from typing import get_args
 import attrs
 import pytest
 
-from huton.errors import CommandFailed
-from huton.kv.commands import (
+from huton.core.kv.commands import (
     CompareAndSet,
     Delete,
     Expire,
@@ -21,7 +20,7 @@ from huton.kv.commands import (
     decode_command,
     encode_command,
 )
-from huton.kv.conditions import (
+from huton.core.kv.conditions import (
     AtRevision,
     Condition,
     ExpiryIs,
@@ -31,8 +30,9 @@ from huton.kv.conditions import (
     StayedAbsent,
     ValueIs,
 )
-from huton.raft.types import Configuration, Member, MemberRole, NodeId
-from huton.replica.sessions.encoding import REGISTER_SESSION, encode_batch
+from huton.core.raft.types import Configuration, Member, MemberRole, NodeId
+from huton.core.replica.sessions.encoding import REGISTER_SESSION, encode_batch
+from huton.errors import CommandFailed
 from huton.sim.checks import CHECKS
 from huton.sim.explain import all_sentences, explain_run, record_run
 from huton.sim.explain.explanation import MESSAGES_MAX, PASSING_RUN_LINES_MAX, StoryLine, _shorten, guarantee_of
@@ -271,7 +271,7 @@ def test_configuration_in_evidence_is_shown_as_member_names() -> None:
 
 def test_step_that_raises_is_shown_as_the_last_step(monkeypatch: pytest.MonkeyPatch) -> None:
     """A step that raises has no effects, so the explanation shows the event that the member was handling."""
-    monkeypatch.setattr("huton.raft.follower._append_new", lambda *_: 1 // 0)
+    monkeypatch.setattr("huton.core.raft.follower._append_new", lambda *_: 1 // 0)
 
     explanation = explain_run(*record_run(read_schedule(RUN)))
 

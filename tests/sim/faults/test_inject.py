@@ -11,11 +11,12 @@ from pathlib import Path
 import attrs
 import pytest
 
-from huton.raft.effects import ReadLog
-from huton.raft.events import DiskSpaceChanged, Timeout
-from huton.raft.state import RaftState
-from huton.raft.types import Index
-from huton.replica import Effect, Event, Receive
+from huton.core.raft.effects import ReadLog
+from huton.core.raft.events import DiskSpaceChanged, Timeout
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import Index
+from huton.core.replica import Effect, Event, Receive
+from huton.core.storage.layout import checksum_salt, encode_entry, entry_key
 from huton.sim.checks import Violation
 from huton.sim.faults.inject import CLUSTER_FAULT_HANDLERS, NODE_FAULT_HANDLERS, resolve_targets
 from huton.sim.model import disk
@@ -25,7 +26,6 @@ from huton.sim.runner import simulate
 from huton.sim.schedule import FAULTS, SECOND, Fault, Schedule, read_schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World, collect_history
-from huton.storage.layout import checksum_salt, encode_entry, entry_key
 from tests.sim.worlds import calm_schedule, with_faults
 
 MS = 1_000_000

@@ -7,13 +7,13 @@ from collections.abc import Callable
 import attrs
 import pytest
 
-from huton.kv.commands import Set, encode_command
-from huton.raft.effects import Persist
-from huton.raft.events import PersistFailed, Timeout
-from huton.raft.messages import AppendEntries
-from huton.raft.state import RaftState
-from huton.raft.types import HardState, Index, Role, Term
-from huton.replica import Answer, Event, LocalReadReady, Receive
+from huton.core.kv.commands import Set, encode_command
+from huton.core.raft.effects import Persist
+from huton.core.raft.events import PersistFailed, Timeout
+from huton.core.raft.messages import AppendEntries
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import HardState, Index, Role, Term
+from huton.core.replica import Answer, Event, LocalReadReady, Receive
 from huton.sim.model.member import SimMember
 from huton.sim.options import ClockOptions, DiskOptions, WorkloadOptions
 from huton.sim.schedule import SECOND, Schedule

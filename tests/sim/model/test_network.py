@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from huton.raft.messages import AppendEntries, PreVote
-from huton.raft.types import Entry, EntryKind, Index, RequestId, Term
+from huton.core.raft.messages import AppendEntries, PreVote
+from huton.core.raft.types import Entry, EntryKind, Index, RequestId, Term
+from huton.core.wire import ForwardWrites, PeerMessage, ReadAnswers
 from huton.sim.model.network import HEADER_BYTES, SimNetwork, links_between
 from huton.sim.options import NetworkOptions
 from huton.sim.rng import KeyedRandom
 from huton.sim.schedule import SECOND
-from huton.wire import ForwardWrites, PeerMessage, ReadAnswers
 
 MESSAGE_COUNT = 4000
 

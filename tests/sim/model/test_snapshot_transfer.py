@@ -9,11 +9,11 @@ from pathlib import Path
 import attrs
 import pytest
 
-from huton.raft.effects import PersistSnapshot, SendSnapshot
-from huton.raft.events import SnapshotReceived, SnapshotSent
-from huton.raft.state import RaftState
-from huton.raft.types import RaftStatus, Term
-from huton.replica import Effect, Event
+from huton.core.raft.effects import PersistSnapshot, SendSnapshot
+from huton.core.raft.events import SnapshotReceived, SnapshotSent
+from huton.core.raft.state import RaftState
+from huton.core.raft.types import RaftStatus, Term
+from huton.core.replica import Effect, Event
 from huton.sim.base_check import Check
 from huton.sim.checks import Violation
 from huton.sim.checks.redundant_sends import SnapshotNeeded

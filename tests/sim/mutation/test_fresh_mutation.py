@@ -126,7 +126,7 @@ def test_fresh_search_ignores_hints_and_reports_survivors(tmp_path: Path, monkey
 OUTSIDE_MUTANT = """\
 [early-vote]
 about = "A vote is cast before it is on disk."
-edit = [{ module = "huton.raft.election", in = "handle_request_vote", old = "send_when_durable(", new = "send(" }]
+edit = [{ module = "huton.core.raft.election", in = "handle_request_vote", old = "send_when_durable(", new = "send(" }]
 """
 
 

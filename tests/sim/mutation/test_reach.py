@@ -33,10 +33,10 @@ def f(x, y, seen):
 
 @pytest.fixture
 def module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    (tmp_path / "raft").mkdir()
-    (tmp_path / "raft/m.py").write_text(SOURCE, encoding="utf-8")
+    (tmp_path / "core/raft").mkdir(parents=True)
+    (tmp_path / "core/raft/m.py").write_text(SOURCE, encoding="utf-8")
     monkeypatch.setattr("huton.sim.mutation.generated.PACKAGE_DIR", tmp_path)
-    return "raft/m.py"
+    return "core/raft/m.py"
 
 
 def call(source: str, x: int, y: int) -> object:
@@ -69,7 +69,7 @@ def test_a_probe_counts_whenever_its_mutant_differs(module: str) -> None:
         skipped = [name for name in mutated if name not in DIFFERENCES and not name.endswith("#9")]
         assert all(call(mutated[name], x, y) == expected for name in skipped)
 
-    assert set(mutated) - counted == {"raft/m.py:9#1"}
+    assert set(mutated) - counted == {"core/raft/m.py:9#1"}
 
 
 def test_the_simulated_code_exists() -> None:
@@ -78,7 +78,7 @@ def test_the_simulated_code_exists() -> None:
 
 
 def test_a_run_that_fails_without_the_mutant_is_no_catch() -> None:
-    mutant = generate_mutants(["raft/apply.py"])[0]
+    mutant = generate_mutants(["core/raft/apply.py"])[0]
 
     verdict = try_mutant(mutant, [ProbedRun(0, 100, 0.1, "witness", {mutant.name: 1})], effort=1000)
 
@@ -95,9 +95,9 @@ def test_a_path_without_mutants_is_refused() -> None:
 @pytest.mark.long
 def test_the_command_lists_and_tests_mutants() -> None:
     """A short campaign catches some mutants of the quorum arithmetic, and never reaches some conditions of reads."""
-    listed = CliRunner().invoke(main, ["reach", "raft/reads.py", "--events", "1000", "--jobs", "2"])
+    listed = CliRunner().invoke(main, ["reach", "core/raft/reads.py", "--events", "1000", "--jobs", "2"])
     tested = CliRunner().invoke(
-        main, ["reach", "raft/quorum.py", "--events", "1000", "--sample", "4", "--pass-mark", "25"]
+        main, ["reach", "core/raft/quorum.py", "--events", "1000", "--sample", "4", "--pass-mark", "25"]
     )
 
     assert listed.exit_code == 0, listed.output

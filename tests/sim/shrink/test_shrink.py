@@ -9,7 +9,7 @@ import attrs
 import pytest
 from click.testing import CliRunner
 
-from huton.raft.types import Role
+from huton.core.raft.types import Role
 from huton.sim.__main__ import main
 from huton.sim.campaign import CampaignConfig
 from huton.sim.checks.monotonic import MonotonicTerm

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from huton.rpc.failover import Failover
+from huton._runtime.rpc.failover import Failover
 from huton.sim.fault_kinds import Fault
 from huton.sim.options import SECOND
 from huton.sim.runner import simulate

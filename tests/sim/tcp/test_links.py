@@ -6,7 +6,7 @@ from typing import cast
 
 import pytest
 
-from huton.server.redis.session import RedisSession
+from huton._server.redis.session import RedisSession
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import MS, SECOND, WorkloadOptions
 from huton.sim.runner import RunReport, simulate

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from huton.raft.state import RaftState
+from huton.core.raft.state import RaftState
 from huton.sim.__main__ import main
 from huton.sim.checks.monotonic import MonotonicTerm
 from huton.sim.explain import explain_run, record_run

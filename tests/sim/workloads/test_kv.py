@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import pytest
 
-from huton.raft.state import RaftState
-from huton.replica import Effect, Event, Submit, SubmitReads
+from huton.core.raft.state import RaftState
+from huton.core.replica import Effect, Event, Submit, SubmitReads
 from huton.sim.options import MS, WorkloadOptions
 from huton.sim.schedule import SECOND
 from huton.sim.trace import Trace

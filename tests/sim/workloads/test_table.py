@@ -9,7 +9,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from huton.raft.types import DATA_VERSION
+from huton.core.raft.types import DATA_VERSION
 from huton.sim.checks import CHECKS, Check
 from huton.sim.explain.explanation import GUARANTEES
 from huton.sim.fault_kinds import Fault

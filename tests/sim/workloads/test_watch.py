@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from huton.backend.changes import Batch
-from huton.backend.waiting.watch_cursor import WatchCursor
-from huton.replica.change_history import ChangeHistory
+from huton._runtime.backend.changes import Batch
+from huton._runtime.backend.waiting.watch_cursor import WatchCursor
+from huton.core.replica.change_history import ChangeHistory
 from huton.sim.options import MS, WorkloadOptions
 from huton.sim.runner import simulate
 from huton.sim.schedule import Schedule

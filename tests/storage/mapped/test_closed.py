@@ -15,13 +15,13 @@ from pathlib import Path
 import pytest
 
 import huton.sync
-from huton.base.declined import DECLINED
-from huton.bridge import closable
-from huton.kv import keyspace, limits
-from huton.rpc.shared_directory import AGENT_FILE
-from huton.storage import directory, markers
-from huton.storage.mapped import closed
-from huton.storage.mapped.closed import CLOSED_FILE, load_closed_state
+from huton._api.bridge import closable
+from huton._lmdb import directory, markers
+from huton._lmdb.mapped import closed
+from huton._lmdb.mapped.closed import CLOSED_FILE, load_closed_state
+from huton._runtime.shared.directory import AGENT_FILE
+from huton._util.declined import DECLINED
+from huton.core.kv import keyspace, limits
 from tests.support.closed_directories import write_and_close
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.workers.server import kill, node_processes, wait_for_node_exit

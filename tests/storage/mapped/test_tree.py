@@ -10,9 +10,10 @@ from random import Random
 import lmdb
 import pytest
 
-from huton.storage import layout, lmdb_reads
-from huton.storage.mapped import tree as tree_module
-from huton.storage.mapped.tree import MappedTree, Unreadable
+from huton._lmdb import reads as lmdb_reads
+from huton._lmdb.mapped import tree as tree_module
+from huton._lmdb.mapped.tree import MappedTree, Unreadable
+from huton.core.storage import layout
 
 SEED = 7
 

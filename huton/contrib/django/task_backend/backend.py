@@ -22,12 +22,12 @@ from django.utils.json import normalize_json
 import huton
 import huton.aio
 import huton.sync
-from huton.backend.simulation_hook import report_failure_read
-from huton.bridge.guesses import CannotGuess, Guess, Known
+from huton._api.bridge.guesses import CannotGuess, Guess, Known
+from huton._runtime.backend.simulation_hook import report_failure_read
+from huton._runtime.runs.records import RUN_ID, Call, State, keys_of
+from huton._runtime.runs.store import RunStore
 from huton.contrib.django.task_backend.options import CENTURY_S, TaskOptions, parse_task_options
 from huton.contrib.django.task_backend.results import find_task, to_result
-from huton.runs.records import RUN_ID, Call, State, keys_of
-from huton.runs.store import RunStore
 
 __all__ = ["HutonTaskBackend", "running_job"]
 

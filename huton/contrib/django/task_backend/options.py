@@ -12,9 +12,9 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
+from huton._runtime.runs.records import Call, State, evolve
 from huton.contrib.django.nodes import NodeSource
 from huton.contrib.django.options import options_of, parse_bucket, parse_nodes
-from huton.runs.records import Call, State, evolve
 
 __all__ = ["CENTURY_S", "TaskOptions", "parse_task_options"]
 

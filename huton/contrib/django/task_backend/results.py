@@ -12,8 +12,8 @@ from django.conf import settings
 from django.tasks.base import Task, TaskError, TaskResult, TaskResultStatus
 from django.tasks.exceptions import InvalidTask
 
-from huton.runs.records import Call, State
-from huton.runs.store import CANCELLED_ERROR
+from huton._runtime.runs.records import Call, State
+from huton._runtime.runs.store import CANCELLED_ERROR
 
 __all__ = ["find_task", "to_result"]
 

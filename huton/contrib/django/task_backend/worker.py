@@ -22,16 +22,16 @@ from django.tasks.exceptions import InvalidTask, TaskException
 from django.tasks.signals import task_enqueued, task_finished, task_started
 from django.utils.json import normalize_json
 
+from huton._runtime.runs.records import Call, State, index_prefix, keys_of
+from huton._runtime.runs.store import RunStore
 from huton.contrib.django.task_backend.backend import HutonTaskBackend, running_job
 from huton.contrib.django.task_backend.results import find_task, to_result
-from huton.runs.records import Call, State, index_prefix, keys_of
-from huton.runs.store import RunStore
-from huton.tasks.application import SCHEDULED, Application, Delivery, Outcome, Schedule, growing_delay
-from huton.tasks.attempt import Attempt
-from huton.tasks.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection
-from huton.tasks.loops import AttemptExecutor
-from huton.tasks.runtimes import BLOCKING, Runtime, complete
-from huton.tasks.supervisor import Function
+from huton.tasks._calls.attempt import Attempt
+from huton.tasks._calls.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection
+from huton.tasks._calls.loops import AttemptExecutor
+from huton.tasks._calls.runtimes import BLOCKING, Runtime, complete
+from huton.tasks._calls.supervisor import Function
+from huton.tasks._worker.application import SCHEDULED, Application, Delivery, Outcome, Schedule, growing_delay
 
 __all__ = ["BackendTasks", "WorkerLost"]
 

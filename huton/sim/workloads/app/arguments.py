@@ -10,8 +10,8 @@ from typing import Any, Final, TypeVar, get_args
 import attrs
 import msgspec
 
-from huton.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX, KEYS_MAX, VALUE_BYTES_MAX, ExpireCondition
-from huton.kv.ttl import pack_time
+from huton.core.kv.limits import INTEGER_MAX, INTEGER_MIN, KEY_BYTES_MAX, KEYS_MAX, VALUE_BYTES_MAX, ExpireCondition
+from huton.core.kv.ttl import pack_time
 from huton.sim.option_types import MS, SECOND
 from huton.sim.rng import KeyedRandom
 from huton.sim.workloads.app.commands import packed_expiry

@@ -6,18 +6,18 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from huton.backend.replica_backend import ReplicaBackend
-from huton.backend.submit import linearizable_state
+from huton._runtime.backend.replica_backend import ReplicaBackend
+from huton._runtime.backend.submit import linearizable_state
+from huton.core.kv.queries import Query, ReadContext, encode_query, evaluate_query
+from huton.core.replica import CommandSource
+from huton.core.replica.changed_keys import changed_keys
+from huton.core.statemachine import StateReader
+from huton.core.storage.interface import PinnedState
 from huton.errors import CommandFailed, OutcomeUnknown, RequestError
-from huton.kv.queries import Query, ReadContext, encode_query, evaluate_query
-from huton.replica import CommandSource
-from huton.replica.changed_keys import changed_keys
 from huton.sim.process_backend import ProcessBackend
 from huton.sim.violation import Violation
 from huton.sim.workloads.app.history import AppHistory, Applied, Point, Write
 from huton.sim.workloads.app.model import StoreModel
-from huton.statemachine import StateReader
-from huton.storage.interface import PinnedState
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

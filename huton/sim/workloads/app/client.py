@@ -9,30 +9,30 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from huton.api.bucket import Bucket
-from huton.api.bucket_view import BucketView
-from huton.api.transaction_bucket import TransactionBucket
-from huton.backend.replica_backend import ReplicaBackend
-from huton.backend.transactions.transaction_buffer import TransactionBuffer
-from huton.errors import CommandFailed, Conflict, InvalidRequest, LockLost, NotUpgraded, RequestError
-from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.kv import commands
-from huton.kv.commands import (
+from huton._api.bucket import Bucket
+from huton._api.bucket_view import BucketView
+from huton._api.transaction_bucket import TransactionBucket
+from huton._runtime.backend.replica_backend import ReplicaBackend
+from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.core.kv import commands
+from huton.core.kv.commands import (
     ENCODED_SWEEP,
     VALUE_BYTES_MAX,
     TransactionCommand,
     decode_result,
     encode_command,
 )
-from huton.kv.conditions import LockHeld
-from huton.kv.coordination.locks import get_lock, is_abandoned
-from huton.kv.coordination.turns import turn_lock_name
-from huton.kv.keyspace import KeyValue
-from huton.kv.limits import RAISED_LIMITS_SINCE
-from huton.kv.queries import BucketsQuery, TurnsQuery
-from huton.kv.results import FailureResult, TransactionResult
-from huton.kv.transactions import EXPIRED_KEYS_MAX
-from huton.kv.ttl import LONG_TTL_SINCE
+from huton.core.kv.conditions import LockHeld
+from huton.core.kv.coordination.locks import get_lock, is_abandoned
+from huton.core.kv.coordination.turns import turn_lock_name
+from huton.core.kv.keyspace import KeyValue
+from huton.core.kv.limits import RAISED_LIMITS_SINCE
+from huton.core.kv.queries import BucketsQuery, TurnsQuery
+from huton.core.kv.results import FailureResult, TransactionResult
+from huton.core.kv.transactions import EXPIRED_KEYS_MAX
+from huton.core.kv.ttl import LONG_TTL_SINCE
+from huton.errors import CommandFailed, Conflict, InvalidRequest, LockLost, NotUpgraded, RequestError
 from huton.sim.option_types import MS, SECOND
 from huton.sim.process_backend import ProcessBackend, ProcessDied
 from huton.sim.violation import Violation

@@ -11,13 +11,13 @@ from collections.abc import Callable, Mapping
 from fractions import Fraction
 from typing import Any, Final
 
+from huton.core.kv import commands, conditions, results
+from huton.core.kv.commands import TTL_NS_MAX, Operation, TransactionCommand
+from huton.core.kv.limits import RAISED_LIMITS_SINCE, V9_KEY_BYTES_MAX
+from huton.core.kv.redis.refusals import REFUSALS_ABORT_SINCE
+from huton.core.kv.results import BAD_COMMAND, NOT_A_NUMBER, VALUE_TOO_LONG
+from huton.core.kv.ttl import LONG_TTL_SINCE, pack_time, unpack_time
 from huton.errors import CommandFailed, CompareFailed
-from huton.kv import commands, conditions, results
-from huton.kv.commands import TTL_NS_MAX, Operation, TransactionCommand
-from huton.kv.limits import RAISED_LIMITS_SINCE, V9_KEY_BYTES_MAX
-from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
-from huton.kv.results import BAD_COMMAND, NOT_A_NUMBER, VALUE_TOO_LONG
-from huton.kv.ttl import LONG_TTL_SINCE, pack_time, unpack_time
 from huton.sim.workloads.app.model import NEVER, BucketModel, StoreModel
 
 __all__ = ["CONDITIONS", "OPERATIONS", "execute", "packed_expiry"]

@@ -13,14 +13,14 @@ from typing import Final
 
 import attrs
 
+from huton.core.kv.absence_marks import get_mark, mark_key
+from huton.core.kv.buckets import BucketUsage
+from huton.core.kv.keyspace import KeyValue, record_expiry, record_revisions, record_value, scan_with_expired
+from huton.core.kv.results import BAD_COMMAND
+from huton.core.kv.ttl import LONG_TTL_NS_MAX, unpack_time
+from huton.core.statemachine import StateReader
 from huton.errors import CommandFailed, CompareFailed, NotAnInteger
-from huton.kv.absence_marks import get_mark, mark_key
-from huton.kv.buckets import BucketUsage
-from huton.kv.keyspace import KeyValue, record_expiry, record_revisions, record_value, scan_with_expired
-from huton.kv.results import BAD_COMMAND
-from huton.kv.ttl import LONG_TTL_NS_MAX, unpack_time
 from huton.sim.option_types import MS, SECOND
-from huton.statemachine import StateReader
 
 __all__ = [
     "BUCKETS",

@@ -10,18 +10,18 @@ from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from huton.backend.monitoring.connection_stats import ConnectionStats
-from huton.backend.monitoring.status import NodeStatus
+from huton._runtime.backend.monitoring.connection_stats import ConnectionStats
+from huton._runtime.backend.monitoring.status import NodeStatus
+from huton._runtime.eventloop.coroutines import gather_in_order
+from huton._server.common.reply_budget import ReplyBudget
+from huton._server.redis.command_spec import LocalCommand, SetCommand
+from huton._server.redis.command_table import resolve_command
+from huton._server.redis.pipeline import execute_run
+from huton._server.redis.resp import OK, encode
+from huton._server.redis.server_state import ServerState
+from huton._server.redis.session import RedisSession
+from huton.core.kv import commands
 from huton.errors import CompareFailed
-from huton.eventloop.coroutines import gather_in_order
-from huton.kv import commands
-from huton.server.common.reply_budget import ReplyBudget
-from huton.server.redis.command_spec import LocalCommand, SetCommand
-from huton.server.redis.command_table import resolve_command
-from huton.server.redis.pipeline import execute_run
-from huton.server.redis.resp import OK, encode
-from huton.server.redis.server_state import ServerState
-from huton.server.redis.session import RedisSession
 from huton.sim.option_types import MS, SECOND
 from huton.sim.workloads.app.arguments import Draw
 from huton.sim.workloads.app.commands import OPERATIONS
@@ -29,7 +29,7 @@ from huton.sim.workloads.app.history import Failed
 from huton.sim.workloads.app.model import NEVER, BucketModel
 
 if TYPE_CHECKING:
-    from huton.backend.submit import WatchBackend
+    from huton._runtime.backend.submit import WatchBackend
 
 __all__ = ["REDIS_COMMANDS", "RedisCall", "comparable", "draw_redis_calls", "execute_redis"]
 

@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from huton.access.policy import FULL_ACCESS, Permissions
+from huton._runtime.eventloop.coroutines import CallbackFuture
+from huton._runtime.rpc.client_protocol import PendingCalls
+from huton._runtime.rpc.server_protocol import RpcRequestHandler
+from huton.core.access.policy import FULL_ACCESS, Permissions
+from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.rpc import ClientMessage, ClientReply, WriteRequest, decode_client_frame
 from huton.errors import OutcomeUnknown, RequestError
-from huton.eventloop.coroutines import CallbackFuture
-from huton.rpc.client_protocol import PendingCalls
-from huton.rpc.server_protocol import RpcRequestHandler
 from huton.sim.option_types import MS, SECOND
 from huton.sim.tcp.rpc_server import RpcServerProcess
-from huton.wire import FRAME_BYTES_MAX, FrameReader
-from huton.wire.rpc import ClientMessage, ClientReply, WriteRequest, decode_client_frame
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -9,22 +9,22 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
+from huton.core.kv.commands import Clear, Command, Delete, Set, SetMany, SetSizeLimit, TransactionCommand
+from huton.core.kv.conditions import AtRevision
+from huton.core.kv.keyspace import get_record
+from huton.core.kv.queries import CallQuery, EntryQuery, PreviewQuery, ReadContext
+from huton.core.kv.redis.calls import Call, evaluate_call
+from huton.core.kv.redis.replies import FailureReply, decode_reply, encode_reply, error_text
+from huton.core.kv.scratch import ScratchState
+from huton.core.kv.transactions import evaluate_reads, is_read_only
+from huton.core.kv.trees.audit import audit_collections
+from huton.core.statemachine import StateReader
+from huton.core.storage.memory import MemoryState
 from huton.errors import CommandFailed
-from huton.kv.commands import Clear, Command, Delete, Set, SetMany, SetSizeLimit, TransactionCommand
-from huton.kv.conditions import AtRevision
-from huton.kv.keyspace import get_record
-from huton.kv.queries import CallQuery, EntryQuery, PreviewQuery, ReadContext
-from huton.kv.redis.calls import Call, evaluate_call
-from huton.kv.redis.replies import FailureReply, decode_reply, encode_reply, error_text
-from huton.kv.scratch import ScratchState
-from huton.kv.transactions import evaluate_reads, is_read_only
-from huton.kv.trees.audit import audit_collections
 from huton.sim.workloads.datatypes.generator import BUCKETS, KEYS, UNIX_TIME_NS, CommandGenerator
 from huton.sim.workloads.datatypes.invalid import MALFORMED_COMMANDS
 from huton.sim.workloads.datatypes.observer import check_command, check_reply, read_value
 from huton.sim.workloads.datatypes.store import STATE, Mismatch, Store
-from huton.statemachine import StateReader
-from huton.storage.memory import MemoryState
 
 __all__ = ["GROUPS", "Actor"]
 

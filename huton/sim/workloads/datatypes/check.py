@@ -6,19 +6,19 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
+from huton.core.kv.commands import ENCODED_SWEEP, decode_command, decode_result
+from huton.core.kv.keyspace import HAS_CLEARED_KEY
+from huton.core.kv.redis.replies import GROUP_EXISTS, NO_GROUP
+from huton.core.raft.state import RaftState
+from huton.core.replica import Event
+from huton.core.statemachine import ApplyContext
+from huton.core.storage.memory import MemoryState
 from huton.errors import CommandFailed, RemoteError, ValueTooLarge, WrongType
-from huton.kv.commands import ENCODED_SWEEP, decode_command, decode_result
-from huton.kv.keyspace import HAS_CLEARED_KEY
-from huton.kv.redis.replies import GROUP_EXISTS, NO_GROUP
-from huton.raft.state import RaftState
-from huton.replica import Event
 from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
 from huton.sim.workloads.datatypes.generator import BUCKETS
 from huton.sim.workloads.datatypes.observer import ModelObserver
 from huton.sim.workloads.datatypes.store import Mismatch
-from huton.statemachine import ApplyContext
-from huton.storage.memory import MemoryState
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from huton.kv.redis.replies import NULL_ARRAY, PairsReply, SetReply
+from huton.core.kv.redis.replies import NULL_ARRAY, PairsReply, SetReply
 from huton.sim.workloads.datatypes.store import ModelCall, Refused, at_least, has, models, option, span, split_keys
 from huton.sim.workloads.datatypes.strings import add_decimal, add_integer
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from huton.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX, KEY_BYTES_MAX
+from huton.core.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX, KEY_BYTES_MAX
 
 __all__ = ["INVALID_COMMANDS", "MALFORMED_COMMANDS", "REFUSED_COMMANDS"]
 

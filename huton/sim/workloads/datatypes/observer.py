@@ -9,25 +9,33 @@ from typing import Any, Final
 
 import attrs
 
+from huton.core.kv.bucket_writer import BUCKET_CLEARED, DELETED, EXPIRED, TTL
+from huton.core.kv.commands import Clear, Delete, Set, SetMany, SetSizeLimit, TransactionCommand
+from huton.core.kv.conditions import AtRevision
+from huton.core.kv.keyspace import (
+    TYPE_NAMES,
+    record_expiry,
+    record_kind,
+    record_revisions,
+    record_value,
+    scan_with_expired,
+)
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.redis.command_table import CALLS_SINCE, TABLE
+from huton.core.kv.redis.refusals import REFUSALS_ABORT_SINCE
+from huton.core.kv.redis.replies import FailureReply, KeyedReply, PairsReply, SetReply, decode_reply, error_text
+from huton.core.kv.results import CallResult, FailureResult
+from huton.core.kv.scratch import ScratchState
+from huton.core.kv.size_limit import read_account
+from huton.core.kv.trees.collection import Collection
+from huton.core.kv.trees.groups import UNKNOWN, Groups
+from huton.core.kv.trees.stream_metadata import StreamMetadata
+from huton.core.kv.values.scores import split_entry
+from huton.core.kv.values.streams import decode_fields
+from huton.core.kv.work import WorkMeter
+from huton.core.raft.types import DATA_VERSION
+from huton.core.statemachine import ApplyContext, ChangeRecord, StateReader
 from huton.errors import CommandFailed, ValueTooLarge, command_failed
-from huton.kv.bucket_writer import BUCKET_CLEARED, DELETED, EXPIRED, TTL
-from huton.kv.commands import Clear, Delete, Set, SetMany, SetSizeLimit, TransactionCommand
-from huton.kv.conditions import AtRevision
-from huton.kv.keyspace import TYPE_NAMES, record_expiry, record_kind, record_revisions, record_value, scan_with_expired
-from huton.kv.redis.calls import Call
-from huton.kv.redis.command_table import CALLS_SINCE, TABLE
-from huton.kv.redis.refusals import REFUSALS_ABORT_SINCE
-from huton.kv.redis.replies import FailureReply, KeyedReply, PairsReply, SetReply, decode_reply, error_text
-from huton.kv.results import CallResult, FailureResult
-from huton.kv.scratch import ScratchState
-from huton.kv.size_limit import read_account
-from huton.kv.trees.collection import Collection
-from huton.kv.trees.groups import UNKNOWN, Groups
-from huton.kv.trees.stream_metadata import StreamMetadata
-from huton.kv.values.scores import split_entry
-from huton.kv.values.streams import decode_fields
-from huton.kv.work import WorkMeter
-from huton.raft.types import DATA_VERSION
 from huton.sim.workloads.datatypes import bits, containers, sorted_sets, stream_groups, strings  # noqa: F401  # they fill ``MODELS``
 from huton.sim.workloads.datatypes.generator import BUCKETS, JUNK
 from huton.sim.workloads.datatypes.invalid import INVALID_COMMANDS, REFUSED_COMMANDS
@@ -44,7 +52,6 @@ from huton.sim.workloads.datatypes.store import (
     StreamState,
     Value,
 )
-from huton.statemachine import ApplyContext, ChangeRecord, StateReader
 
 __all__ = ["ModelObserver", "check_command", "check_reply", "read_value"]
 

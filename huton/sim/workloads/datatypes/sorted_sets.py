@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from math import isnan
 
-from huton.kv.redis.replies import NULL_ARRAY, PairsReply
+from huton.core.kv.redis.replies import NULL_ARRAY, PairsReply
 from huton.sim.workloads.datatypes.store import ModelCall, Refused, at_least, has, models, option, span, split_keys
 
 __all__: list[str] = []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from huton.kv.redis.replies import NULL_ARRAY, KeyedReply
+from huton.core.kv.redis.replies import NULL_ARRAY, KeyedReply
 from huton.sim.option_types import MS
 from huton.sim.workloads.datatypes.generator import UNIX_TIME_NS
 from huton.sim.workloads.datatypes.store import (

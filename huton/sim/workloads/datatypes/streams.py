@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from huton.kv.redis.replies import NULL_ARRAY, KeyedReply
-from huton.kv.values.streams import GROUPS_SINCE
+from huton.core.kv.redis.replies import NULL_ARRAY, KeyedReply
+from huton.core.kv.values.streams import GROUPS_SINCE
 from huton.sim.option_types import MS
 from huton.sim.workloads.datatypes.generator import UNIX_TIME_NS
 from huton.sim.workloads.datatypes.store import (

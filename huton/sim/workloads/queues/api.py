@@ -7,20 +7,20 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, cast
 
-from huton.api.bucket import Bucket
-from huton.api.queues.arguments import QueueOptions
-from huton.api.queues.job import ending_after
-from huton.api.queues.queue import Queue, list_queues
-from huton.api.transactions import Transaction
-from huton.backend.interface import NodeBackend
-from huton.backend.leases.job_ledger import Isolation, Lease
+from huton._api.bucket import Bucket
+from huton._api.queues.arguments import QueueOptions
+from huton._api.queues.job import ending_after
+from huton._api.queues.queue import Queue, list_queues
+from huton._api.transactions import Transaction
+from huton._runtime.backend.interface import NodeBackend
+from huton._runtime.backend.leases.job_ledger import Isolation, Lease
+from huton.core.kv.commands import TransactionCommand, decode_command, decode_result
+from huton.core.kv.conditions import LeaseHeld
+from huton.core.kv.queues import commands
+from huton.core.kv.queues.commands import JobSettings, PutJobs
+from huton.core.kv.queues.fields import FAIR_TRIES_SINCE
+from huton.core.kv.queues.reads import ready_at
 from huton.errors import Conflict, NoLeader, OutcomeUnknown, Overloaded, RequestError, StorageFull
-from huton.kv.commands import TransactionCommand, decode_command, decode_result
-from huton.kv.conditions import LeaseHeld
-from huton.kv.queues import commands
-from huton.kv.queues.commands import JobSettings, PutJobs
-from huton.kv.queues.fields import FAIR_TRIES_SINCE
-from huton.kv.queues.reads import ready_at
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
 from huton.sim.workloads.queues.backend import JobProcess

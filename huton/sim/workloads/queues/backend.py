@@ -5,13 +5,13 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from huton._runtime.eventloop.coroutines import CallbackFuture
+from huton.core.kv import queries
+from huton.core.kv.commands import frees_space
+from huton.core.kv.queries import Query
+from huton.core.replica import CommandSource
+from huton.core.replica.watchers import Watcher
 from huton.errors import CommandFailed, OutcomeUnknown, StorageFull
-from huton.eventloop.coroutines import CallbackFuture
-from huton.kv import queries
-from huton.kv.commands import frees_space
-from huton.kv.queries import Query
-from huton.replica import CommandSource
-from huton.replica.watchers import Watcher
 from huton.sim.options import SECOND
 from huton.sim.process_backend import ProcessBackend, ProcessSleeper
 from huton.sim.workloads.app.backend import EncodingBackend

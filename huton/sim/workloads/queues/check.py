@@ -6,24 +6,24 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from huton.core.kv.commands import ENCODED_SWEEP, TransactionCommand, decode_command
+from huton.core.kv.conditions import LeaseHeld
+from huton.core.kv.expiry import next_sweep_time
+from huton.core.kv.keyspace import scan
+from huton.core.kv.queries import DeadJobsQuery, Query, QueuesQuery
+from huton.core.kv.queues.commands import QueueCommand, QueueOperation, SettleJobs
+from huton.core.kv.queues.reads import is_leased
+from huton.core.kv.queues.state import IDLE_QUEUES_SINCE, QUEUE_NAMESPACE
+from huton.core.kv.results import FailureResult, TakeResult, TransactionResult
+from huton.core.statemachine import ApplyContext, StateReader
+from huton.core.storage.memory import MemoryState
 from huton.errors import CommandFailed
-from huton.kv.commands import ENCODED_SWEEP, TransactionCommand, decode_command
-from huton.kv.conditions import LeaseHeld
-from huton.kv.expiry import next_sweep_time
-from huton.kv.keyspace import scan
-from huton.kv.queries import DeadJobsQuery, Query, QueuesQuery
-from huton.kv.queues.commands import QueueCommand, QueueOperation, SettleJobs
-from huton.kv.queues.reads import is_leased
-from huton.kv.queues.state import IDLE_QUEUES_SINCE, QUEUE_NAMESPACE
-from huton.kv.results import FailureResult, TakeResult, TransactionResult
 from huton.sim.base_check import Check, decode_outcome
 from huton.sim.reference_replay import ReferenceReplay
 from huton.sim.run_state import RunState
 from huton.sim.workloads.queues.limits import LIMITED_QUEUE, LimitPromises
 from huton.sim.workloads.queues.model import QueuesModel
 from huton.sim.workloads.queues.stored import differences, stored_queues
-from huton.statemachine import ApplyContext, StateReader
-from huton.storage.memory import MemoryState
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

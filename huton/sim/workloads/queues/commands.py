@@ -6,17 +6,17 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from huton.backend.submit import submit, submit_transaction
+from huton._runtime.backend.submit import submit, submit_transaction
+from huton.core.kv import queries
+from huton.core.kv.commands import Increment, Set, TransactionCommand, encode_command
+from huton.core.kv.conditions import LeaseHeld
+from huton.core.kv.queues import commands
+from huton.core.kv.queues.commands import JobSettings, PutJobs, SettleJobs, Settlement, TakeJobs
+from huton.core.kv.queues.limit_changes import Start
+from huton.core.kv.queues.reads import queue_counts, ready_at
+from huton.core.kv.queues.state import LAST_JOB_ID_KEY, QUEUE_NAMESPACE
+from huton.core.kv.results import ChangeResult, DeleteResult, Delivery, JobsResult, PutResult, SettleResult, TakeResult
 from huton.errors import CommandFailed
-from huton.kv import queries
-from huton.kv.commands import Increment, Set, TransactionCommand, encode_command
-from huton.kv.conditions import LeaseHeld
-from huton.kv.queues import commands
-from huton.kv.queues.commands import JobSettings, PutJobs, SettleJobs, Settlement, TakeJobs
-from huton.kv.queues.limit_changes import Start
-from huton.kv.queues.reads import queue_counts, ready_at
-from huton.kv.queues.state import LAST_JOB_ID_KEY, QUEUE_NAMESPACE
-from huton.kv.results import ChangeResult, DeleteResult, Delivery, JobsResult, PutResult, SettleResult, TakeResult
 from huton.sim.options import MS
 from huton.sim.workloads.queues.backend import JobBackend, JobProcess
 from huton.sim.workloads.queues.check import EFFECTS_BUCKET

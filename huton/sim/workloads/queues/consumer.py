@@ -1,4 +1,4 @@
-"""Drive the production ``Ledger`` and ``JobWaiter`` in a simulated process, as ``huton.api.queues.consumer`` does."""
+"""Drive the production ``Ledger`` and ``JobWaiter`` in a simulated process, as ``huton._api.queues.consumer`` does."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any, Final, cast
 
-from huton.api.codecs import Coder
-from huton.api.queues.job import Job
-from huton.backend.leases.job_ledger import NEVER, Batch, Isolation, Lease, Ledger
-from huton.backend.leases.lock_lease import RETRY_NS, TRANSIENT_ERRORS
-from huton.backend.submit import require_version
-from huton.backend.waiting.job_waiter import JobWaiter
+from huton._api.codecs import Coder
+from huton._api.queues.job import Job
+from huton._runtime.backend.leases.job_ledger import NEVER, Batch, Isolation, Lease, Ledger
+from huton._runtime.backend.leases.lock_lease import RETRY_NS, TRANSIENT_ERRORS
+from huton._runtime.backend.submit import require_version
+from huton._runtime.backend.waiting.job_waiter import JobWaiter
+from huton._runtime.eventloop.thread_guard import ThreadGuard
+from huton.core.kv.commands import decode_result, encode_command
+from huton.core.kv.queues.fields import QUEUES_SINCE
+from huton.core.kv.results import SettleResult, TakeResult
+from huton.core.replica.watchers import Watcher
 from huton.errors import RequestError
-from huton.eventloop.thread_guard import ThreadGuard
-from huton.kv.commands import decode_result, encode_command
-from huton.kv.queues.fields import QUEUES_SINCE
-from huton.kv.results import SettleResult, TakeResult
-from huton.replica.watchers import Watcher
 from huton.sim.workloads.locks import run_in_background
 from huton.sim.workloads.queues.backend import FOREVER_NS, JobProcess
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from huton.backend.leases.job_ledger import Lease
+from huton._runtime.backend.leases.job_ledger import Lease
+from huton.core.statemachine import ApplyContext
 from huton.errors import LeaseLost
 from huton.sim.base_check import Check, blames_clocks
 from huton.sim.run_state import RunState
 from huton.sim.workloads.queues.check import JobsCheck
-from huton.statemachine import ApplyContext
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -25,7 +25,7 @@ class JobLeaseCheck(Check):
     """
 
     name = "job-told"
-    source = "huton/backend/leases/job_ledger.py"
+    source = "huton/_runtime/backend/leases/job_ledger.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

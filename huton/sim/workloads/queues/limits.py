@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, TypeVar
 
-from huton.kv.queries import HoldersQuery, LimitsQuery, ReadContext, SlotHoldersQuery, UnblockedJobsQuery
-from huton.kv.queues.audit import audit_queues
-from huton.kv.queues.commands import (
+from huton.core.kv.queries import HoldersQuery, LimitsQuery, ReadContext, SlotHoldersQuery, UnblockedJobsQuery
+from huton.core.kv.queues.audit import audit_queues
+from huton.core.kv.queues.commands import (
     ChangeLimits,
     DeleteJobs,
     PurgeQueue,
@@ -17,11 +17,11 @@ from huton.kv.queues.commands import (
     Settlement,
     TakeJobs,
 )
-from huton.kv.queues.gate import ID_BYTES, KEY, TOTAL, Holder
-from huton.kv.queues.limit_changes import Cool, Declare, Hold, JobSettings, LimitChange, Put, Release, Rules, Start
-from huton.kv.queues.state import DEAD, DELAYED, LEASED, READY, JobRecord, read_queue
+from huton.core.kv.queues.gate import ID_BYTES, KEY, TOTAL, Holder
+from huton.core.kv.queues.limit_changes import Cool, Declare, Hold, JobSettings, LimitChange, Put, Release, Rules, Start
+from huton.core.kv.queues.state import DEAD, DELAYED, LEASED, READY, JobRecord, read_queue
+from huton.core.statemachine import StateReader
 from huton.sim.options import MS
-from huton.statemachine import StateReader
 
 __all__ = ["LIMITED_QUEUE", "LimitPromises", "random_limit_command"]
 

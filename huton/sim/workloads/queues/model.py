@@ -1,6 +1,6 @@
 """The reference model of work queues: plain dictionaries, with no index and no timer.
 
-The model shares only the types of commands, queries and results with ``huton.kv.queues``.
+The model shares only the types of commands, queries and results with ``huton.core.kv.queues``.
 """
 
 from __future__ import annotations
@@ -10,14 +10,13 @@ from typing import Final, Literal
 
 import attrs
 
-from huton.errors import CommandFailed
-from huton.kv import queries
-from huton.kv.conditions import LeaseHeld
-from huton.kv.queues import commands
-from huton.kv.queues.commands import JobSettings, QueueCommand, Settlement
-from huton.kv.queues.fields import ALONE, APART, FAIR_TRIES_SINCE, TOGETHER
-from huton.kv.queues.reads import JobInfo, QueueCounts
-from huton.kv.results import (
+from huton.core.kv import queries
+from huton.core.kv.conditions import LeaseHeld
+from huton.core.kv.queues import commands
+from huton.core.kv.queues.commands import JobSettings, QueueCommand, Settlement
+from huton.core.kv.queues.fields import ALONE, APART, FAIR_TRIES_SINCE, TOGETHER
+from huton.core.kv.queues.reads import JobInfo, QueueCounts
+from huton.core.kv.results import (
     BAD_COMMAND,
     ChangeResult,
     DeleteResult,
@@ -28,8 +27,9 @@ from huton.kv.results import (
     TakeApartResult,
     TakeResult,
 )
+from huton.core.statemachine import ApplyContext
+from huton.errors import CommandFailed
 from huton.sim.limits import LimitOptions
-from huton.statemachine import ApplyContext
 
 __all__ = ["ExpiryModel", "JobModel", "QueueModel", "QueuesModel"]
 
@@ -46,7 +46,7 @@ LOST_WORKER: Final = ("the lease expired", "the lease expired while the worker w
 
 @attrs.frozen
 class ExpiryModel:
-    """An expired lease of a job. The fields are those of ``huton.kv.queues.state.ExpiredLease``."""
+    """An expired lease of a job. The fields are those of ``huton.core.kv.queues.state.ExpiredLease``."""
 
     fence: int
     attempts: int
@@ -58,7 +58,7 @@ class ExpiryModel:
 
 @attrs.frozen(kw_only=True)
 class JobModel:
-    """A stored job. The fields are those of ``huton.kv.queues.state.JobRecord``."""
+    """A stored job. The fields are those of ``huton.core.kv.queues.state.JobRecord``."""
 
     id: int
     value: bytes

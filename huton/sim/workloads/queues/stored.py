@@ -8,13 +8,13 @@ from typing import Any
 import attrs
 import msgspec
 
-from huton.kv.keyspace import prefix_end
-from huton.kv.queues.commands import JobSettings
-from huton.kv.queues.gate import BLOCKED
-from huton.kv.queues.state import LAST_JOB_ID_KEY, MARK_PREFIX, QUEUE_PREFIX, STATE_NAMES, decode_job, read_queue
+from huton.core.kv.keyspace import prefix_end
+from huton.core.kv.queues.commands import JobSettings
+from huton.core.kv.queues.gate import BLOCKED
+from huton.core.kv.queues.state import LAST_JOB_ID_KEY, MARK_PREFIX, QUEUE_PREFIX, STATE_NAMES, decode_job, read_queue
+from huton.core.statemachine import StateReader
 from huton.sim.workloads.queues.limits import LIMITED_QUEUE
 from huton.sim.workloads.queues.model import ExpiryModel, JobModel, QueueModel, QueuesModel
-from huton.statemachine import StateReader
 
 __all__ = ["differences", "stored_queues", "without_admissions"]
 

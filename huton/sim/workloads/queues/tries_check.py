@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Literal
 
-from huton.backend.leases.job_ledger import Lease
+from huton._runtime.backend.leases.job_ledger import Lease
+from huton.core.statemachine import ApplyContext
 from huton.sim.base_check import Check
 from huton.sim.run_state import RunState
 from huton.sim.workloads.queues.check import JobsCheck
 from huton.sim.workloads.queues.model import LOST_WORKER
-from huton.statemachine import ApplyContext
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -28,7 +28,7 @@ class JobTriesCheck(Check):
     """
 
     name = "job-tries"
-    source = "huton/backend/leases/job_ledger.py"
+    source = "huton/_runtime/backend/leases/job_ledger.py"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -16,14 +16,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from huton.backend.waiting.watch_cursor import WatchCursor
-from huton.errors import NoLeader, RequestError
-from huton.eventloop.coroutines import CallbackFuture, call_when_done, start_coroutine
-from huton.kv.commands import Set, encode_command
-from huton.kv.queries import ValueQuery, encode_query
-from huton.replica import Answer
-from huton.rpc.client_protocol import PendingCalls
-from huton.rpc.failover import (
+from huton._runtime.backend.waiting.watch_cursor import WatchCursor
+from huton._runtime.eventloop.coroutines import CallbackFuture, call_when_done, start_coroutine
+from huton._runtime.rpc.client_protocol import PendingCalls
+from huton._runtime.rpc.failover import (
     IDLE_TICK_NS,
     LAST_RESORT_NS,
     PROBE_AFTER_NS,
@@ -33,16 +29,20 @@ from huton.rpc.failover import (
     Failover,
     MemberLink,
 )
-from huton.rpc.known_members import KnownMembers
+from huton._runtime.rpc.known_members import KnownMembers
+from huton.core.kv.commands import Set, encode_command
+from huton.core.kv.queries import ValueQuery, encode_query
+from huton.core.replica import Answer
+from huton.core.wire.rpc import (
+    NodeRequest,
+    QueryRequest,
+)
+from huton.errors import NoLeader, RequestError
 from huton.sim.liveness import format_pending_work
 from huton.sim.options import MS, SECOND
 from huton.sim.process_backend import ProcessBackend, ProcessDied
 from huton.sim.tcp.failover_member import BUCKET, POLL_NS, PROBE_KEY, address_of, ignore_result, last_change
 from huton.sim.violation import Violation
-from huton.wire.rpc import (
-    NodeRequest,
-    QueryRequest,
-)
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
@@ -242,7 +242,7 @@ class ClientProgressCheck:
 class _FailoverClient:
     """A simulated client that switches between members with the production ``Failover`` class.
 
-    It is the simulator's counterpart of ``huton.rpc.endpoints``. The client starts with the address of one member, or
+    It is the simulator's counterpart of ``huton._runtime.rpc.endpoints``. The client starts with the address of one member, or
     with the addresses of all members in random order.
     """
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from huton.eventloop.coroutines import CallbackFuture, start_coroutine
-from huton.kv.commands import MARKS_SINCE
+from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton.core.kv.commands import MARKS_SINCE
 from huton.sim.options import MS, SECOND
 from huton.sim.tcp.addresses import redis_address
 from huton.sim.violation import Violation

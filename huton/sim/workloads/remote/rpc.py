@@ -14,18 +14,18 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import msgspec
 
+from huton._runtime.rpc.client_protocol import PendingCalls
+from huton.core.kv.commands import Set, encode_command
+from huton.core.kv.queries import ValueQuery, encode_query
+from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.rpc import ClientReply, QueryRequest, decode_client_frame
 from huton.errors import OutcomeUnknown
-from huton.kv.commands import Set, encode_command
-from huton.kv.queries import ValueQuery, encode_query
-from huton.rpc.client_protocol import PendingCalls
 from huton.sim.consistency.history import Operation
 from huton.sim.options import MS
 from huton.sim.tcp.addresses import rpc_address
 from huton.sim.tcp.rpc_server import Result
 from huton.sim.violation import Violation
 from huton.sim.workloads.kv import HistoryEntry
-from huton.wire import FRAME_BYTES_MAX, FrameReader
-from huton.wire.rpc import ClientReply, QueryRequest, decode_client_frame
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld

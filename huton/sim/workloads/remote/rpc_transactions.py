@@ -5,20 +5,20 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from huton.eventloop.coroutines import CallbackFuture
-from huton.kv.commands import VALUE_BYTES_MAX
-from huton.kv.queries import Query, encode_query
-from huton.rpc.errors import decode_error
-from huton.rpc.server_protocol import RpcRequestHandler
+from huton._runtime.eventloop.coroutines import CallbackFuture
+from huton._runtime.rpc.errors import decode_error
+from huton._runtime.rpc.server_protocol import RpcRequestHandler
+from huton.core.kv.commands import VALUE_BYTES_MAX
+from huton.core.kv.queries import Query, encode_query
+from huton.core.wire import FrameReader
+from huton.core.wire.frames import FRAME_BYTES_MAX
+from huton.core.wire.rpc import ClientReply, QueryRequest, decode_client_frame
 from huton.sim.process_backend import ProcessDied
 from huton.sim.tcp.rpc_server import RpcServerProcess
-from huton.wire import FrameReader
-from huton.wire.frames import FRAME_BYTES_MAX
-from huton.wire.rpc import ClientReply, QueryRequest, decode_client_frame
 
 if TYPE_CHECKING:
-    from huton.replica import CommandSource
-    from huton.rpc.client_protocol import PendingCalls
+    from huton._runtime.rpc.client_protocol import PendingCalls
+    from huton.core.replica import CommandSource
     from huton.sim.base_world import BaseWorld
     from huton.sim.workloads.remote.rpc import SimRpcClient
 
@@ -28,7 +28,7 @@ R = TypeVar("R")
 
 
 class RpcTransactionBackend:
-    """The simulated counterpart of ``huton.backend.remote.backend``, for one transaction in one client process.
+    """The simulated counterpart of ``huton._runtime.backend.remote.backend``, for one transaction in one client process.
 
     Attributes:
         command: the most recently submitted command.

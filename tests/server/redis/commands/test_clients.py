@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from huton.server.redis.commands.clients import client as run_client
+from huton._server.redis.commands.clients import client as run_client
 from tests.access.harness import OWN, log_in, open_secured, resp
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.server.redis.test_connection import connect

@@ -8,9 +8,9 @@ import attrs
 import pytest
 import redis
 
+from huton.core.kv.redis.command_table import TABLE
+from huton.core.raft.types import DATA_VERSION
 from huton.errors import WrongType
-from huton.kv.redis.command_table import TABLE
-from huton.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.support.waiting import DEADLINE_S
 
@@ -107,7 +107,7 @@ async def test_hashes_through_client_libraries(tmp_path: Path, monkeypatch: pyte
 
                 for name in (b"HSET", b"HLEN"):
                     monkeypatch.setitem(TABLE, name, attrs.evolve(TABLE[name], since=DATA_VERSION + 1))
-                monkeypatch.setattr("huton.server.redis.pipeline.DATA_VERSION", DATA_VERSION + 1)
+                monkeypatch.setattr("huton._server.redis.pipeline.DATA_VERSION", DATA_VERSION + 1)
                 mixed = client.pipeline(transaction=False).set("a", 1).hset("g", "f", 1).set("a", 1)
                 earlier, refusal, later = mixed.execute(raise_on_error=False)
                 assert (earlier, "upgrade it first" in str(refusal), later) == (True, True, True)

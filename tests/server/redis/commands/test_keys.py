@@ -8,9 +8,9 @@ from threading import Thread
 import pytest
 import redis
 
-from huton.kv.commands import COMMAND_SINCE, TransactionCommand
-from huton.kv.redis.calls import Call
-from huton.raft.types import DATA_VERSION
+from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand
+from huton.core.kv.redis.calls import Call
+from huton.core.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

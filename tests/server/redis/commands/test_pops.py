@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import trio
 
-from huton.eventloop.coroutines import CallbackFuture
-from huton.node.backend import ReactorBackend
-from huton.server.redis.client_io import StreamTransport
+from huton._runtime.eventloop.coroutines import CallbackFuture
+from huton._runtime.node.backend import ReactorBackend
+from huton._server.redis.client_io import StreamTransport
 from tests.server.harness import Servers, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, until
 

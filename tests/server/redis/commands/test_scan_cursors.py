@@ -6,7 +6,7 @@ from itertools import count
 
 import attrs
 
-from huton.server.redis.server_state import CURSORS_MAX, LONG_CURSOR_BYTES, LONG_CURSORS_MAX, ScanCursors, ScanPosition
+from huton._server.redis.server_state import CURSORS_MAX, LONG_CURSOR_BYTES, LONG_CURSORS_MAX, ScanCursors, ScanPosition
 
 
 def counting_cursors() -> ScanCursors:

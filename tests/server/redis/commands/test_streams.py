@@ -14,8 +14,8 @@ import pytest
 import redis
 import trio
 
-from huton.backend.waiting import group_waiter
-from huton.eventloop import slices
+from huton._runtime.backend.waiting import group_waiter
+from huton._runtime.eventloop import slices
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, wait_until
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import redis
 
-from huton.kv.commands import COMMAND_SINCE, TransactionCommand
-from huton.raft.types import DATA_VERSION
+from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand
+from huton.core.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, sleep_at_least
 

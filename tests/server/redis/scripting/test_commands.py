@@ -8,7 +8,7 @@ import pytest
 import redis
 import trio
 
-from huton.kv.scripts import operation
+from huton.core.kv.scripts import operation
 from tests.access.harness import open_secured, resp
 from tests.server.harness import in_thread, open_servers, read_until
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from huton.api.node import make_server_context
+from huton._api.node import make_server_context
+from huton._runtime.node.backend import ReactorBackend
 from huton.errors import NoLeader, Overloaded, RequestError, SessionExpired, StorageFull
-from huton.node.backend import ReactorBackend
 from tests.server.harness import Servers, open_servers, read_until
 from tests.server.redis.scripting.test_known_scripts import INCR, INCR_IF_PRESENT
 from tests.server.redis.test_resp import packed

@@ -11,9 +11,9 @@ import pytest
 import redis
 from redis.lock import Lock
 
-from huton.kv.commands import COMMAND_SINCE, TransactionCommand
-from huton.raft.types import DATA_VERSION
-from huton.server.redis.scripting.known_scripts import SCRIPTS
+from huton._server.redis.scripting.known_scripts import SCRIPTS
+from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand
+from huton.core.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers
 from tests.support.waiting import DEADLINE_S
 

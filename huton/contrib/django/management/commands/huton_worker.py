@@ -16,9 +16,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
 
 import huton
+from huton._util.system.local_time import LocalTimeFormatter
 from huton.contrib.django.task_backend.checks import BACKEND, version_problem
-from huton.system.local_time import LocalTimeFormatter
-from huton.tasks.command import LOG_FORMAT, WorkerCommand
+from huton.tasks._worker.command import LOG_FORMAT, WorkerCommand
 
 if TYPE_CHECKING:
     from huton.contrib.django.task_backend.backend import HutonTaskBackend

@@ -1,0 +1,46 @@
+"""Gives Django's cache values in parts (``huton._runtime.backend.parts``) and local hits, through a bucket of ``huton.sync``."""
+
+from __future__ import annotations
+
+from typing import Protocol, cast
+
+from huton._api.bridge import threads
+from huton._api.bridge.trio_thread import Loop
+from huton._api.bucket import Bucket
+from huton._runtime.backend import parts
+from huton._runtime.backend.interface import NodeBackend
+from huton._runtime.backend.ttl import ttl_ns
+from huton.core.kv.conditions import AtRevision
+from huton.errors import WrongType
+
+__all__ = ["local_hit", "read_value", "write_parts"]
+
+
+class _SyncBucket(Protocol):
+    _inner: Bucket
+    _loop: Loop
+
+
+def local_hit(bucket: _SyncBucket, key: bytes, staleness_s: float) -> bytes | None:
+    """Return the value of the valid *key* if the member's copy has it in one piece, and is at most that stale."""
+    inner = bucket._inner
+    try:
+        data = cast("NodeBackend", inner._backend).try_get_recent(inner.name, key, int(staleness_s * 1e9))
+    except WrongType:
+        return None
+    return data if isinstance(data, bytes) else None
+
+
+def read_value(bucket: _SyncBucket, key: bytes) -> bytes | None:
+    """Return the value of *key*, whether or not it is stored in parts."""
+    backend = cast("NodeBackend", bucket._inner._backend)
+    return threads.call(bucket._loop, None, parts.read_value, backend, bucket._inner.name, key)
+
+
+def write_parts(bucket: _SyncBucket, key: bytes, data: bytes, ttl: float | None, *, if_absent: bool) -> bool:
+    """Store *data* at *key* for *ttl* seconds. Return False if *if_absent* is true and the key exists."""
+    backend, name = cast("NodeBackend", bucket._inner._backend), bucket._inner.name
+    expiry_ns, conditions = None if ttl is None else ttl_ns(ttl), (AtRevision(name, key, (0,)),) if if_absent else ()
+    return threads.call(
+        bucket._loop, None, parts.write_parts, backend, name, key, data, expiry_ns, conditions=conditions
+    )

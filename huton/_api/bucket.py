@@ -1,0 +1,677 @@
+"""``Bucket``: the public interface for reading and writing keys."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from math import inf
+from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+
+from huton._api.arguments import (
+    ExpireWhen,
+    Items,
+    Key,
+    Seconds,
+    Ttl,
+    check_batch,
+    check_flag,
+    check_timeout,
+    item_bytes,
+    key_bytes,
+    parse_expire_when,
+    parse_write_ttl,
+)
+from huton._api.collections.access import AsyncAccess
+from huton._api.collections.deques import StoredDeque
+from huton._api.collections.dicts import StoredDict
+from huton._api.collections.no_codec import NO_CODEC
+from huton._api.collections.rankings import StoredRanking
+from huton._api.collections.sets import StoredSet
+from huton._api.collections.target import make_target
+from huton._api.iteration import AsyncPageIterator, item_of, key_of, page_query, read_page, scan_query, value_of
+from huton._api.mirror import MIRROR_BYTES_MAX, Mirror
+from huton._api.watch import Watch
+from huton._runtime.backend.changes import check_cluster_id
+from huton._runtime.backend.fencing import FencingToken
+from huton._runtime.backend.interface import Backend, NodeBackend
+from huton._runtime.backend.key_conditions import submit_if
+from huton._runtime.backend.submit import put, submit
+from huton._runtime.backend.ttl import ttl_ns
+from huton._util.declined import DECLINED, Declined
+from huton._util.public import public
+from huton.core.kv.buckets import BucketUsage, SetSizeLimit
+from huton.core.kv.commands import (
+    ChangeResult,
+    Clear,
+    Delete,
+    DeleteResult,
+    Expire,
+    Increment,
+    IncrementResult,
+    IncrementWithTtl,
+    OnlyIf,
+    check_amount,
+    check_key,
+    check_only_if,
+    check_range,
+    check_revision,
+)
+from huton.core.kv.limits import KEY_BYTES_MAX, check_size_limit, describe_value
+from huton.core.kv.machine import KeyValue
+from huton.core.kv.queries import (
+    CountQuery,
+    EntriesQuery,
+    EntryQuery,
+    Page,
+    PageQuery,
+    TtlQuery,
+    UsageQuery,
+    ValueQuery,
+)
+from huton.errors import CompareFailed, InvalidRequest
+
+if TYPE_CHECKING:
+    from huton._api.memoize.decorator import Memoizer
+
+__all__ = ["Bucket"]
+
+D = TypeVar("D")
+
+
+@public("huton")
+class Bucket:
+    """A named, ordered map of keys to values, replicated to every node. Returned by ``Node.bucket``.
+
+    Keys are 1 to 8,192 bytes; a str is encoded as UTF-8. Values are 0 to ``Config.max_value_bytes`` bytes. A bucket
+    exists as long as it has at least one key.
+
+    Each write is atomic. It returns once the leader has applied it, and is then durable as long as a majority of the
+    disks survives. If a write is *cancelled* or raises ``OutcomeUnknown``, it may have happened or may still happen.
+
+    Reads with ``await`` are linearizable: they see every write that returned, on any node, before the read began. If
+    you pass *min_revision* (such as a revision that a write returned) and the node has already applied that revision,
+    the node answers without contacting the leader.
+
+    Reads named ``..._local`` use this node's copy of the data, without await, and may be stale. They include the
+    completed writes that were made through this node, unless the node lags by more than a second. ``get_local``,
+    ``get_entry_local`` and ``count_local`` may be called from any thread; all other methods must be called from the
+    node's event loop.
+
+    Each write accepts a lock as *holding*. The write then happens only if that lock is still held, and raises
+    ``LockLost`` otherwise.
+
+    Each method lists only its specific errors. In addition, every write can raise ``InvalidRequest``, ``NoLeader`` or
+    ``Overloaded``; these three mean that nothing was written. A write can also raise ``OutcomeUnknown``. In a bucket
+    with a size limit, a write can raise ``ValueTooLarge``.
+
+    Every read can raise ``InvalidRequest``. Linearizable reads can also raise ``NoLeader`` or ``Overloaded``. Local
+    reads raise ``NoLeader`` only if the node does not belong to a cluster yet.
+
+    Reads and writes raise ``Closed`` once the node is closed. Calls raise ``WrongThread`` outside the node's event
+    loop, and ``WrongProcess`` in a forked child process.
+
+    In ``huton.sync`` and ``huton.aio``, however, a forked child can keep using the buckets of a shared node or a
+    client; see ``Node``.
+    """
+
+    def __init__(self, backend: Backend, name: bytes) -> None:
+        self._backend = backend
+        self._backend_try_get = backend.try_get
+        self._name = name
+
+    @property
+    def name(self) -> bytes:
+        """The bucket's name."""
+        return self._name
+
+    def __repr__(self) -> str:
+        return f"<huton bucket {self._name!r}>"
+
+    # ------------------------------------------------------------------ writes
+
+    async def set(
+        self,
+        key: Key,
+        value: bytes,
+        *,
+        ttl: Ttl | None = None,
+        only_if: OnlyIf | None = None,
+        holding: FencingToken | None = None,
+    ) -> int:
+        """Set *key* to *value*, and return the revision, which is the key's new ``mod_revision``.
+
+        Args:
+            key, value: the key and its new value.
+            ttl: the time to live, in seconds or as a ``timedelta``; "keep" preserves the current expiry. By default the
+                key never expires, even if it had a TTL before.
+            only_if: set the key only if it is "absent", or only if it is "present".
+
+        Raises:
+            CompareFailed: the *only_if* condition is not met.
+            NotUpgraded: *ttl* is given, and a member runs an older version.
+        """
+        return await self._put({key_bytes(key): value}, ttl, only_if=check_only_if(only_if), holding=holding)
+
+    async def set_many(
+        self,
+        items: Items[bytes],
+        *,
+        ttl: Ttl | None = None,
+        only_if: OnlyIf | None = None,
+        holding: FencingToken | None = None,
+    ) -> int:
+        """Set up to 250,000 *items* atomically, and return their common revision.
+
+        *ttl* and *only_if* are as for ``set``, and apply to every key. If one key fails *only_if*, no key is set.
+        If *items* is empty, nothing is written, and the result is 0.
+        """
+        converted, only_if = item_bytes(items), check_only_if(only_if)
+        if not converted:
+            parse_write_ttl(ttl)
+            return await self._skip_empty_batch()
+        return await self._put(converted, ttl, only_if=only_if, holding=holding)
+
+    async def compare_and_set(
+        self,
+        key: Key,
+        value: bytes,
+        *,
+        expected_revision: int,
+        ttl: Ttl | None = None,
+        holding: FencingToken | None = None,
+    ) -> int:
+        """Set *key* only if its ``mod_revision`` equals *expected_revision*.
+
+        Args:
+            key, value: the key and its new value.
+            expected_revision: the ``mod_revision`` from ``get_entry``, or 0 if the key must not exist.
+            ttl: as for ``set``.
+
+        Returns:
+            The new revision.
+
+        Raises:
+            CompareFailed: the key has a different revision.
+        """
+        return await self._put(
+            {key_bytes(key): value}, ttl, expected_revision=check_revision(expected_revision), holding=holding
+        )
+
+    async def compare_and_delete(
+        self, key: Key, *, expected_revision: int, holding: FencingToken | None = None
+    ) -> None:
+        """Delete *key* only if its ``mod_revision`` equals *expected_revision*.
+
+        Raises:
+            CompareFailed: the key has a different revision, or does not exist.
+            NotUpgraded: a member runs an older version.
+        """
+        command = Expire(self._name, check_key(key_bytes(key)), 0, None, check_revision(expected_revision))
+        if not (await submit(self._backend, command, ChangeResult, holding)).changed:
+            raise CompareFailed("the key has a different revision or does not exist")
+
+    async def delete(self, *keys: Key, holding: FencingToken | None = None) -> int:
+        """Delete up to 250,000 *keys* atomically, and return how many of them existed."""
+        if not (checked := check_batch(keys)):
+            return await self._skip_empty_batch()
+        return (await submit(self._backend, Delete(self._name, checked), DeleteResult, holding)).count
+
+    async def clear(self, *, holding: FencingToken | None = None) -> int:
+        """Delete all keys in the bucket atomically, and return how many there were.
+
+        Raises:
+            NotUpgraded: a member runs an older version.
+        """
+        return (await submit(self._backend, Clear(self._name), DeleteResult, holding)).count
+
+    async def increment(
+        self,
+        key: Key,
+        amount: int = 1,
+        *,
+        ttl: Seconds | None = None,
+        only_if: OnlyIf | None = None,
+        holding: FencingToken | None = None,
+    ) -> int:
+        """Add *amount* to the decimal integer stored at *key*, and return the result. A missing key counts as 0.
+
+        Args:
+            key: the counter's key.
+            amount: the number to add; may be negative.
+            ttl: the time to live if this call creates the key. An existing key keeps its expiry, so a fixed-window
+                counter can pass *ttl* with every call.
+            only_if: "present" refuses a missing key instead of creating it; "absent" refuses an existing key.
+
+        Raises:
+            CompareFailed: the *only_if* condition is not met.
+            NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
+            NotUpgraded: *ttl* or *only_if* is given, and a member runs an older version.
+        """
+        checked, number = check_key(key_bytes(key)), check_amount(amount)
+        command = (
+            Increment(self._name, checked, number)
+            if ttl is None
+            else IncrementWithTtl(self._name, checked, number, ttl_ns(ttl))
+        )
+        if (only_if := check_only_if(only_if)) is not None:
+            return (await submit_if(self._backend, command, IncrementResult, only_if, holding)).value
+        return (await submit(self._backend, command, IncrementResult, holding)).value
+
+    async def expire(
+        self,
+        key: Key,
+        ttl: Seconds,
+        *,
+        when: ExpireWhen | None = None,
+        expected_revision: int | None = None,
+        holding: FencingToken | None = None,
+    ) -> bool:
+        """Set the time to live of *key*. Return False if the key does not exist or a condition is not met.
+
+        The key's value and revisions do not change.
+
+        Args:
+            key: the key to expire.
+            ttl: seconds from now, or a ``timedelta``; 0 deletes the key immediately.
+            when: a condition for setting the TTL. "no-ttl" requires that the key has no TTL, and "has-ttl" that it has
+                a TTL. "longer" and "shorter" compare the new TTL with the key's remaining TTL, which counts as infinite
+                if the key never expires. "has-ttl-shorter" requires both "has-ttl" and "shorter". The older spellings
+                of these five, in the same order, are "endless", "limited", "sooner", "later" and "limited-later".
+            expected_revision: set the TTL only if this is the key's ``mod_revision``.
+
+        Raises:
+            NotUpgraded: a member runs an older version.
+        """
+        revision = None if expected_revision is None else check_revision(expected_revision)
+        command = Expire(
+            self._name, check_key(key_bytes(key)), ttl_ns(ttl, allow_zero=True), parse_expire_when(when), revision
+        )
+        return (await submit(self._backend, command, ChangeResult, holding)).changed
+
+    async def persist(
+        self, key: Key, *, expected_revision: int | None = None, holding: FencingToken | None = None
+    ) -> bool:
+        """Remove the time to live of *key*, and return whether it had one.
+
+        Raises:
+            NotUpgraded: a member runs an older version.
+        """
+        revision = None if expected_revision is None else check_revision(expected_revision)
+        command = Expire(self._name, check_key(key_bytes(key)), None, None, revision)
+        return (await submit(self._backend, command, ChangeResult, holding)).changed
+
+    # ------------------------------------------------------------------ linearizable reads
+
+    @overload
+    async def get(self, key: Key, *, min_revision: int | None = None) -> bytes | None: ...
+
+    @overload
+    async def get(self, key: Key, default: D, *, min_revision: int | None = None) -> bytes | D: ...
+
+    async def get(self, key: Key, default: D | None = None, *, min_revision: int | None = None) -> bytes | D | None:
+        """Return the value of *key*, or *default* if there is no such key."""
+        value = self._try_get(key, min_revision)
+        if value is DECLINED:
+            value = await self._backend.query(ValueQuery(self._name, key_bytes(key)), min_revision)
+        else:
+            await self._backend.checkpoint()
+        return default if value is None else value
+
+    async def ttl(self, key: Key) -> float | None:
+        """Return the seconds until *key* expires: ``math.inf`` if it has no TTL, None if it does not exist."""
+        return await self._backend.query(TtlQuery(self._name, check_key(key_bytes(key))))
+
+    async def get_entry(self, key: Key, *, min_revision: int | None = None) -> KeyValue | None:
+        """Return the entry for *key*, with its value, revisions and version, or None if there is no such key.
+
+        If the key holds a collection, the entry has its ``type`` and ``length``, and reading its ``value`` raises
+        ``WrongType``. The same holds for the entries of ``get_many`` and ``scan``.
+        """
+        return (await self._backend.query(EntryQuery(self._name, (check_key(key_bytes(key)),)), min_revision))[0]
+
+    async def get_many(self, keys: Sequence[Key], *, min_revision: int | None = None) -> list[KeyValue | None]:
+        """Read up to 250,000 *keys* atomically, and return their entries in order, with None for missing keys.
+
+        Raises ``InvalidRequest`` if the values exceed 128 MiB in total.
+        """
+        if not (checked := check_batch(keys)):
+            await self._skip_empty_batch()
+            return []
+        return await self._backend.query(EntriesQuery(self._name, checked), min_revision)
+
+    async def scan(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        stop: Key | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        min_revision: int | None = None,
+    ) -> list[KeyValue]:
+        """Return the entries whose keys start with *prefix* and satisfy ``start <= key < stop``, in byte order.
+
+        A scan is atomic, and blocks all other work on this node while it runs. Use ``items`` for a large range.
+        To read its entries in pages, pass *limit*, and continue with ``start=last_key + b"\\0"``.
+
+        Args:
+            prefix: matches all keys by default.
+            start: the inclusive lower bound, if any.
+            stop: the exclusive upper bound, if any.
+            limit: the maximum number of entries, counted from the end of the range if *reverse* is true.
+            reverse: return the entries in descending order.
+        """
+        query = scan_query(self._name, prefix, start, stop, limit, reverse=reverse)
+        return await self._backend.query(query, min_revision)
+
+    async def count(self, *, min_revision: int | None = None) -> int:
+        """Return the number of keys in the bucket.
+
+        The number includes expired keys that the cluster has not reclaimed yet.
+        """
+        return await self._backend.query(CountQuery(self._name), min_revision)
+
+    # ------------------------------------------------------------------ size limit
+
+    async def set_size_limit(self, n_bytes: int | None) -> None:
+        """Limit the bucket's size to *n_bytes*, which makes it a cache. None removes the limit.
+
+        The size is the bytes of all keys and values, plus 128 for each key. A write that takes the bucket above its
+        limit evicts expired keys first, and then the least recently written keys. Watches and transactions see an
+        eviction as a deletion. A key that alone exceeds the limit is refused with ``ValueTooLarge``.
+
+        The limit is replicated, and stays when the bucket is cleared. If the bucket already has this limit, the call
+        costs only a read. If a large bucket is above its new limit, it shrinks in the background.
+
+        Keys from one write are evicted in byte order, and changing a TTL does not count as a write. To save work, a
+        write evicts up to 64 keys at once, as long as at most 1/64 of the limit becomes free. A transaction evicts
+        after its last operation. A write of many keys that together exceed the limit succeeds, and evicts some of its
+        own keys.
+
+        A collection is evicted whole, and each of its elements counts as its bytes plus 16. A write that would make it
+        larger than the limit raises ``ValueTooLarge``; a deque must fit before ``maxlen`` trims it.
+
+        A bucket can exceed its limit for a while in these cases:
+
+        - The limit was lowered. Until the bucket has shrunk, writes evict enough to keep it from growing.
+        - A bucket with more than 256 keys or 1 MiB gets a limit, or is restored from a backup. It grows freely until
+          the cluster has measured it, and ``usage().size`` is None meanwhile.
+        - One write would have to evict more than 10,000 keys, or one transaction writes to more than 100 full buckets.
+          The excess is at most the size of that write.
+
+        Raises:
+            NotUpgraded: a member runs an older version.
+        """
+        limit = check_size_limit(n_bytes)
+        if (await self.usage()).size_limit != limit:
+            await submit(self._backend, SetSizeLimit(self._name, limit), ChangeResult)
+
+    async def usage(self) -> BucketUsage:
+        """Return the bucket's number of keys, its size and its size limit.
+
+        Raises:
+            NotUpgraded: the client is connected to a member that runs an older version.
+        """
+        return await self._backend.query(UsageQuery(self._name))
+
+    # ------------------------------------------------------------------ iteration
+
+    def keys(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> AsyncIterator[bytes]:
+        """Return a lazy iterator over the keys in a range, in byte order. The arguments are those of ``scan``.
+
+        The iterator reads one page of keys at a time, without their values. It is not a snapshot: each page is a
+        separate linearizable read. A key that exists throughout appears exactly once, and a key that is added or
+        deleted meanwhile may or may not appear. After an error, the iterator can continue.
+
+        A page has at most 1,000 keys and about 1 MiB. You may write to the bucket while you iterate. In ``huton.sync``,
+        a timeout applies to each page.
+        """
+        query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=True)
+        return AsyncPageIterator(self._read_page, query, key_of)
+
+    def values(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> AsyncIterator[bytes]:
+        """Return a lazy iterator over the values in a key range; see ``keys``."""
+        query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+        return AsyncPageIterator(self._read_page, query, value_of)
+
+    def items(
+        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
+    ) -> AsyncIterator[tuple[bytes, bytes]]:
+        """Return a lazy iterator over the ``(key, value)`` pairs in a key range; see ``keys``."""
+        query = page_query(self._name, prefix, start=start, stop=stop, reverse=reverse, keys_only=False)
+        return AsyncPageIterator(self._read_page, query, item_of)
+
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return self.keys()
+
+    async def _read_page(self, query: PageQuery) -> Page:
+        return await read_page(self._backend, query)
+
+    # ------------------------------------------------------------------ collections
+
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> StoredDict[bytes, bytes]:
+        """Return a handle for the Redis hash at *key*. The call reads and writes nothing.
+
+        Args:
+            key: the key that holds the collection. ``expire``, ``ttl`` and ``delete`` accept it like any other key.
+            ttl: if given, each write that adds or changes elements also sets the key's time to live to this value.
+                By default, writes keep the key's expiry.
+        """
+        return StoredDict(AsyncAccess(make_target(self._name, key, ttl), self._backend), NO_CODEC)
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> StoredSet[bytes]:
+        """Return a handle for the Redis set at *key*; see ``as_dict``."""
+        return StoredSet(AsyncAccess(make_target(self._name, key, ttl), self._backend), NO_CODEC)
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> StoredDeque[bytes]:
+        """Return a handle for the Redis list at *key*; see ``as_dict``.
+
+        With *maxlen*, each call that adds elements also trims the other end to that length. Like *ttl*, it is an option
+        of this handle, and is not stored.
+        """
+        return StoredDeque(AsyncAccess(make_target(self._name, key, ttl, maxlen), self._backend), NO_CODEC)
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> StoredRanking[bytes]:
+        """Return a handle for the Redis sorted set at *key*; see ``as_dict``."""
+        return StoredRanking(AsyncAccess(make_target(self._name, key, ttl), self._backend), NO_CODEC)
+
+    # ------------------------------------------------------------------ changes
+
+    def watch(
+        self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
+    ) -> Watch:
+        """Return a ``Watch`` of this bucket's changes. Enter it in an ``async with`` block, and iterate over it.
+
+        The watch starts with the current contents if *since* is higher than the cluster's revision, and delivers them
+        again if it reconnects and finds another cluster.
+
+        Args:
+            prefix: watch only keys with this prefix; all keys by default.
+            since: resume after this ``Batch.revision``, which may come from any node. By default the watch first
+                delivers the bucket's current contents.
+            previous: whether changes include the key's previous value.
+            cluster_id: the ``Watch.cluster_id`` that was saved with *since*. If the node belongs to a different
+                cluster, the watch ignores *since* and first delivers the current contents (see ``Batch.reset``).
+        """
+        checked = key_bytes(prefix)
+        check_range(checked, None, None, None)
+        since, previous = check_revision(since), check_flag("previous", previous)
+        cluster_id = check_cluster_id(cluster_id)
+        return Watch(self._backend.new_cursor(self._name, checked, since, previous=previous, cluster_id=cluster_id))
+
+    def mirror(self, prefix: Key = b"", *, max_bytes: int = MIRROR_BYTES_MAX) -> Mirror[bytes, bytes]:
+        """Return a ``Mirror``: a read-only mapping of the keys with *prefix*, which a watch keeps current.
+
+        Enter it with ``async with``, which waits until the mirror has loaded all its keys.
+
+        Args:
+            prefix: mirror only the keys with this prefix; all keys by default. The mirror's keys do not include it.
+            max_bytes: the limit on the mirror's size; 64 MiB by default. Each key counts as its own bytes, its value's
+                bytes and 200 more.
+        """
+        checked = key_bytes(prefix)
+        # Only the backend of a node can open a watch, and the mirror starts its task after that.
+        backend = cast("NodeBackend", self._backend)
+        return Mirror(self.watch(checked), checked, max_bytes, backend)
+
+    # ------------------------------------------------------------------ caching
+
+    def memoize(
+        self,
+        *,
+        ttl: Seconds | None,
+        name: str | None = None,
+        key: Callable[..., object] | None = None,
+        lease: Seconds = 10.0,
+        timeout: Seconds | None = None,
+        write_behind: bool = False,
+        takeover_after: Seconds | None = 30.0,
+        fail_open: bool = False,
+        max_staleness: Seconds = 0,
+    ) -> Memoizer:
+        """Return a decorator that stores a function's results in this bucket; see ``Memoized`` and docs/guide/cache.md.
+
+        One caller in the cluster computes a missing result, and the others wait for it. Exceptions are not cached.
+        The decorated function raises the errors of a linearizable read or a write, and ``InvalidRequest`` if an
+        argument has no stable key or the codec refuses the result. If the result is too large or the store is full,
+        the function returns the result without storing it.
+
+        A caller that has waited for twice *takeover_after* computes the result itself, unless *timeout* is given.
+
+        With *write_behind*, other callers wait until the result is stored, and invalidation works as usual. If the
+        process is killed first, another caller computes the result after *lease*. Closing the node and exiting wait up
+        to 5 seconds for pending writes. A caller waits for its own write if the result exceeds 256 KiB, or if 128
+        results are pending.
+
+        Args:
+            ttl: how long a result is kept, in seconds or as a ``timedelta``; None keeps it indefinitely.
+            name: identifies the function, and starts the results' keys. By default it is the function's module and
+                qualified name, and the keys also cover the variables that a nested function captures.
+            key: a function that takes the same arguments, and returns the values that identify the result.
+            lease: how long the others wait for a caller that crashed while it was computing.
+            timeout: how many seconds to wait for another caller's result before raising ``LockTaken``.
+            write_behind: return a computed result at once, and store it in the background.
+            takeover_after: how long a computation may take before another caller computes too, in case it hangs. With
+                None, the others wait however long it takes.
+            fail_open: while the cluster has no quorum, compute without the cache instead of raising an error.
+            max_staleness: on a cluster member, serve hits from the member's own copy, which may lack what other
+                processes have stored or invalidated in this many seconds. Misses, results in parts and clients of
+                ``huton.connect`` still ask the leader.
+
+        Raises:
+            InvalidRequest: an argument is invalid.
+        """
+        from huton._api.memoize.decorator import Memoizer
+        from huton._api.memoize.store import ResultStore
+
+        try:
+            lease_ns = ttl_ns(lease)
+        except InvalidRequest as error:
+            raise InvalidRequest(str(error).replace("ttl", "lease", 1)) from None
+        expiry_ns, backend = None if ttl is None else ttl_ns(ttl), cast("NodeBackend", self._backend)
+        takeover_s = inf if takeover_after is None else ttl_ns(takeover_after, name="takeover_after") / 1e9
+        if type(fail_open) is not bool:  # A string such as "no" must not turn the option on.
+            raise InvalidRequest(f"fail_open is {describe_value(fail_open)}: expected True or False")
+        staleness_ns = ttl_ns(max_staleness, allow_zero=True, name="max_staleness")
+        store = ResultStore(
+            backend, self._name, expiry_ns, lease_ns, check_timeout(timeout), takeover_s, fail_open, staleness_ns
+        )
+        return Memoizer(store, name, key, write_behind=check_flag("write_behind", write_behind))
+
+    # ------------------------------------------------------------------ local reads
+
+    @overload
+    def get_local(self, key: Key) -> bytes | None: ...
+
+    @overload
+    def get_local(self, key: Key, default: D) -> bytes | D: ...
+
+    def get_local(self, key: Key, default: D | None = None) -> bytes | D | None:
+        """Like ``get``, but read this node's local copy, which may be stale."""
+        # Valid bytes skip the validation functions, which would take a tenth of this method's time.
+        if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
+            key = key_bytes(key)
+            if not 0 < len(key) <= KEY_BYTES_MAX:
+                check_key(key)
+        value = self._backend_try_get(self._name, key, 0)
+        if value is DECLINED:
+            value = self._backend.get_local(self._name, key)
+        return default if value is None else value
+
+    def get_entry_local(self, key: Key) -> KeyValue | None:
+        """Like ``get_entry``, but read this node's local copy, which may be stale."""
+        return self._backend.query_local(EntryQuery(self._name, (check_key(key_bytes(key)),)))[0]
+
+    def get_many_local(self, keys: Sequence[Key]) -> list[KeyValue | None]:
+        """Like ``get_many``, but read this node's local copy, which may be stale."""
+        checked = check_batch(keys)
+        return self._backend.query_local(EntriesQuery(self._name, checked)) if checked else []
+
+    def scan_local(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        stop: Key | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> list[KeyValue]:
+        """Like ``scan``, but read this node's local copy, which may be stale."""
+        return self._backend.query_local(scan_query(self._name, prefix, start, stop, limit, reverse=reverse))
+
+    def count_local(self) -> int:
+        """Like ``count``, but read this node's local copy, which may be stale."""
+        return self._backend.query_local(CountQuery(self._name))
+
+    # ------------------------------------------------------------------ internals
+
+    async def _skip_empty_batch(self) -> int:
+        """Handle a write that was given no keys: write nothing, and return 0.
+
+        Like any other write, this call can be cancelled, and fails if the node is closed.
+        """
+        await self._backend.checkpoint()
+        return 0
+
+    def _try_get(self, key: Key, min_revision: int | None) -> bytes | Declined | None:
+        """Validate the arguments of ``get``, and try to answer it without waiting. Any thread may call this method."""
+        if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
+            key = check_key(key_bytes(key))
+        return self._backend_try_get(self._name, key, None if min_revision is None else check_revision(min_revision))
+
+    def _put(
+        self,
+        items: Mapping[bytes, bytes],
+        ttl: Ttl | None,
+        *,
+        only_if: OnlyIf | None = None,
+        expected_revision: int | None = None,
+        holding: FencingToken | None = None,
+    ) -> Awaitable[int]:
+        duration_ns, keep_ttl = parse_write_ttl(ttl)
+        write: Callable[..., Awaitable[int]] = put
+        if keep_ttl and self._backend.data_version == 1:
+            write = self._put_after_catching_up
+        return write(
+            self._backend,
+            self._name,
+            items,
+            duration_ns,
+            keep_ttl=keep_ttl,
+            only_if=only_if,
+            expected_revision=expected_revision,
+            holding=holding,
+        )
+
+    async def _put_after_catching_up(self, *args: Any, **options: Any) -> int:
+        """Call ``put`` once the backend knows the cluster's current data version.
+
+        In version 1, which has no TTLs, ``put`` ignores *keep_ttl*. A backend that has missed the upgrade from that
+        version would therefore remove a TTL that another client has set since.
+        """
+        await self._backend.query(CountQuery(self._name))
+        await self._backend.wait_for_cluster()
+        return await put(*args, **options)

@@ -1,0 +1,405 @@
+"""Codecs, which convert between the application's objects and stored bytes."""
+
+from __future__ import annotations
+
+import io
+import json
+import pickle  # noqa: TID251  # only for buckets that the application opens with codec="pickle"
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from math import inf
+from typing import Any, Final, Generic, Literal, TypeVar, cast, get_args
+
+import attrs
+import msgspec
+
+from huton._api.arguments import Items, Key, item_bytes, key_bytes
+from huton._api.values.pydantic_models import dump_model
+from huton._runtime.backend.changes import Batch, Change, K
+from huton._util.public import public
+from huton.core.kv.entry import CollectionEntry, KeyValue
+from huton.core.kv.limits import describe_value, to_builtin
+from huton.errors import InvalidRequest
+
+__all__ = ["Codec", "CodecName", "Coder", "Entry", "TypedCodecName", "make_coder"]
+
+V = TypeVar("V")
+
+Codec = tuple[Callable[[V], bytes], Callable[[bytes], V]]
+"""A pair of functions ``(encode, decode)`` that convert a value to bytes and back."""
+
+TypedCodecName = Literal["json", "plain-json", "exact-json", "msgpack", "plain-msgpack", "exact-msgpack"]
+CodecName = Literal["text", TypedCodecName, "pickle"]
+
+_TYPED_CODECS: Final = get_args(TypedCodecName)
+
+
+@public("huton")
+@attrs.frozen
+class Entry(Generic[V, K]):
+    """Like ``KeyValue``, but with the value decoded by the bucket's codec."""
+
+    key: K
+    value: V
+    create_revision: int
+    mod_revision: int
+    version: int
+    ttl: float = attrs.field(default=inf, eq=False)
+
+    @property
+    def type(self) -> str:
+        """See ``KeyValue.type``."""
+        return "string"
+
+    @property
+    def length(self) -> int | None:
+        """See ``KeyValue.length``."""
+        return None
+
+
+@attrs.frozen
+class Coder(Generic[V, K]):
+    """Converts a bucket's keys and values. Exceptions of the codec become ``InvalidRequest`` errors.
+
+    Attributes:
+        codec: converts the values.
+        text_keys: whether keys are returned as str. Bytes that are not UTF-8 become surrogate escapes, as in
+            ``os.fsdecode``, so every stored key can be listed and passed back.
+        is_builtin: whether the codec is built into huton. If so, error tracebacks omit the codec's stack frames.
+    """
+
+    codec: Codec[V]
+    text_keys: bool = False
+    is_builtin: bool = False
+
+    @property
+    def is_raw(self) -> bool:
+        """Whether the application has set no codec, so that values must be bytes."""
+        return self.codec[0] is _encode_bytes
+
+    def encode_key(self, key: Key) -> bytes:
+        """Return *key* as bytes; see ``key_bytes``."""
+        if self.text_keys and type(key) is str:
+            try:
+                return key.encode(errors="surrogateescape")
+            except UnicodeEncodeError:
+                pass  # ``key_bytes`` reports the error.
+        return key if type(key) is bytes else key_bytes(key)
+
+    def encode_bound(self, bound: Key | None) -> bytes | None:
+        """Return the start or stop key of a range as bytes; None stays None."""
+        return None if bound is None else self.encode_key(bound)
+
+    def decode_key(self, key: bytes) -> K:
+        """Return the stored *key* in the bucket's key type."""
+        return cast("K", key.decode(errors="surrogateescape") if self.text_keys else key)
+
+    def encode(self, value: V) -> bytes:
+        """Encode *value* as bytes.
+
+        Raises:
+            InvalidRequest: the codec failed, or did not return bytes.
+        """
+        try:
+            data: object = self.codec[0](value)
+        except Exception as error:
+            raise InvalidRequest(f"the codec cannot encode the value: {error}") from self._cause(error)
+        if not isinstance(data, bytes):
+            raise InvalidRequest(f"expected the codec to return bytes, got {type(data).__name__}")
+        return data
+
+    def encode_element(self, element: V) -> bytes:
+        """Encode the *element* of a deque, which is searched by its bytes."""
+        return self._variant("encode_comparable", self.codec[0]).encode(element)
+
+    def element_encodings(self, element: V) -> list[bytes]:
+        """Return the bytes under which a deque may hold *element*: its own, then those of the other typed codecs."""
+        if (plain := self._variant("encode_plain", self.codec[0])) is self:
+            return [self.encode_element(element)]
+        encodings = [plain.encode(element)]
+        with suppress(InvalidRequest):  # Version 0.4 has stored elements that this one refuses.
+            encodings.insert(0, self.encode_element(element))
+            encodings.append(self._variant("encode_patched", self.codec[0]).encode(element))
+        return list(dict.fromkeys(encodings))
+
+    def encode_member(self, member: V) -> bytes:
+        """Encode the *member* of a set or a ranking, so that equal values get equal bytes.
+
+        A codec that the application supplies must ensure that by itself.
+
+        Raises:
+            InvalidRequest: the codec failed, or has no unique encoding for the value.
+        """
+        if not self.is_builtin:
+            return self.encode(member)
+        return self._variant("encode_canonical", _CANONICAL_ENCODERS.get(self.codec[0], self.codec[0])).encode(member)
+
+    def encode_new_member(self, member: V) -> bytes:
+        """Like ``encode_member``, for a member to be stored. With ``type=``, it must be read back equal."""
+        checked = self._variant("encode_new_member", self.codec[0])
+        return self.encode_member(member) if checked is self else checked.encode(member)
+
+    def _variant(self, method: str, default: Callable[[V], bytes]) -> Coder[V, K]:
+        """Return a coder that encodes with that *method* of the ``TypedCodec``, or with *default* if there is none."""
+        encode = getattr(getattr(self.codec[0], "__self__", None), method, default) if self.is_builtin else default
+        return self if encode is self.codec[0] else Coder((encode, self.codec[1]), self.text_keys, self.is_builtin)
+
+    def for_cache(self) -> Coder[V, K]:
+        """Return a coder that refuses a value whose time has passed, so that a cache computes it again."""
+        decode = getattr(getattr(self.codec[1], "__self__", None), "decode_valid", None) if self.is_builtin else None
+        return self if decode is None else attrs.evolve(self, codec=(self.codec[0], decode))
+
+    def encode_items(self, items: Items[V]) -> dict[bytes, bytes]:
+        """Encode the keys and values of *items*; see ``item_bytes``."""
+        return {key: self.encode(value) for key, value in item_bytes(items, self.encode_key).items()}
+
+    def decode(self, key: bytes, data: bytes) -> V:
+        """Decode *data*, the stored value of *key*.
+
+        Raises:
+            InvalidRequest: the codec failed, for example because the value was written without it.
+        """
+        try:
+            return self.codec[1](data)
+        except Exception as error:
+            raise InvalidRequest(f"the codec cannot decode the value of {key!r}: {error}") from self._cause(error)
+
+    def _cause(self, error: Exception) -> Exception:
+        return error.with_traceback(None) if self.is_builtin else error
+
+    def decode_value(self, item: tuple[bytes, bytes]) -> V:
+        """Decode the value of *item*, a stored key and its value."""
+        return self.decode(*item)
+
+    def decode_item(self, item: tuple[bytes, bytes]) -> tuple[K, V]:
+        """Decode *item*, a stored key and its value."""
+        return self.decode_key(item[0]), self.decode(*item)
+
+    def decode_entry(self, raw: KeyValue) -> Entry[V, K]:
+        """Return *raw* with its key and value decoded.
+
+        Raises:
+            InvalidRequest: the codec cannot decode the value.
+        """
+        if isinstance(raw, CollectionEntry):
+            return _CollectionEntry(raw, self)
+        value = self.decode(raw.key, raw.value)
+        return Entry(self.decode_key(raw.key), value, raw.create_revision, raw.mod_revision, raw.version, raw.ttl)
+
+    def decode_optional_entry(self, raw: KeyValue | None) -> Entry[V, K] | None:
+        """Like ``decode_entry``, but None stays None."""
+        return None if raw is None else self.decode_entry(raw)
+
+    def decode_entries(self, raw: Iterable[KeyValue]) -> list[Entry[V, K]]:
+        """Decode the values of *raw*. A decoding error is deferred until the caller accesses that value."""
+        return [self._decode_entry_or_defer(entry) for entry in raw]
+
+    def _decode_entry_or_defer(self, raw: KeyValue) -> Entry[V, K]:
+        try:
+            return self.decode_entry(raw)
+        except InvalidRequest:
+            return _UnreadableEntry(raw, self)
+
+    def decode_batch(self, raw: Batch[bytes]) -> Batch[V, K]:
+        """Decode the values in the batch *raw*. A decoding error is deferred until the caller accesses that value."""
+        changes = tuple([self._decode_change(change) for change in raw.changes])
+        return Batch(raw.revision, changes, raw.reset, raw.complete)
+
+    def _decode_change(self, raw: Change[bytes]) -> Change[V, K]:
+        key, value, previous = raw.key, raw.value, raw.previous
+        try:
+            return Change(
+                raw.kind,
+                self.decode_key(key),
+                None if value is None else self.decode(key, value),
+                raw.mod_revision,
+                raw.ttl,
+                None if previous is None else self.decode(key, previous),
+                raw.type,
+                raw.length,
+            )
+        except InvalidRequest:
+            return _UnreadableChange(raw, self)
+
+
+class _Unreadable(Generic[V, K]):
+    """An entry or change whose value failed to decode. Accessing that value raises; other attributes work."""
+
+    __slots__ = ()
+    _coder: Coder[V, K]
+    _raw: Change[bytes] | KeyValue
+
+    def __init__(self, raw: Change[bytes] | KeyValue, coder: Coder[V, K]) -> None:
+        # The inherited slots stay unset, so that Python falls back to __getattr__ for them.
+        object.__setattr__(self, "_raw", raw)
+        object.__setattr__(self, "_coder", coder)
+
+    def __getattr__(self, name: str) -> object:
+        raw = getattr(self._raw, name)
+        if name == "key":
+            return self._coder.decode_key(raw)
+        if raw is None or name not in ("value", "previous"):
+            return raw
+        return self._coder.decode(self._raw.key, raw)
+
+    def __repr__(self) -> str:
+        return f"<unreadable {self._raw!r}>"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Unreadable) and self._raw == other._raw
+
+    def __hash__(self) -> int:
+        return hash(self._raw)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self._raw, self._coder)
+
+
+class _UnreadableChange(_Unreadable[V, K], Change[V, K]):
+    __slots__ = ("_coder", "_raw")
+
+
+class _UnreadableEntry(_Unreadable[V, K], Entry[V, K]):
+    __slots__ = ("_coder", "_raw")
+
+
+class _CollectionEntry(_UnreadableEntry[V, K]):
+    """The entry of a key that holds a collection. Accessing its value raises ``WrongType``."""
+
+    __slots__ = ()
+    _raw: CollectionEntry
+
+    @property
+    def type(self) -> str:
+        return self._raw.type
+
+    @property
+    def length(self) -> int:
+        return self._raw.length
+
+    def __repr__(self) -> str:
+        return repr(self._raw)
+
+
+# ---------------------------------------------------------------------- built-in codecs
+
+
+def _encode_bytes(value: object) -> bytes:
+    if not isinstance(value, bytes):
+        raise TypeError(f"expected bytes, got {type(value).__name__}")
+    return value
+
+
+def _encode_text(value: object) -> bytes:
+    if not isinstance(value, str):
+        raise TypeError(f"expected str, got {type(value).__name__}")
+    return str.encode(value)
+
+
+def _encode_json(value: object) -> bytes:
+    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+
+
+def _encode_msgpack(value: object) -> bytes:
+    data = msgspec.msgpack.encode(value, enc_hook=dump_model)
+    msgspec.msgpack.decode(data)  # For example, a dict with a frozen dataclass as a key could not be read back.
+    return data
+
+
+def _encode_pickle(value: object) -> bytes:
+    # A fixed protocol, so that a newer Python writes values that older ones can read.
+    return pickle.dumps(value, protocol=5)
+
+
+def _canonical_json(value: object) -> bytes:
+    data = _encode_json(value)
+    if b"{" not in data:
+        return data
+    # Decoding first turns all keys into strings, so they sort in the same order after the member is read back.
+    return json.dumps(json.loads(data), ensure_ascii=False, separators=(",", ":"), sort_keys=True).encode()
+
+
+def _canonical_msgpack(value: object) -> bytes:
+    # The first pass orders sets. The second orders the fields of classes, which are read back as dicts.
+    decoded = msgspec.msgpack.decode(msgspec.msgpack.encode(value, enc_hook=dump_model, order="deterministic"))
+    return msgspec.msgpack.encode(decoded, order="deterministic")
+
+
+def _canonical_pickle(value: object) -> bytes:
+    parts = [value]
+    for part in parts:
+        if type(part) is tuple:
+            parts += part
+        elif part is not None and type(part) not in (bool, int, float, str, bytes):
+            raise TypeError(
+                f"equal objects of type {type(part).__name__} can have different pickles, so a member must be None, "
+                "a bool, an int, a float, a str, bytes or a tuple of these"
+            )
+    file = io.BytesIO()
+    pickler = pickle.Pickler(file, protocol=5)
+    pickler.fast = True  # Without its memo, the pickle does not depend on which parts are the same object.
+    pickler.dump(value)
+    return file.getvalue()
+
+
+_CANONICAL_ENCODERS: Final[Mapping[object, Callable[[Any], bytes]]] = {
+    _encode_json: _canonical_json,
+    _encode_msgpack: _canonical_msgpack,
+    _encode_pickle: _canonical_pickle,
+}
+
+_BYTES: Final[Codec[bytes]] = (_encode_bytes, bytes)
+
+_NAMED_CODECS: Final[Mapping[str, Codec[Any]]] = {
+    "text": (_encode_text, bytes.decode),
+    "json": (_encode_json, json.loads),
+    "msgpack": (_encode_msgpack, msgspec.msgpack.decode),
+    "pickle": (_encode_pickle, pickle.loads),
+}
+
+
+def make_coder(codec: object, value_type: object = None, key_type: object = None) -> Coder[Any, Any]:
+    """Return the ``Coder`` for the arguments *codec*, *type* and *key_type* of ``Node.bucket``.
+
+    Raises:
+        InvalidRequest: an argument is invalid.
+    """
+    if key_type is not None and key_type is not str and key_type is not bytes:
+        raise InvalidRequest(f"key_type is {_describe_type(key_type)}: expected the class str or the class bytes")
+    codec = to_builtin(codec)
+    pair = _find_codec(codec) if value_type is None else _typed_codec(codec, value_type)
+    return Coder(pair, text_keys=key_type is str, is_builtin=pair is not codec)
+
+
+def _find_codec(codec: object) -> Codec[Any]:
+    if codec is None:
+        return _BYTES
+    if type(codec) is str and codec in _NAMED_CODECS:
+        return _NAMED_CODECS[codec]
+    if isinstance(codec, tuple) and len(codec) == 2 and all(map(callable, codec)):
+        return codec
+    if type(codec) is str and codec in _TYPED_CODECS:
+        raise InvalidRequest(f"codec is {codec!r}: pass type= as well, or use {codec.partition('-')[2]!r}")
+    if isinstance(codec, type):
+        raise InvalidRequest(f"codec is the class {codec.__name__}: pass type={codec.__name__} instead")
+    names = ", ".join(map(repr, _NAMED_CODECS))
+    raise InvalidRequest(f"codec is {describe_value(codec)}: expected {names} or a pair of functions (encode, decode)")
+
+
+def _typed_codec(name: object, value_type: Any) -> Codec[Any]:  # Any: a class or a type expression
+    from huton._api.typed_codec import cached_typed_codec, is_checked_class  # Most programs need none of its imports.
+
+    if name is not None and (type(name) is not str or name not in _TYPED_CODECS):
+        names = "'json' or 'msgpack', optionally with the prefix 'plain-' or 'exact-'"
+        raise InvalidRequest(f"codec is {describe_value(name)}: with type=, expected {names}")
+    if not isinstance(value_type, type) and is_checked_class(type(value_type)):
+        raise InvalidRequest(f"type is {describe_value(value_type)}: expected a class, not an instance")
+    try:
+        typed = cached_typed_codec(name or "json", value_type)
+    except Exception as error:  # Evaluating the annotations of a class can raise anything.
+        raise InvalidRequest(f"type is {_describe_type(value_type)}: {error}") from None
+    return typed.encode, typed.decode
+
+
+def _describe_type(value: object) -> str:
+    return value.__name__ if isinstance(value, type) else describe_value(value)

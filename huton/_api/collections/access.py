@@ -1,0 +1,220 @@
+"""How a handle's commands reach its key: on an event loop, from a thread, in a view or in a transaction.
+
+The four classes have the same methods, except that a view only reads. Replies are those of ``huton.core.kv.redis.replies``.
+
+    read(command)           the reply to a read-only command
+    write(*commands)        run the commands atomically, and return their replies
+    send(*commands)         the same, but return only the first reply; a transaction does not read the key for it
+    pop(name)               the popped element as a list, which is empty if there is none
+    iterate(pager, decode)  a lazy iterator
+"""
+
+# ruff: noqa: ASYNC109  # the timeout of a pop raises IndexError, and does not cancel the call
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+
+import attrs
+
+from huton._api.arguments import Seconds, check_timeout
+from huton._api.collections.arguments import Command
+from huton._api.collections.pages import AsyncElementIterator, ElementIterator, Pager
+from huton._api.collections.target import Target
+from huton._runtime.backend.fencing import FencingToken, fencing_condition, lock_lost_error
+from huton._runtime.backend.interface import Backend, Reader
+from huton._runtime.backend.submit import require_version, submit, submit_transaction
+from huton._runtime.backend.transactions.pending_operations import Elements
+from huton.core.kv.commands import TransactionCommand
+from huton.core.kv.redis.command_table import CALLS_SINCE, TABLE
+from huton.core.kv.redis.replies import decode_reply
+from huton.core.kv.results import CallResult
+from huton.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
+
+__all__ = ["AsyncAccess", "BlockingAccess", "TransactionAccess", "ViewAccess"]
+
+T = TypeVar("T")
+
+ELEMENT_POSITIONS: Final = {
+    **dict.fromkeys(b"HDEL HEXISTS HGET HMGET SADD SISMEMBER SREM ZREM ZSCORE".split(), slice(1, None)),
+    **dict.fromkeys(b"HINCRBY HSET HSETNX".split(), slice(1, None, 2)),
+    **dict.fromkeys(b"ZADD ZINCRBY".split(), slice(None, 0, -2)),
+}
+"""The commands that depend on or change only the elements that they name, and where a ``Command`` has those names."""
+
+
+def _call_directly(function: Callable[..., T], *args: object) -> T:
+    return function(*args)
+
+
+@attrs.frozen
+class AsyncAccess:
+    """Runs commands on *backend*. *run* calls an async function in the node's event loop."""
+
+    target: Target
+    backend: Backend
+    run: Callable[..., Awaitable[Any]] = _call_directly
+
+    def through(self, run: Callable[..., Awaitable[Any]]) -> AsyncAccess:
+        """Return a copy for callers outside the node's event loop."""
+        return attrs.evolve(self, run=run)
+
+    async def read(self, command: Command) -> Any:
+        return await self.run(self._read, command)
+
+    async def write(self, *commands: Command, holding: FencingToken | None) -> list[Any]:
+        replies: list[Any] = await self.run(self._write, commands, holding)
+        return replies
+
+    async def send(self, *commands: Command, holding: FencingToken | None) -> Any:
+        return _first(await self.write(*commands, holding=holding))
+
+    async def pop(self, name: bytes, *, timeout: Seconds | None, holding: FencingToken | None) -> list[Any]:
+        popped: list[Any] = await self.run(self._pop, name, check_timeout(timeout), holding)
+        return popped
+
+    def iterate(self, pager: Pager, decode: Callable[[Any], T]) -> AsyncIterator[T]:
+        return AsyncElementIterator(self.read, pager, decode)
+
+    async def _read(self, command: Command) -> Any:
+        return await self.backend.query(self.target.query(command))
+
+    async def _write(self, commands: Sequence[Command], holding: FencingToken | None) -> list[Any]:
+        backend = self.backend
+        operations = self.target.operations(commands, backend.value_bytes_max)
+        fences = [] if holding is None else [fencing_condition(holding)]
+        if not operations:
+            await backend.checkpoint()
+            return []
+        if len(operations) == 1 and not fences:
+            return _replies([await submit(backend, operations[0], CallResult)])
+        await require_version(backend, CALLS_SINCE)
+        result = await submit_transaction(backend, TransactionCommand(tuple(fences), operations))
+        if result.unmet is not None:
+            raise lock_lost_error(fences[0])
+        return _replies(result.results)
+
+    async def _pop(self, name: bytes, timeout: float | None, holding: FencingToken | None) -> list[Any]:
+        if timeout == 0:
+            return _as_list(*await self._write([(name,)], holding))
+        if holding is not None:
+            raise InvalidRequest("a pop cannot both wait and be fenced: pass either timeout= or holding=")
+        # Imported here, because the simulator uses buckets without trio.
+        from huton._runtime.backend.blocking import blocking_pop
+
+        reply = await blocking_pop(self.backend, self.target.bucket, (b"B" + name, self.target.key, b"0"), timeout)
+        return _as_list(reply)[1:]  # The reply begins with the key.
+
+
+@attrs.frozen
+class BlockingAccess:
+    """Runs commands from a thread. ``run(timeout, function, *args)`` calls an async function in the node's loop."""
+
+    inner: AsyncAccess
+    run: Callable[..., Any]
+
+    @property
+    def target(self) -> Target:
+        return self.inner.target
+
+    def read(self, command: Command, *, timeout: Seconds | None) -> Any:
+        return self.run(timeout, self.inner._read, command)
+
+    def write(self, *commands: Command, holding: FencingToken | None, timeout: Seconds | None) -> list[Any]:
+        replies: list[Any] = self.run(timeout, self.inner._write, commands, holding)
+        return replies
+
+    def send(self, *commands: Command, holding: FencingToken | None, timeout: Seconds | None) -> Any:
+        return _first(self.write(*commands, holding=holding, timeout=timeout))
+
+    def pop(self, name: bytes, *, timeout: Seconds | None, holding: FencingToken | None) -> list[Any]:
+        popped: list[Any] = self.run(None, self.inner._pop, name, check_timeout(timeout), holding)
+        return popped
+
+    def iterate(self, pager: Pager, decode: Callable[[Any], T], *, timeout: Seconds | None) -> Iterator[T]:
+        return ElementIterator(partial(self.read, timeout=timeout), pager, decode)
+
+
+@attrs.frozen
+class ViewAccess:
+    """Runs read-only commands on *reader*. *run* calls a function in the node's event loop."""
+
+    target: Target
+    reader: Reader
+    run: Callable[..., Any] = attrs.field(default=_call_directly, kw_only=True)
+
+    def through(self, run: Callable[..., Any]) -> Self:
+        """Return a copy for callers outside the node's event loop."""
+        return attrs.evolve(self, run=run)
+
+    def read(self, command: Command) -> Any:
+        return self.run(self._query, command)
+
+    def _query(self, command: Command) -> Any:
+        return self.reader.query_local(self.target.query(command))
+
+    def iterate(self, pager: Pager, decode: Callable[[Any], T]) -> Iterator[T]:
+        return ElementIterator(self.read, pager, decode)
+
+
+@attrs.frozen
+class TransactionAccess(ViewAccess):
+    """Runs commands in the transaction *reader*."""
+
+    reader: TransactionBuffer
+
+    def read(self, command: Command) -> Any:
+        return self.run(self._preview, [command])[0]
+
+    def write(self, *commands: Command) -> list[Any]:
+        replies: list[Any] = self.run(self._write, commands)
+        return replies
+
+    def send(self, *commands: Command) -> None:
+        self.run(self._send, commands)
+
+    def pop(self, name: bytes) -> list[Any]:
+        return _as_list(*self.write((name,)))
+
+    def _preview(self, commands: Sequence[Command]) -> list[Any]:
+        operations = self.target.operations(commands, self.reader.value_bytes_max)
+        return _replies(self.reader.preview(self.target.key, operations, _named_elements(commands)))
+
+    def _write(self, commands: Sequence[Command]) -> list[Any]:
+        replies = self._preview(commands)
+        if commands[0] == (b"SPOP",):  # At commit, SPOP would choose another member.
+            commands = [(b"SREM", member) for member in replies if member is not None]
+        self._send(commands)
+        return replies
+
+    def _send(self, commands: Sequence[Command]) -> None:
+        self.reader.check_open()
+        if operations := self.target.operations(commands, self.reader.value_bytes_max):
+            self.reader.add_operations(operations, self.target.key, _named_elements(commands))
+
+
+def _named_elements(commands: Sequence[Command]) -> Elements | None:
+    """Return the only elements that *commands* use, or None if they may use any."""
+    if not all(command[0] in ELEMENT_POSITIONS for command in commands):
+        return None
+    names = [name for command in commands for name in command[ELEMENT_POSITIONS[command[0]]]]
+    return Elements(TABLE[commands[0][0]].group, names)
+
+
+def _replies(results: Sequence[object]) -> list[Any]:
+    return [decode_reply(result.reply) for result in results if isinstance(result, CallResult)]
+
+
+def _first(replies: list[Any]) -> Any:
+    """Return the first reply. An empty batch has no command, and counts 0 elements."""
+    return replies[0] if replies else 0
+
+
+def _as_list(reply: Any) -> list[Any]:
+    """Return the reply to a pop as a list: empty, an element, or a member and its score."""
+    return [] if reply is None else reply if isinstance(reply, list) else [reply]

@@ -1,0 +1,202 @@
+"""Run a node in this process. ``open_node`` imports this module on demand, because it loads Raft and the storage."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, nullcontext, suppress
+from functools import partial
+from importlib import import_module
+from pathlib import Path
+from typing import Final
+
+import attrs
+import trio
+
+from huton._api.node import Node
+from huton._api.pickling import allow_pickling
+from huton._lmdb.markers import DirectoryIdentity
+from huton._runtime.backend.local import LocalBackend
+from huton._runtime.backend.remote.handlers import install_rpc_handler, serve_inspection_socket
+from huton._runtime.backend.remote.local_clients import serve_key_holder
+from huton._runtime.eventloop.env import Env
+from huton._runtime.eventloop.thread_guard import ThreadGuard
+from huton._runtime.node.adoption import check_cluster_id, check_stored_cluster, discard_if_unused, open_storage
+from huton._runtime.node.core import NodeCore
+from huton._runtime.node.credentials_file import CredentialsFile, warn_if_clients_can_join
+from huton._runtime.node.driver import wait_for_tick
+from huton._runtime.node.key_file import load_cluster_keys
+from huton._runtime.node.restore import check_restore, read_origin
+from huton._runtime.node.system import system_env
+from huton._runtime.node.transport.listener import listen, watch_address, wrap_tls
+from huton._util.system.files import discard_tree
+from huton.config import (
+    Config,
+    DirectoryConfig,
+    restores_on_start,
+)
+from huton.core.peers import AddressBook
+from huton.core.storage.interface import Storage
+from huton.core.wire.bootstrap import MEMBERS_MAX
+from huton.errors import ConfigError, StorageError
+
+__all__ = ["open_embedded"]
+
+PORTS_MODULE: Final = "huton._server.embedded_ports"
+"""The module that serves HTTP and Redis clients. It is on a higher layer, and is loaded only if a port is set."""
+
+
+@asynccontextmanager
+async def open_embedded(
+    config: Config,
+    env: Env | None,
+    prepare: Callable[[NodeCore], object] = lambda _: None,
+    restore_time_ms: int | None = None,
+    finish: Callable[[NodeCore, Storage], object] = lambda *_: None,
+) -> AsyncIterator[Node]:
+    """Run the node that *config* describes for the duration of the block. See ``open_node``.
+
+    *prepare* is called before the node starts. With *restore_time_ms*, a restore takes that moment from an archive.
+    *finish* is called if the node has stopped without an error, before its storage is closed.
+    """
+    if env is None:
+        env = system_env(config)
+    must_fetch = await env.offload.run_sync(partial(check_restore, config))
+    ports = None
+    if config.http is not None or config.resp is not None:
+        ports = await env.offload.run_sync(lambda: import_module(PORTS_MODULE).EmbeddedPorts(config))
+    credentials_file = None
+    if config.credentials_file is not None:
+        credentials_file = await env.offload.run_sync(partial(CredentialsFile, config.credentials_file))
+    try:
+        storage = await env.offload.run_sync(partial(open_storage, config, env, env.random.randbytes(16)))
+    except OSError as error:
+        raise StorageError(f"{error.filename or config.data_dir}: {error.strerror or error}") from error
+    try:
+        if isinstance(config, DirectoryConfig):
+            check_stored_cluster(config, storage)
+            config = attrs.evolve(config, name=storage.identity.name)
+        if must_fetch and restores_on_start(config):
+            storage = await env.offload.run_sync(partial(discard_if_unused, config, env, storage))
+        _check_bootstrap_config(config, storage)
+        check_cluster_id(config, storage)
+        keys = await env.offload.run_sync(partial(load_cluster_keys, config)) if config.key_source else None
+        listeners, address = await listen(
+            config, env, AddressBook.decode(storage.peers).lookup(storage.identity.node_id)
+        )
+        identity = DirectoryIdentity(config.data_dir)
+        try:
+            restored = None
+            if config.restore is not None:
+                from huton._runtime.backups.restore_source import fetch_restore, open_backup_file
+
+                if must_fetch:
+                    restored = await fetch_restore(config, env, storage, restore_time_ms)
+                else:
+                    restored = await open_backup_file(config, env, storage)
+            download = restored.path if restored is not None and must_fetch else None
+            origin = None
+            if config.restore or config.backup_dir or config.backup_url:
+                origin = await env.offload.run_sync(partial(read_origin, config.data_dir))
+            is_fetched = download is not None or (must_fetch and isinstance(config.restore, Path))
+            core_config = attrs.evolve(config, restore=download) if is_fetched else config
+            core = NodeCore(core_config, env, storage, address, keys, origin=origin, restored=restored)
+            core.credentials = None if credentials_file is None else credentials_file.credentials
+            backend = LocalBackend(core)
+            allow_pickling(backend, config)
+            node = Node(backend)
+            install_rpc_handler(core, node, backend.warning_log)
+            if keys is not None:
+                core.transport.serve_http_client = partial(serve_key_holder, backend, node)
+            is_on_disk = identity.remember(keep_open=False)
+            core.check_directory = partial(_check_directory, core.guard, identity)
+            backups = None
+            if config.backup_dir or config.backup_url:
+                from huton._runtime.backups.service import NodeBackups
+
+                backups = NodeBackups(backend, config, origin)
+            prepare(core)
+            async with (
+                _compacting_afterwards(core),
+                backend.run(wrap_tls(core.tls, listeners), None if backups is None else backups.finish),
+            ):
+                if is_on_disk:
+                    core.start_soon(_watch_directory, core)
+                core.start_soon(serve_inspection_socket, backend, node)
+                if credentials_file is not None:
+                    core.start_soon(credentials_file.reload_on_change, env)
+                if keys is not None:
+                    core.start_soon(keys.reload_on_change, env, core.disconnect_all)
+                if listeners:
+                    warn_if_clients_can_join(config)
+                    core.start_soon(watch_address, config, env, address)
+                if download is not None:
+                    core.start_soon(_remove_after_restore, backend, env, download)
+                if backups is not None:
+                    await backups.prepare_to_serve(needs_base=restored is not None and restored.needs_base)
+                    core.start_soon(backups.run)
+                async with nullcontext() if ports is None else ports.serve(core, backend.server_context(node)):
+                    yield node
+            finish(core, storage)
+        except ExceptionGroup as group:
+            # Several tasks may notice at once that the directory is gone.
+            if (loss := identity.describe_loss()) and group.split((StorageError, trio.ClosedResourceError))[1] is None:
+                raise StorageError(loss) from None
+            raise
+        finally:
+            for listener in listeners:
+                await trio.aclose_forcefully(listener)
+    finally:
+        # All worker threads have ended, so the storage is no longer in use.
+        with trio.CancelScope(shield=True):
+            await env.offload.run_sync(storage.close)
+
+
+@asynccontextmanager
+async def _compacting_afterwards(core: NodeCore) -> AsyncIterator[None]:
+    """Compact the files after a block that ends normally or is cancelled, which is how an agent stops."""
+    try:
+        yield
+    except BaseException as error:
+        if BaseExceptionGroup("", [error]).split(trio.Cancelled)[1] is None:
+            await core.compact_at_close()
+        raise
+    await core.compact_at_close()
+
+
+async def _remove_after_restore(backend: LocalBackend, env: Env, download: Path) -> None:
+    with suppress(trio.ClosedResourceError):
+        try:
+            await backend.wait_ready()
+        finally:
+            with trio.CancelScope(shield=True), suppress(OSError):
+                await env.offload.run_sync(lambda: discard_tree(download) if download.is_dir() else download.unlink())
+
+
+def _check_directory(guard: ThreadGuard, identity: DirectoryIdentity) -> None:
+    if loss := identity.describe_loss():
+        guard.close(loss)
+        raise StorageError(loss)
+
+
+async def _watch_directory(core: NodeCore) -> None:
+    """Stop the node once its data directory is gone. The node also checks before each write to its log."""
+    while True:
+        await wait_for_tick(core.env.clock, core.driver)
+        core.check_directory()
+
+
+def _check_bootstrap_config(config: Config, storage: Storage) -> None:
+    if config.expect is not None and config.expect > MEMBERS_MAX:
+        raise ConfigError(
+            f"expect: a cluster can be bootstrapped with at most {MEMBERS_MAX} members, got {config.expect}"
+        )
+    if storage.cluster_info is None and config.expect is None and not config.join and not config.cluster_id:
+        raise ConfigError(
+            f"expect: {config.data_dir} is not initialized: set expect=1 (or the number of initial "
+            "members) to create a cluster, or join= to join one"
+        )
+    if storage.cluster_info is None and storage.promise is not None and config.join:
+        raise ConfigError(
+            f"join: {config.data_dir} has already promised to bootstrap a cluster: start it with expect "
+            "as before, or join with a new data directory"
+        )

@@ -1,0 +1,189 @@
+"""Lazy iteration over a range of keys, which is read one page at a time.
+
+The iterators are classes, not generators. So an abandoned iterator needs no cleanup, and an iterator stays usable after
+an error, a timeout or a cancellation.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import suppress
+from typing import Final, Generic, TypeVar
+
+from msgspec.structs import replace
+
+from huton._api.arguments import Key, bound_bytes, check_flag, key_bytes
+from huton._runtime.backend.interface import Backend, Reader
+from huton.core.kv.keyspace import KeyValue
+from huton.core.kv.limits import check_limit, check_range
+from huton.core.kv.queries import Page, PageQuery, ScanQuery
+from huton.errors import InvalidRequest
+
+__all__ = [
+    "AsyncMap",
+    "AsyncPageIterator",
+    "Item",
+    "PageIterator",
+    "item_of",
+    "key_of",
+    "page_query",
+    "read_page",
+    "read_page_local",
+    "scan_query",
+    "value_of",
+]
+
+T = TypeVar("T")
+U = TypeVar("U")
+
+Item = tuple[bytes, bytes]
+"""A stored key and its value."""
+
+SCAN_LIMITS: Final = (100, 10)
+"""Transactions and older nodes refuse a ``PageQuery``, so their pages are read with a scan of this many keys.
+
+A remote node also refuses a scan whose result is too large. The next limit is then tried, and finally a single key.
+"""
+
+
+def scan_query(
+    bucket: bytes, prefix: Key, start: Key | None, stop: Key | None, limit: int | None, *, reverse: bool
+) -> ScanQuery:
+    """Validate the arguments of ``Bucket.scan``, and return the query for that scan.
+
+    Raises:
+        InvalidRequest: an argument has the wrong type or is out of range.
+    """
+    bounds = key_bytes(prefix), bound_bytes(start), bound_bytes(stop), check_limit(limit)
+    check_range(*bounds)
+    return ScanQuery(bucket, *bounds, check_flag("reverse", reverse))
+
+
+def page_query(
+    bucket: bytes, prefix: Key, *, start: Key | None, stop: Key | None, reverse: bool, keys_only: bool
+) -> PageQuery:
+    """Validate the arguments of ``Bucket.keys``, and return the query for the first page.
+
+    Raises:
+        InvalidRequest: an argument has the wrong type or is out of range.
+    """
+    scan = scan_query(bucket, prefix, start, stop, None, reverse=reverse)
+    return PageQuery(bucket, scan.prefix, scan.start, scan.stop, scan.reverse, keys_only)
+
+
+async def read_page(backend: Backend, query: PageQuery) -> Page:
+    """Read one page of keys linearizably.
+
+    An older node does not support *query* and refuses it. The page is then read with an ordinary scan, whose size comes
+    from ``SCAN_LIMITS``.
+    """
+    with suppress(InvalidRequest):
+        return await backend.query(query)
+    for limit in SCAN_LIMITS:
+        with suppress(InvalidRequest):
+            return _as_page(query, await backend.query(_as_scan(query, limit)), limit)
+    return _as_page(query, await backend.query(_as_scan(query, 1)), 1)
+
+
+def read_page_local(reader: Reader, query: PageQuery) -> Page:
+    """Like ``read_page``, for a view or a transaction."""
+    with suppress(InvalidRequest):
+        return reader.query_local(query)
+    for limit in SCAN_LIMITS:
+        with suppress(InvalidRequest):
+            return _as_page(query, reader.query_local(_as_scan(query, limit)), limit)
+    return _as_page(query, reader.query_local(_as_scan(query, 1)), 1)
+
+
+def _as_scan(query: PageQuery, limit: int) -> ScanQuery:
+    return ScanQuery(query.bucket, query.prefix, query.start, query.stop, limit, query.reverse)
+
+
+def _as_page(query: PageQuery, entries: list[KeyValue], limit: int) -> Page:
+    placeholder = b"" if query.keys_only else None
+    items = [(entry.key, entry.value if entry.length is None else placeholder) for entry in entries]
+    return items, len(entries) == limit
+
+
+def key_of(item: Item) -> bytes:
+    """Return the key of the ``(key, value)`` pair *item*."""
+    return item[0]
+
+
+def value_of(item: Item) -> bytes:
+    """Return the value of the ``(key, value)`` pair *item*."""
+    return item[1]
+
+
+def item_of(item: Item) -> Item:
+    """Return the whole ``(key, value)`` pair *item*, for iterators that yield both parts."""
+    return item
+
+
+class _Position(Generic[T]):
+    """The position of an iterator: the rest of the current page, and the query for the next page, if there is one."""
+
+    def __init__(self, query: PageQuery, select: Callable[[Item], T]) -> None:
+        self._query: PageQuery | None = query
+        self._select = select
+        self._items: deque[Item] = deque()
+
+    def _add_page(self, query: PageQuery, page: Page) -> None:
+        if query is not self._query:  # Another task has read this page in the meantime.
+            return
+        items, more = page
+        following = None
+        if more:
+            last = items[-1][0]
+            following = replace(query, stop=last) if query.reverse else replace(query, start=last + b"\0")
+        # Only an iterator over keys yields collections, because they have no value.
+        self._query, self._items = following, deque([(key, value) for key, value in items if value is not None])
+
+
+class PageIterator(_Position[T], Iterator[T]):
+    """Iterates over the key range of *query*, and yields ``select(item)`` for each key-value pair.
+
+    It fetches one page of pairs at a time, by calling *read* with that page's query.
+    """
+
+    def __init__(self, read: Callable[[PageQuery], Page], query: PageQuery, select: Callable[[Item], T]) -> None:
+        super().__init__(query, select)
+        self._read = read
+
+    def __next__(self) -> T:
+        while not self._items:
+            query = self._query
+            if query is None:
+                raise StopIteration
+            self._add_page(query, self._read(query))
+        return self._select(self._items.popleft())
+
+
+class AsyncPageIterator(_Position[T], AsyncIterator[T]):
+    """Like ``PageIterator``, but asynchronous. It yields to other tasks once per page."""
+
+    def __init__(
+        self, read: Callable[[PageQuery], Awaitable[Page]], query: PageQuery, select: Callable[[Item], T]
+    ) -> None:
+        super().__init__(query, select)
+        self._read = read
+
+    async def __anext__(self) -> T:
+        while not self._items:
+            query = self._query
+            if query is None:
+                raise StopAsyncIteration
+            self._add_page(query, await self._read(query))
+        return self._select(self._items.popleft())
+
+
+class AsyncMap(AsyncIterator[U], Generic[T, U]):
+    """The built-in ``map``, for an asynchronous iterator."""
+
+    def __init__(self, function: Callable[[T], U], items: AsyncIterator[T]) -> None:
+        self._function = function
+        self._items = items
+
+    async def __anext__(self) -> U:
+        return self._function(await anext(self._items))

@@ -1,0 +1,314 @@
+"""``Mirror``: an in-memory copy of a range of keys, which a watch keeps current."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from contextlib import suppress
+from copy import copy
+from types import TracebackType
+from typing import Any, Final, Generic, Literal, TypeVar, overload
+from weakref import finalize
+
+import trio
+
+from huton._api.arguments import Key
+from huton._api.codecs import Coder, make_coder
+from huton._api.interrupt_cleanup import closes_on_interrupt
+from huton._api.watch import Watch
+from huton._runtime.backend.changes import Batch, K
+from huton._runtime.backend.interface import NodeBackend
+from huton._runtime.backend.simulation_hook import simulated_process
+from huton._runtime.eventloop.thread_guard import Closed, DirectoryGone
+from huton._util.public import public
+from huton._util.signatures import MIRROR_BYTES_MAX, KeyT
+from huton._util.system.forks import real_pid
+from huton.core.kv.limits import check_revision, describe_value, to_builtin
+from huton.errors import HutonError, InvalidRequest, WrongProcess
+
+__all__ = ["MIRROR_BYTES_MAX", "KeyT", "Mirror", "close_when_collected"]
+
+V = TypeVar("V")
+D = TypeVar("D")
+
+log: Final = logging.getLogger("huton.node")
+
+
+KEY_OVERHEAD_BYTES: Final = 200
+"""What each key adds to the size of a mirror besides its own bytes and those of its value: the Python objects."""
+
+_NOT_DECODED: Final[Any] = object()
+_MISSING: Final[Any] = object()
+"""Markers that stand in for a value of any type."""
+
+
+class _Slot:
+    """A stored value, and the result of decoding it.
+
+    The first reader decodes the value, so that the application's codec never runs in the node's thread.
+    """
+
+    __slots__ = ("data", "error", "value")
+
+    def __init__(self, data: bytes) -> None:
+        self.data = data
+        self.value: Any = _NOT_DECODED  # Any: the decoded value, or _MISSING if decoding failed
+        self.error = ""
+
+
+class _Contents:
+    """The keys of a mirror, without their prefix, and their total size. Other threads read ``slots`` without a lock."""
+
+    def __init__(self) -> None:
+        self.slots: dict[bytes, _Slot | None] = {}
+        self.size = 0
+
+    def apply(self, batch: Batch[bytes], prefix_length: int) -> None:
+        """Apply all changes of *batch* in one step, so that no reader sees a part of a transaction."""
+        slots = self.slots
+        changed: dict[bytes, _Slot | None] = {}
+        for change in batch.changes:
+            if change.kind == "cleared":
+                changed = dict.fromkeys(slots)
+            else:
+                changed[change.key[prefix_length:]] = None if change.value is None else _Slot(change.value)
+        self.size += sum(_size(key, slot) - _size(key, slots.get(key)) for key, slot in changed.items())
+        # One ``update`` is atomic, but cannot remove keys. So a removed key is None at first.
+        slots.update(changed)
+        for key, slot in changed.items():
+            if slot is None:
+                del slots[key]
+
+
+def _size(key: bytes, slot: _Slot | None) -> int:
+    return 0 if slot is None else KEY_OVERHEAD_BYTES + len(key) + len(slot.data)
+
+
+@public("huton")
+@closes_on_interrupt
+class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
+    """A read-only mapping that a watch keeps current. Returned by ``Bucket.mirror``.
+
+    Its keys are the bucket's keys without the prefix, in byte order. Reads come from memory, never wait, and may be
+    called from any thread. They can be stale: during an outage the mirror keeps its last contents, and ``in_contact``
+    is False. The changes of one write or transaction appear together. All readers share the decoded values, so do not
+    modify them.
+
+    If the codec cannot decode a value, the mirror logs a warning and leaves that key out; see ``undecodable``.
+
+    Reads raise ``Closed`` unless the mirror and its node are open, and ``WrongProcess`` in a forked child process. If
+    the mirror outgrows *max_bytes*, or its watch fails, the mirror stops and every read raises that error.
+
+    Keys that hold collections are left out. During a reset of its watch, the mirror keeps the old contents until the
+    new ones are complete. ``dict(mirror)`` reads the keys one by one, so it can mix revisions; use ``copy`` instead.
+    """
+
+    def __init__(self, watch: Watch, prefix: bytes, max_bytes: int, backend: NodeBackend) -> None:
+        self._max_bytes = to_builtin(max_bytes)
+        if type(self._max_bytes) is not int or self._max_bytes <= 0:
+            raise InvalidRequest(f"max_bytes is {describe_value(self._max_bytes)}: expected a positive integer")
+        self._watch = watch
+        self._prefix = prefix
+        self._backend = backend
+        self._coder: Coder[V, KeyT] = make_coder(None)
+        self._pid = real_pid()
+        self._contents = _Contents()
+        # The contents that a reset has delivered so far. They replace ``_contents`` once they are complete.
+        self._incoming: _Contents | None = None
+        self._revision = 0
+        # Revisions repeat after a rollback, so ``_revision`` counts only while this number is current.
+        self._rollbacks = 0
+        self._was_entered = self._is_stopped = False
+        # The error that reads raise; None while the mirror is running.
+        self._error: Exception | None = Closed("this mirror is not open yet: enter it with `async with`")
+        self._waiters = trio.lowlevel.ParkingLot()
+
+    def __repr__(self) -> str:
+        state = f"at revision {self._revision}" if self._error is None else "not open"
+        return f"<huton mirror of prefix {self._prefix!r}, {state}>"
+
+    @property
+    def revision(self) -> int:
+        """The mirror includes every write up to this revision."""
+        return self._revision
+
+    @property
+    def in_contact(self) -> bool:
+        """Whether the mirror is open and can receive changes; see ``Watch.in_contact``."""
+        return self._error is None and self._watch.in_contact
+
+    @property
+    def undecodable(self) -> dict[KeyT, str]:
+        """The keys that are left out because the codec cannot decode their values, each with the error message."""
+        slots = self._decoded_slots()
+        return {self._coder.decode_key(key): slot.error for key, slot in slots if slot.value is _MISSING}
+
+    # ------------------------------------------------------------------ reads
+
+    @overload
+    def get(self, key: Key) -> V | None: ...
+
+    @overload
+    def get(self, key: Key, default: V | D) -> V | D: ...
+
+    def get(self, key: Key, default: V | D | None = None) -> V | D | None:
+        """Return the value of *key*, or *default* if the mirror has no such key. *key* may be str or bytes."""
+        encoded = self._coder.encode_key(key)
+        slot = self._slots().get(encoded)
+        if slot is None:
+            return default
+        if slot.value is _NOT_DECODED:
+            self._decode(encoded, slot)
+        return default if slot.value is _MISSING else slot.value
+
+    def copy(self) -> dict[KeyT, V]:
+        """Return the contents at one revision, as a dict. Use it to read several keys consistently."""
+        slots = self._decoded_slots()
+        return {self._coder.decode_key(key): slot.value for key, slot in slots if slot.value is not _MISSING}
+
+    def keys(self) -> KeysView[KeyT]:
+        """Return the keys of a ``copy``, which later changes do not affect."""
+        return self.copy().keys()
+
+    def values(self) -> ValuesView[V]:
+        """Return the values of a ``copy``, which later changes do not affect."""
+        return self.copy().values()
+
+    def items(self) -> ItemsView[KeyT, V]:
+        """Return the keys and values of a ``copy``, which later changes do not affect."""
+        return self.copy().items()
+
+    def __getitem__(self, key: Key) -> V:
+        value: V = self.get(key, _MISSING)
+        if value is _MISSING:
+            raise KeyError(key)
+        return value
+
+    def __iter__(self) -> Iterator[KeyT]:
+        return iter(self.copy())
+
+    def __len__(self) -> int:
+        return len(self.copy())
+
+    def _slots(self) -> dict[bytes, _Slot | None]:
+        # ``_stop`` sets the error before it drops the contents, so read them in the opposite order.
+        slots = self._contents.slots
+        if self._pid != real_pid():
+            raise WrongProcess("this mirror was created before this process was forked: create a new one")
+        if self._error is not None:
+            raise copy(self._error)  # Each raise would extend the traceback of a shared exception.
+        return slots
+
+    def _decoded_slots(self) -> list[tuple[bytes, _Slot]]:
+        slots = self._slots().copy()
+        present = [(key, slot) for key in sorted(slots) if (slot := slots[key]) is not None]
+        for key, slot in present:
+            if slot.value is _NOT_DECODED:
+                self._decode(key, slot)
+        return present
+
+    def _decode(self, key: bytes, slot: _Slot) -> None:
+        try:
+            slot.value = self._coder.decode(self._prefix + key, slot.data)
+        except InvalidRequest as error:
+            slot.error, slot.value = str(error), _MISSING
+            log.warning("a mirror ignores a key: %s", error)
+
+    def _with_coder(self, coder: Coder[D, K]) -> Mirror[K, D]:
+        """Make this new mirror decode its keys and values with *coder*, and return it."""
+        mirror: Mirror[Any, Any] = self
+        mirror._coder = coder
+        return mirror
+
+    # ------------------------------------------------------------------ following the watch
+
+    async def wait(self, revision: int) -> None:
+        """Wait until the mirror includes every write up to *revision*, such as the revision that a write returned.
+
+        If that write changed no key of the mirror, this can take a few seconds.
+        """
+        revision = check_revision(revision)
+        await trio.lowlevel.checkpoint()
+        self._slots()
+        while self._revision < revision or self._rollbacks != self._backend.held_leases.rollbacks:
+            await self._waiters.park()
+            self._slots()
+
+    def close(self) -> None:
+        """Close the mirror and free its contents. Idempotent."""
+        self._stop(Closed("this mirror is closed"))
+
+    async def __aenter__(self) -> Mirror[KeyT, V]:
+        if self._was_entered or self._is_stopped:
+            raise InvalidRequest("a mirror can be entered only once: call bucket.mirror() again")
+        self._was_entered = True
+        await self._watch.__aenter__()
+        while not self._apply(await self._watch.next()):
+            pass
+        self._backend.start_soon(self._follow)
+        self._error = None
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> Literal[False]:
+        self.close()
+        return False
+
+    async def _follow(self) -> None:
+        """Apply the watch's changes to the mirror until the mirror or its node is closed.
+
+        This method never raises, because it runs as one of the node's background tasks, which must not fail.
+        """
+        reason: Exception = Closed("the node of this mirror is closed")
+        try:
+            while True:
+                self._apply(await self._watch.next())
+        except Exception as error:
+            if not isinstance(error, Closed):
+                log.warning("the mirror of prefix %r has stopped: %s", self._prefix, error)
+                reason = error
+            elif isinstance(error, DirectoryGone):
+                reason = error
+        finally:
+            with suppress(HutonError, Closed):
+                self._stop(reason)
+
+    def _apply(self, batch: Batch[bytes]) -> bool:
+        """Apply the changes in *batch*, and return whether the mirror has now loaded all its keys.
+
+        Raises:
+            InvalidRequest: the contents exceed *max_bytes*.
+        """
+        if batch.reset:
+            self._incoming = _Contents()
+            if self._rollbacks != (rollbacks := self._backend.held_leases.rollbacks):
+                self._rollbacks, self._revision = rollbacks, 0
+        contents = self._incoming or self._contents
+        contents.apply(batch, len(self._prefix))
+        if contents.size > self._max_bytes:
+            raise InvalidRequest(
+                f"the keys and values with prefix {self._prefix!r} exceed the mirror's limit of {self._max_bytes:,} "
+                "bytes: use a longer prefix, or raise max_bytes"
+            )
+        if batch.complete:
+            self._contents, self._incoming, self._revision = contents, None, batch.revision
+            self._waiters.unpark_all()
+        return batch.complete
+
+    def _stop(self, reason: Exception) -> None:
+        if self._is_stopped:
+            return
+        self._is_stopped, self._error = True, reason
+        self._contents, self._incoming = _Contents(), None
+        self._waiters.unpark_all()
+        self._watch.close()
+
+
+def close_when_collected(owner: object, close: Callable[[], object]) -> None:
+    """Call *close* when *owner* is garbage collected.
+
+    In a simulation this function does nothing, because the timing of garbage collection is not deterministic.
+    """
+    if simulated_process.get() is None:
+        finalize(owner, close).atexit = False

@@ -1,0 +1,178 @@
+"""``TransactionBucket``: the reads and writes of a bucket in a transaction."""
+
+from __future__ import annotations
+
+from math import inf
+
+from huton._api.arguments import Items, Key, Seconds, Ttl, check_batch, item_bytes, key_bytes, parse_write_ttl
+from huton._api.bucket_view import BucketView
+from huton._api.collections.access import TransactionAccess
+from huton._api.collections.no_codec import NO_CODEC
+from huton._api.collections.target import make_target
+from huton._api.collections.views_and_transactions import (
+    TransactionDeque,
+    TransactionDict,
+    TransactionRanking,
+    TransactionSet,
+)
+from huton._runtime.backend.key_conditions import check_presence
+from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._runtime.backend.ttl import ttl_ns
+from huton._util.public import public
+from huton.core.kv.commands import (
+    OnlyIf,
+    check_amount,
+    check_items,
+    check_key,
+    check_only_if,
+    check_revision,
+)
+from huton.core.kv.values.strings import add_integer
+from huton.errors import CompareFailed
+
+__all__ = ["TransactionBucket"]
+
+
+@public("huton")
+class TransactionBucket(BucketView):
+    """A bucket within a transaction, from ``Transaction.bucket``. Its methods are those of ``Bucket``, without await.
+
+    Writes take effect when the transaction commits, so they return no revision, and a TTL starts at the commit. Until
+    then, a key that the transaction itself has set has revision 0.
+
+    ``scan`` reads a whole range and ``count`` reads the whole bucket, so the transaction also conflicts if another
+    client inserts a key there. A transaction can read at most 250,000 keys. If another client changes only a key's TTL,
+    the transaction does not conflict, so a TTL that it has read may be outdated at commit.
+
+    A call on a collection reads the whole key if it needs a result. Other calls, such as ``append`` and ``add``, read
+    nothing and cause no conflict. If the key holds another type of value, their ``WrongType`` is raised at commit.
+
+    Every call can raise ``InvalidRequest``, or ``Closed`` outside the transaction's block. Reads, and writes
+    that depend on a key's current state, can also raise ``Conflict``.
+
+    For each read of a collection, the node replays the transaction's earlier writes to that key, or only those to the
+    fields or members that the call names. A loop of calls such as ``popleft`` therefore takes quadratic time; keep it
+    to about a hundred calls. Toward the limit of 250,000 writes, a call on a collection counts as up to three, and
+    ``rotate`` as one for each step. ``del bucket[key]`` also reads the key.
+    """
+
+    def __init__(self, buffer: TransactionBuffer, name: bytes) -> None:
+        super().__init__(buffer, name)
+        self._transaction = buffer
+
+    def _buffer(self) -> TransactionBuffer:
+        self._transaction.check_open()
+        return self._transaction
+
+    def set(self, key: Key, value: bytes, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
+        """Set *key* to *value*. *ttl* and *only_if* are as for ``Bucket.set``.
+
+        Raises:
+            CompareFailed: the *only_if* condition is not met.
+        """
+        self._put({key_bytes(key): value}, ttl, only_if)
+
+    def set_many(self, items: Items[bytes], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
+        """Set all *items*, like ``set``. If one item is invalid or fails *only_if*, no key is set."""
+        self._put(item_bytes(items), ttl, only_if)
+
+    def _put(self, items: dict[bytes, bytes], ttl: Ttl | None, only_if: OnlyIf | None) -> None:
+        buffer, (duration_ns, keep_ttl) = self._buffer(), parse_write_ttl(ttl)
+        checked = check_items(items, buffer.value_bytes_max) if items else ()
+        if (only_if := check_only_if(only_if)) is not None:
+            for entry in buffer.get(self._name, tuple(items)):
+                check_presence(only_if, exists=entry is not None)
+        for key, value in checked:
+            buffer.set(self._name, key, value, duration_ns, keep_ttl=keep_ttl)
+
+    def compare_and_set(self, key: Key, value: bytes, *, expected_revision: int, ttl: Ttl | None = None) -> None:
+        """Set *key* only if its ``mod_revision`` equals *expected_revision*, which is 0 if the key must not exist.
+
+        Raises:
+            CompareFailed: the key has a different revision, or this transaction has already set it.
+        """
+        expected, entry = check_revision(expected_revision), self.get_entry(key)
+        if (expected != 0) if entry is None else not 0 < entry.mod_revision == expected:
+            raise CompareFailed("the key has a different revision")
+        self.set(key, value, ttl=ttl)
+
+    def compare_and_delete(self, key: Key, *, expected_revision: int) -> None:
+        """Delete *key* only if its ``mod_revision`` equals *expected_revision*.
+
+        Raises:
+            CompareFailed: the key has a different revision or does not exist, or this transaction has already set it.
+        """
+        expected, entry = check_revision(expected_revision), self.get_entry(key)
+        if entry is None or not 0 < entry.mod_revision == expected:
+            raise CompareFailed("the key has a different revision or does not exist")
+        self.delete(key)
+
+    def delete(self, *keys: Key) -> None:
+        """Delete *keys*, without reading them. Missing keys are ignored."""
+        buffer = self._buffer()
+        for key in check_batch(keys):
+            buffer.delete(self._name, key)
+
+    def __setitem__(self, key: Key, value: bytes) -> None:
+        self.set(key, value)
+
+    def __delitem__(self, key: Key) -> None:
+        if key not in self:
+            raise KeyError(key)
+        self.delete(key)
+
+    def clear(self) -> None:
+        """Delete all keys in the bucket, without reading them. The bucket may have any number of keys."""
+        self._buffer().clear(self._name)
+
+    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, only_if: OnlyIf | None = None) -> int:
+        """Read *key*, add *amount* to its decimal integer, and return the result; see ``Bucket.increment``.
+
+        Raises:
+            CompareFailed: the *only_if* condition is not met.
+            NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
+        """
+        checked, amount, duration_ns = (
+            check_key(key_bytes(key)),
+            check_amount(amount),
+            None if ttl is None else ttl_ns(ttl),
+        )
+        old = self.get(checked)
+        exists = old is not None
+        check_presence(check_only_if(only_if), exists=exists)
+        number = add_integer(old, amount)
+        self._buffer().set(self._name, checked, b"%d" % number, None if exists else duration_ns, keep_ttl=exists)
+        return number
+
+    def expire(self, key: Key, ttl: Seconds) -> bool:
+        """Set the time to live of *key*, and return whether the key exists. A *ttl* of 0 deletes the key."""
+        duration_ns, entry = ttl_ns(ttl, allow_zero=True), self.get_entry(key)
+        if entry is not None:
+            self._buffer().expire(self._name, entry.key, duration_ns)
+        return entry is not None
+
+    def persist(self, key: Key) -> bool:
+        """Remove the time to live of *key*, and return whether it had one."""
+        checked = check_key(key_bytes(key))
+        remaining = self.ttl(checked)
+        if remaining is not None:
+            self._buffer().expire(self._name, checked, None)
+        return remaining not in (None, inf)
+
+    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[bytes, bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_dict``."""
+        return TransactionDict(TransactionAccess(make_target(self._name, key, ttl), self._transaction), NO_CODEC)
+
+    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_set``."""
+        return TransactionSet(TransactionAccess(make_target(self._name, key, ttl), self._transaction), NO_CODEC)
+
+    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_deque``."""
+        return TransactionDeque(
+            TransactionAccess(make_target(self._name, key, ttl, maxlen), self._transaction), NO_CODEC
+        )
+
+    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[bytes]:
+        """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_ranking``."""
+        return TransactionRanking(TransactionAccess(make_target(self._name, key, ttl), self._transaction), NO_CODEC)

@@ -1,0 +1,89 @@
+"""Converts models of pydantic 2.11 or later to and from the values that msgspec encodes, without importing pydantic."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections import deque
+from collections.abc import Callable
+from functools import cache
+from typing import Any, Final
+
+import msgspec
+
+from huton._api.values.waivers import current_waiver, lenient_validator
+
+__all__ = ["SECRET_MASK", "dump_model", "embed_model", "is_model", "load_model", "parse_model"]
+
+SECRET_MASK: Final = "*" * 10
+_SCALARS: Final = frozenset([type(None), bool, int, float, str])
+
+# Any, throughout this module: models and their contents.
+
+
+def is_model(kind: object) -> bool:
+    """Return whether *kind* is a subclass of ``pydantic.BaseModel``."""
+    base = getattr(sys.modules.get("pydantic.main"), "BaseModel", ())
+    return isinstance(kind, type) and base in kind.__mro__ and hasattr(kind, "model_dump")
+
+
+def dump_model(value: Any) -> object:
+    """Return the model *value* as JSON types. This is msgspec's ``enc_hook``.
+
+    Raises:
+        TypeError: *value* is not a model, or it has a secret that would be lost.
+    """
+    if not is_model(type(value)):
+        raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")  # msgspec's wording
+    # Aliases can differ between input and output, so only the names of the fields can always be read back.
+    return _normalize(value, value.model_dump(mode="json", by_alias=False, round_trip=True, warnings=False))
+
+
+def embed_model(value: Any) -> object:
+    """A faster ``dump_model`` for JSON that is only compared. It neither sorts sets nor looks for secrets."""
+    return msgspec.Raw(value.model_dump_json(by_alias=False, round_trip=True, warnings=False))
+
+
+def load_model(kind: Any, data: object, by_alias: bool = False) -> object:
+    """Reverse ``dump_model``. This is msgspec's ``dec_hook``, and msgspec rejects a result that is not a *kind*."""
+    if not is_model(kind):
+        return data
+    # A strict model accepts a date as a string, or a tuple as a list, only if the input is JSON text.
+    return parse_model(kind, kind.model_validate_json, by_alias, json.dumps(data))
+
+
+def parse_model(kind: Any, validate: Callable[..., object], by_alias: bool, text: str | bytes) -> object:
+    """Return the JSON *text* as a *kind*, which is a model or a container of models that pydantic can *validate*."""
+    _check_version(sys.modules["pydantic"].VERSION)
+    try:
+        return validate(text, by_alias=by_alias, by_name=True)
+    except ValueError:
+        if (waiver := current_waiver.get()) is None:
+            raise
+        return lenient_validator(kind, waiver).validate_json(text, by_alias=by_alias, by_name=True)
+
+
+@cache
+def _check_version(version: str) -> None:
+    if tuple(map(int, version.split(".")[:2])) < (2, 11):
+        raise TypeError(f"expected pydantic 2.11 or later, got {version}")
+
+
+def _normalize(value: Any, dumped: Any) -> object:
+    """Return *dumped*, the dump of *value*, with sets in a fixed order. Raise ``TypeError`` for a masked secret."""
+    if not isinstance(dumped, (dict, list)) and dumped != SECRET_MASK:
+        return dumped
+    if type(dumped) is dict and _SCALARS.issuperset(map(type, dumped.values())) and SECRET_MASK not in dumped.values():
+        return dumped
+    if is_model(type(value)) and value.__pydantic_root_model__:
+        return _normalize(value.root, dumped)
+    if isinstance(dumped, dict):
+        is_dict = isinstance(value, dict) and len(value) == len(dumped)
+        parts = value.values() if is_dict else [getattr(value, name, None) for name in dumped]
+        return dict(zip(dumped, map(_normalize, parts, dumped.values()), strict=True))
+    if isinstance(dumped, list) and isinstance(value, (list, tuple, deque, set, frozenset)):
+        items = list(map(_normalize, value, dumped)) if len(value) == len(dumped) else dumped
+        return sorted(items, key=json.dumps) if isinstance(value, (set, frozenset)) else items
+    if hasattr(value, "get_secret_value") and dumped == SECRET_MASK:
+        raise TypeError(f"pydantic masks a {type(value).__name__}, which would lose it: give its field a serializer")
+    return dumped

@@ -1,0 +1,1 @@
+"""The storage interface on LMDB, with its journal and data directory."""

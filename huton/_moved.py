@@ -1,0 +1,147 @@
+"""Keep the module names of releases up to 0.6 importable. Pickles and running programs contain them."""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+__all__ = ["MOVED", "OldNames"]
+
+MOVED = {
+    "huton.access": "huton.core.access",
+    "huton.api": "huton._api",
+    "huton.api.changes": "huton._runtime.backend.changes",
+    "huton.api.fencing": "huton._runtime.backend.fencing",
+    "huton.api.metrics": "huton._runtime.backend.monitoring.metrics",
+    "huton.api.status": "huton._runtime.backend.monitoring.status",
+    "huton.archive": "huton.core.archive",
+    "huton.backend": "huton._runtime.backend",
+    "huton.backend.backup_scheduler": "huton._runtime.backups.scheduler",
+    "huton.backend.node_backups": "huton._runtime.backups.service",
+    "huton.backend.own_timeline": "huton._runtime.backups.timeline",
+    "huton.backend.runs": "huton._runtime.runs.admin",
+    "huton.base": "huton._util",
+    "huton.base.key_certificates": "huton._util.security.key_certificates",
+    "huton.base.keys": "huton._util.security.keys",
+    "huton.base.secret_files": "huton._util.security.secret_files",
+    "huton.base.tls": "huton._util.security.tls",
+    "huton.bootstrap": "huton.core.bootstrap",
+    "huton.bridge": "huton._api.bridge",
+    "huton.eventloop": "huton._runtime.eventloop",
+    "huton.kv": "huton.core.kv",
+    "huton.lua": "huton.core.lua",
+    "huton.node": "huton._runtime.node",
+    "huton.node.backups": "huton._runtime.backups",
+    "huton.node.backups.object_store": "huton._runtime.object_store",
+    "huton.node.backups.online": "huton._runtime.backend.backup_stream",
+    "huton.node.backups.restore": "huton._runtime.node.restore",
+    "huton.owner": "huton._server.shared.process",
+    "huton.peers": "huton.core.peers",
+    "huton.raft": "huton.core.raft",
+    "huton.replica": "huton.core.replica",
+    "huton.rpc": "huton._runtime.rpc",
+    "huton.rpc.deployments": "huton._runtime.shared.deployments",
+    "huton.rpc.early_launch": "huton._runtime.shared.early_launch",
+    "huton.rpc.handover": "huton._runtime.shared.handover",
+    "huton.rpc.legacy": "huton._runtime.shared.legacy",
+    "huton.rpc.shared_config": "huton._runtime.shared.config",
+    "huton.rpc.shared_directory": "huton._runtime.shared.directory",
+    "huton.runs": "huton._runtime.runs",
+    "huton.runs.announcements": "huton._runtime.worker_channels",
+    "huton.runs.limits": "huton._runtime.runs.legacy_limits",
+    "huton.server": "huton._server",
+    "huton.server.shared_handover": "huton._server.shared.handover",
+    "huton.server.shared_process": "huton._server.shared.process",
+    "huton.server.shared_watchdog": "huton._server.shared.watchdog",
+    "huton.statemachine": "huton.core.statemachine",
+    "huton.storage": "huton._lmdb",
+    "huton.storage.checkpoint_batch": "huton.core.storage.checkpoint_batch",
+    "huton.storage.interface": "huton.core.storage.interface",
+    "huton.storage.invariants": "huton.core.storage.invariants",
+    "huton.storage.layout": "huton.core.storage.layout",
+    "huton.storage.lmdb": "huton._lmdb.storage",
+    "huton.storage.lmdb_env": "huton._lmdb.env",
+    "huton.storage.lmdb_filter": "huton._lmdb.filter",
+    "huton.storage.lmdb_log": "huton._lmdb.log",
+    "huton.storage.lmdb_map": "huton._lmdb.map",
+    "huton.storage.lmdb_pages": "huton._lmdb.pages",
+    "huton.storage.lmdb_reads": "huton._lmdb.reads",
+    "huton.storage.lmdb_state": "huton._lmdb.state",
+    "huton.storage.lmdb_verify": "huton._lmdb.verify",
+    "huton.storage.long_keys": "huton.core.storage.long_keys",
+    "huton.storage.memory": "huton.core.storage.memory",
+    "huton.storage.overlay": "huton.core.storage.overlay",
+    "huton.storage.records": "huton.core.storage.records",
+    "huton.storage.sorted_keys": "huton.core.storage.sorted_keys",
+    "huton.system": "huton._util.system",
+    "huton.tasks.application": "huton.tasks._worker.application",
+    "huton.tasks.attempt": "huton.tasks._calls.attempt",
+    "huton.tasks.blocks": "huton.tasks._workflows.blocks",
+    "huton.tasks.branches": "huton.tasks._workflows.branches",
+    "huton.tasks.command": "huton.tasks._worker.command",
+    "huton.tasks.connection": "huton.tasks._calls.connection",
+    "huton.tasks.deadlocks": "huton.tasks._calls.deadlocks",
+    "huton.tasks.endings": "huton.tasks._workflows.endings",
+    "huton.tasks.enqueues": "huton.tasks._workflows.enqueues",
+    "huton.tasks.execution": "huton.tasks._worker.execution",
+    "huton.tasks.frontiers": "huton.tasks._workflows.frontiers",
+    "huton.tasks.functions": "huton.tasks._calls.functions",
+    "huton.tasks.history": "huton.tasks._workflows.history",
+    "huton.tasks.journal": "huton.tasks._calls.journal",
+    "huton.tasks.loops": "huton.tasks._calls.loops",
+    "huton.tasks.overruns": "huton.tasks._calls.overruns",
+    "huton.tasks.points": "huton.tasks._workflows.points",
+    "huton.tasks.presence": "huton.tasks._worker.presence",
+    "huton.tasks.processes": "huton.tasks._worker.processes",
+    "huton.tasks.rates": "huton.tasks._worker.rates",
+    "huton.tasks.refiling": "huton.tasks._worker.refiling",
+    "huton.tasks.registered": "huton.tasks._worker.registered",
+    "huton.tasks.reloader": "huton.tasks._worker.reloader",
+    "huton.tasks.replay": "huton.tasks._replay",
+    "huton.tasks.retries": "huton.tasks._calls.retries",
+    "huton.tasks.runtimes": "huton.tasks._calls.runtimes",
+    "huton.tasks.schedules": "huton.tasks._worker.schedules",
+    "huton.tasks.steps": "huton.tasks._workflows.steps",
+    "huton.tasks.subtasks": "huton.tasks._calls.subtasks",
+    "huton.tasks.supervisor": "huton.tasks._calls.supervisor",
+    "huton.tasks.timeouts": "huton.tasks._workflows.timeouts",
+    "huton.tasks.unfollowed": "huton.tasks._workflows.unfollowed",
+    "huton.tasks.unwinding": "huton.tasks._calls.unwinding",
+    "huton.tasks.upkeep": "huton.tasks._worker.upkeep",
+    "huton.tasks.values": "huton.tasks._calls.values",
+    "huton.tasks.worker": "huton.tasks._worker.worker",
+    "huton.testing.cooperative_thread": "huton.testing.runtime.cooperative_thread",
+    "huton.testing.progress": "huton.testing.search.progress",
+    "huton.wire": "huton.core.wire",
+}
+"""Maps each old name to the new one. The longest matching prefix applies."""
+
+
+def _new_name(name: str) -> str | None:
+    if (new := MOVED.get(name)) or "." not in name:
+        return new
+    package, _, module = name.rpartition(".")
+    return (new := _new_name(package)) and f"{new}.{module}"
+
+
+class OldNames:
+    """The last finder of ``sys.meta_path``. Python asks it only for modules that do not exist."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        return ModuleSpec(name, self) if _new_name(name) else None  # type: ignore[arg-type]
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, old: ModuleType) -> None:
+        new = import_module(str(_new_name(old.__name__)))
+        if hasattr(new, "__path__"):
+            # An empty path keeps Python from loading the package's modules a second time, under their old names.
+            vars(old).update(__path__=[], __getattr__=lambda name: getattr(new, name))
+        else:
+            sys.modules[old.__name__] = new
+
+
+sys.meta_path.append(OldNames())

@@ -1,0 +1,1 @@
+"""The trio runtime, which connects the core to disks, peers and clients."""

@@ -1,0 +1,161 @@
+"""Blocking pops for the Python API, on every backend. A call that is cancelled or times out loses no element.
+
+The caller waits for its turn in the node's queue (``huton._runtime.backend.waiting.waiters``), and then submits the pop itself.
+The pop runs in a background task, which puts the element back if the caller has stopped waiting by the time the result
+arrives.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing, suppress
+from contextvars import ContextVar
+from functools import partial
+from math import inf
+from typing import Any, Final, cast
+
+import trio
+
+from huton._runtime.backend.interface import Backend, NodeBackend, PopWaiter
+from huton._runtime.backend.leases.lock_lease import RETRY_NS
+from huton._runtime.backend.submit import require_version
+from huton._runtime.eventloop.thread_guard import Closed
+from huton.core.kv.commands import Command, decode_result, encode_command
+from huton.core.kv.redis.calls import Call
+from huton.core.kv.redis.replies import decode_reply
+from huton.core.kv.results import CallResult
+from huton.core.kv.values.pops import Popped, PutBack, find_popped, parse_blocking_pop
+from huton.core.replica import Overtaken
+from huton.core.replica.write_types import RetriedCommand
+from huton.errors import HutonError, NoLeader, Overloaded, StorageFull
+
+__all__ = ["blocking_pop", "on_discard"]
+
+GRACE_S: Final = 5.0
+"""How long a call still waits, after its timeout or a long command, for the outcome of a pop that it has submitted."""
+
+on_discard: Final[ContextVar[Callable[[Callable[[], None]], None] | None]] = ContextVar("on_discard", default=None)
+"""Set in a task that works for a caller in another thread. That caller may stop waiting after the task has returned.
+
+The value registers a function that is then called in the task's event loop, to undo the work.
+"""
+
+
+async def blocking_pop(backend: Backend, bucket: bytes, words: tuple[bytes, ...], timeout: float | None) -> Any:  # noqa: ASYNC109
+    """Run the blocking Redis command *words*, such as BLPOP. Return its reply, or None after *timeout* seconds.
+
+    The timeout in *words* is ignored. The call keeps waiting while the cluster has no leader. The caller must return
+    the result without awaiting anything else.
+
+    Raises:
+        NoLeader, Overloaded: the timeout has passed, and the node cannot confirm that there is no element.
+        RequestError: the pop failed, as any write can.
+    """
+    node, pop = cast("NodeBackend", backend), parse_blocking_pop(words)
+    deadline = trio.current_time() + (inf if timeout is None else timeout)  # noqa: TID251  # for cancel scopes
+    await require_version(node, Call.since)
+    call = Call(bucket, words, bytes_max=node.value_bytes_max)
+    with closing(node.new_waiter(bucket, pop.keys, pop.kind)) as waiter:
+        while await _wait_for_turn(waiter, deadline):
+            is_last = waiter.is_expired
+            try:
+                reply = await _Attempt(node, call).run(deadline)
+            except Overtaken:
+                continue
+            except (NoLeader, Overloaded):
+                if trio.current_time() >= deadline:  # noqa: TID251
+                    raise
+                await trio.sleep(RETRY_NS / 1e9)
+                continue
+            if reply is not None or is_last:
+                return reply
+    return None
+
+
+async def _wait_for_turn(waiter: PopWaiter, deadline: float) -> bool:
+    if not waiter.is_expired:
+        with trio.move_on_at(deadline):
+            while True:
+                try:
+                    return await waiter.wait_for_turn()
+                except (NoLeader, Overloaded):
+                    await trio.sleep(RETRY_NS / 1e9)
+        waiter.expire()
+    return await waiter.wait_for_turn()
+
+
+class _Attempt:
+    """One write that tries to pop with *call*."""
+
+    def __init__(self, backend: NodeBackend, call: Call) -> None:
+        self._backend = backend
+        self._call = call
+        self._done = trio.Event()
+        self._is_abandoned = False
+        self._reply: Any = None
+        self._popped: Popped | None = None
+        self._error: Exception | None = None
+
+    async def run(self, deadline: float) -> Any:
+        """Return the command's reply, or None if it popped nothing."""
+        await self._backend.checkpoint()
+        self._backend.held_leases.check_open()
+        self._backend.start_soon(self._submit, self._backend.held_leases.delay_close())
+        try:
+            with trio.move_on_at(max(deadline, trio.current_time()) + GRACE_S):  # noqa: TID251
+                await self._done.wait()
+            while not self._done.is_set():
+                if not self._backend.was_delayed_since(self._backend.clock.now() - int(GRACE_S * 1e9)):
+                    raise NoLeader("the cluster has not confirmed the pop in time; the pop will be undone")
+                with trio.move_on_after(GRACE_S):
+                    await self._done.wait()
+            await trio.lowlevel.checkpoint_if_cancelled()
+        except BaseException:
+            self._abandon()
+            raise
+        if self._error is not None:
+            raise self._error
+        if (register := on_discard.get()) is not None:
+            register(self._abandon)
+        return None if self._popped is None else self._reply
+
+    def _abandon(self) -> None:
+        self._is_abandoned = True
+        if self._popped is not None:
+            self._backend.start_soon(self._put_back, self._backend.held_leases.delay_close())
+
+    async def _submit(self, allow_close: Callable[[], None]) -> None:
+        self._error = Closed("this node is closed")
+        try:
+            result = decode_result(await self._write(self._call))
+            assert isinstance(result, CallResult)
+            self._reply, self._error = decode_reply(result.reply), None
+            self._popped = find_popped(self._call.words, self._reply)
+            if self._is_abandoned:
+                self._abandon()
+        except Exception as error:
+            self._error = error
+        finally:
+            self._done.set()
+            allow_close()
+
+    async def _put_back(self, allow_close: Callable[[], None]) -> None:
+        popped, self._popped = self._popped, None
+        try:
+            # Other errors mean that the node is closing, or that a remote client cannot learn the outcome.
+            with suppress(HutonError, trio.ClosedResourceError):
+                for part in () if popped is None else popped.split():
+                    await self._write_until_accepted(PutBack(self._call.bucket, part))
+        finally:
+            allow_close()
+
+    async def _write_until_accepted(self, command: Command) -> None:
+        while True:
+            with suppress(NoLeader, Overloaded, StorageFull):
+                await self._write(command)
+                return
+            await trio.sleep(RETRY_NS / 1e9)
+
+    async def _write(self, command: Command) -> bytes:
+        # An unknown outcome could hide a popped element, so a node in this process retries until it knows the outcome.
+        return await self._backend.submit(RetriedCommand(partial(encode_command, command)))

@@ -1,0 +1,81 @@
+"""One process's connection to a node in another process."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+import msgspec
+import trio
+
+from huton._runtime.backend.leases.lock_tasks import HeldLeases
+from huton._runtime.backend.remote.polling import WAIT_NS_MAX
+from huton._runtime.eventloop.thread_guard import Closed
+from huton._runtime.node.system import system_random
+from huton._runtime.rpc.blocking_client import BlockingClient
+from huton._runtime.rpc.client import RpcClient
+from huton._runtime.rpc.mapped_reader import MappedReader
+from huton._runtime.rpc.thread_writes import ThreadWriter
+
+__all__ = ["HANDLES_MIN_VERSION", "RpcConnection"]
+
+HANDLES_MIN_VERSION: Final = 2
+"""The first RPC version (``huton.core.wire.rpc``) in which clients can open watches, views and backups on a node."""
+
+
+@attrs.frozen(eq=False)
+class RpcConnection:
+    """The connections and other per-process state that an ``RpcBackend`` uses to reach a node in another process.
+
+    Attributes:
+        client: the connection for calls from trio tasks.
+        blocking_client: the connection for calls that block the calling thread.
+        nursery: runs background tasks until the connection is closed.
+        mapped_reader: reads the node's files directly. None if the node's data directory is not shared with this
+            process, which then cannot make local reads.
+        thread_writer: sends the writes of other threads.
+        held_leases: the locks, turns and jobs that this process holds or waits for.
+    """
+
+    client: RpcClient
+    blocking_client: BlockingClient
+    nursery: trio.Nursery
+    mapped_reader: MappedReader | None
+    thread_writer: ThreadWriter
+    held_leases: HeldLeases = attrs.field(factory=HeldLeases)
+
+    @property
+    def long_poll_ns(self) -> int:
+        """The longest time that the node may delay its reply to a long poll; shorter than the client's timeout."""
+        return min(round(self.client.timeout_s * 1e9) // 2, WAIT_NS_MAX)
+
+    def new_handle(self) -> bytes:
+        """Return a random id for a new watch, view or backup; see ``huton._runtime.backend.remote.handlers``."""
+        return system_random().randbytes(16)
+
+    def close_handle(self, handle: bytes) -> None:
+        """Ask the node to close the watch, view or backup *handle*, without waiting for a reply."""
+        self.client.notify_node("leave", msgspec.msgpack.encode((handle,)), HANDLES_MIN_VERSION)
+
+    async def call(self, method: str, *arguments: object) -> bytes:
+        """Call the handler *method* on the node (see ``RpcConnectionState``), and return its reply."""
+        return await self.client.call_node(method, msgspec.msgpack.encode(arguments), HANDLES_MIN_VERSION)
+
+    def call_blocking(self, method: str, *arguments: object, min_version: int = HANDLES_MIN_VERSION) -> bytes:
+        """Like ``call``, but block the calling thread. The node must support the RPC version *min_version*."""
+        return self.checked_blocking_client().call_node(method, msgspec.msgpack.encode(arguments), min_version)
+
+    def query_blocking(self, query: bytes, since: int | None, min_version: int) -> bytes:
+        """Run the encoded *query* on the node, and block the calling thread; see ``BlockingClient.query``."""
+        return self.checked_blocking_client().query(query, since, min_version)
+
+    def checked_blocking_client(self) -> BlockingClient:
+        """Return the blocking client, or raise ``Closed`` if this connection is closed.
+
+        Without this check, a call after closing would make the client reconnect. For a shared data directory,
+        reconnecting could even restart the background process that runs the node.
+        """
+        self.client.check_directory()
+        if self.client.guard.is_closed:
+            raise Closed("this node is closed")
+        return self.blocking_client

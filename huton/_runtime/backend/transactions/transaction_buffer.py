@@ -1,0 +1,622 @@
+"""The record of what a transaction has read, and its buffered writes; see ``huton._api.transactions``.
+
+Transactions are optimistic: they take no locks and keep no snapshot open. If a read may have seen a newer state than
+the earlier reads, the transaction checks that the earlier results are still current. So all reads are consistent with
+one point in time, the read point. On commit, a single command checks that the data read is unchanged, and applies the
+writes.
+
+The buffer itself applies its writes of strings to later reads. Any other operation is kept as it is, and the node
+replays it for each later read of its key: see ``add_operations`` and ``preview``.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from math import inf
+from typing import Any, TypeVar
+
+import attrs
+
+from huton._runtime.backend.fencing import Fence, fencing_condition, lock_lost_error
+from huton._runtime.backend.interface import TransactionBackend
+from huton._runtime.backend.leases.job_ledger import REFUSED_REASON, Lease
+from huton._runtime.backend.submit import require_version, submit, submit_transaction, supports_transactions
+from huton._runtime.backend.transactions.pending_operations import Elements, PendingOperations
+from huton._runtime.backend.transactions.read_set import ReadSet
+from huton.core.kv.commands import (
+    KEYS_MAX,
+    Clear,
+    Delete,
+    Expire,
+    Operation,
+    SetWithOptions,
+    TransactionCommand,
+    check_value,
+)
+from huton.core.kv.conditions import AtRevision, RangeUnchanged
+from huton.core.kv.coordination.turns import Subject
+from huton.core.kv.keyspace import prefix_end
+from huton.core.kv.limits import V9_KEYS_MAX
+from huton.core.kv.machine import KeyValue
+from huton.core.kv.preview import Preview
+from huton.core.kv.queries import (
+    ChangesQuery,
+    CountQuery,
+    EntriesQuery,
+    EntryQuery,
+    PreviewQuery,
+    Query,
+    ReadPoint,
+    ScanQuery,
+    TransactionQuery,
+    TtlQuery,
+    ValueQuery,
+)
+from huton.core.kv.queues.commands import ChangeLimits, PutJobs, QueueOperation, SettleJobs, Settlement
+from huton.core.kv.queues.fields import BATCH_JOBS_MAX
+from huton.core.kv.queues.limit_changes import LimitChange
+from huton.core.kv.results import CommandResult, FailureResult, SettleResult
+from huton.errors import Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown, RequestError, command_failed
+
+__all__ = ["PendingPut", "TransactionBuffer", "build_operations"]
+
+R = TypeVar("R")
+
+CHANGES_MIN: int = 64
+"""The initial limit on how many recent changes a transaction scans to check that its earlier reads are still valid.
+
+Each read raises the limit by about two changes. If more changes have occurred than the limit allows, the transaction
+does not scan them, and instead checks each key and range that it has read.
+"""
+
+
+@attrs.frozen
+class PendingPut:
+    """A buffered write: the value, its TTL in nanoseconds (None for no expiry), and whether to keep the old TTL."""
+
+    value: bytes
+    ttl: int | None
+    keep_ttl: bool
+
+
+class TransactionBuffer:
+    """The reads and writes of one transaction. The caller has validated bucket names and keys.
+
+    Args:
+        backend: the node that serves the reads and receives the commit.
+        fence_condition: a lock or a lease that must still be held at commit, if any.
+
+    Attributes:
+        revision: the commit revision; None before the commit, or if nothing was written.
+        is_open: whether reads and writes are allowed. The caller checks this.
+        changed: the key or range whose change caused a ``Conflict``, if any.
+    """
+
+    def __init__(self, backend: TransactionBackend, fence_condition: Fence | None) -> None:
+        self.revision: int | None = None
+        self._backend = backend
+        self._fence_condition = fence_condition
+        self.is_open = False
+        self.changed: Subject | None = None
+        # A point at which all reads so far were valid.
+        self._read_point: ReadPoint = (0, 0)
+        self._conditions: list[AtRevision | RangeUnchanged] = []
+        # The conditions on single keys, by bucket and key.
+        self._key_conditions: dict[tuple[bytes, bytes], AtRevision] = {}
+        # For each condition on a range, the range that the scan asked for. A limit makes the condition narrower.
+        self._scans: dict[RangeUnchanged, tuple[bytes, bytes, bytes | None]] = {}
+        self._read_count = 0
+        # An index of the keys and ranges read. It is updated only when earlier reads must be revalidated.
+        self._read_set = ReadSet()
+        self._writes: dict[bytes, dict[bytes, PendingPut | None]] = {}
+        # The buckets to clear before the writes are applied. Their stored keys are hidden from later reads.
+        self._cleared: dict[bytes, None] = {}
+        # The new TTLs of keys that are not in ``_writes``, in nanoseconds; None removes a key's TTL.
+        self._new_ttls: dict[tuple[bytes, bytes], int | None] = {}
+        # The TTLs that the stored keys had when they were read, in seconds.
+        self._stored_ttls: dict[tuple[bytes, bytes], float] = {}
+        # A key that has such an operation is in neither ``_writes`` nor ``_new_ttls``.
+        self._pending = PendingOperations()
+        self._queue_operations: list[QueueOperation] = []
+        self._finishing: Lease | None = None
+        self._write_count = 0
+
+    @property
+    def value_bytes_max(self) -> int:
+        """The maximum size of a value."""
+        return self._backend.value_bytes_max
+
+    async def begin(self) -> None:
+        """Open the transaction at the latest committed state."""
+        if not await supports_transactions(self._backend):
+            raise NotUpgraded(
+                "a cluster member runs an older version that does not support transactions: upgrade it first"
+            )
+        self._read_point = (await self._backend.query(TransactionQuery()))[0]
+        self.is_open = True
+
+    def try_begin(self, read_point: ReadPoint, call_soon: Callable[[Callable[[], None]], object]) -> bool:
+        """Like ``begin`` in any thread, given the latest committed state. Return False if that needs the event loop.
+
+        *call_soon* runs a function in that loop.
+        """
+        if self._finishing is not None or self._backend.data_version < TransactionCommand.since:
+            return False
+        self._read_point, self.is_open = read_point, True
+        return True
+
+    @property
+    def needs_loop(self) -> bool:
+        """Whether the commit must run in the node's event loop. Otherwise any thread may call ``commit_through``."""
+        return self._finishing is not None
+
+    async def commit_through(self, backend: TransactionBackend) -> None:
+        """Like ``commit``, with another *backend* for the same node."""
+        own, self._backend = self._backend, backend
+        try:
+            await TransactionBuffer.commit(self)
+        finally:
+            self._backend = own
+
+    def close(self) -> None:
+        """Close the transaction without committing."""
+        self.is_open = False
+
+    def check_open(self) -> None:
+        """Raise ``Closed`` unless reads and writes are allowed."""
+        if not self.is_open:
+            # Imported here, because the simulator runs this module without trio.
+            from huton._runtime.eventloop.thread_guard import Closed
+
+            raise Closed("this transaction is not open: use it within its block")
+
+    async def commit(self) -> None:
+        """Apply all writes atomically, provided that nothing the transaction read has changed.
+
+        Raises:
+            Conflict: a key or range that was read has changed.
+            LockLost, LeaseLost: the fencing lock, or the lease of a job, is no longer held.
+            RequestError: as for every write.
+        """
+        if not self._write_count or not self.is_open:
+            return
+        self.is_open = False
+        versions = [operation.since for operation in (*self._pending, *self._queue_operations)]
+        await require_version(self._backend, max(versions, default=0))
+        lease = self._finishing
+        if lease is None:
+            await self._submit()
+            return
+        lease.begin_commit()
+        try:
+            await self._submit()
+        except BaseException as error:
+            lease.in_doubt |= isinstance(error, OutcomeUnknown) or not isinstance(error, RequestError)
+            if lease.needs_confirmation:
+                await self._confirm(lease)
+            raise
+        finally:
+            lease.end_commit(committed=self.revision is not None)
+
+    async def _confirm(self, lease: Lease) -> None:
+        """Ask the cluster whether *lease* is still valid, so that the job can repeat its transaction."""
+        ledger, sent_at = lease.ledger, lease.ledger.now()
+        with suppress(RequestError):
+            if all((await submit(self._backend, SettleJobs(ledger.name, (lease.renewal,)), SettleResult)).settled):
+                lease.confirm(sent_at)
+                ledger.on_change()
+
+    async def _submit(self) -> None:
+        conditions = tuple(self._conditions)
+        fence_condition = self._fences()
+        result = await submit_transaction(
+            self._backend, TransactionCommand((*conditions, *fence_condition), self._operations())
+        )
+        if result.unmet is not None:
+            if result.unmet < len(conditions):
+                raise self._conflict(conditions[result.unmet])
+            unmet = fence_condition[result.unmet - len(conditions)]
+            if self._finishing is not None and unmet is fence_condition[-1]:
+                self._finishing.lose(REFUSED_REASON)
+            raise lock_lost_error(unmet)
+        self.revision = result.revision
+
+    def _fences(self) -> list[Fence]:
+        """Return the conditions for *holding* and for the job to finish, in this order."""
+        fences = [] if self._fence_condition is None else [self._fence_condition]
+        return fences if self._finishing is None else [*fences, fencing_condition(self._finishing.token)]
+
+    def _operations(self) -> tuple[Operation | QueueOperation, ...]:
+        """Return the operations that commit the buffered writes."""
+        return (
+            *[Clear(bucket) for bucket in self._cleared],
+            *build_operations(self._writes),
+            *[Expire(bucket, key, ttl) for (bucket, key), ttl in self._new_ttls.items()],
+            *self._pending,
+            *self._queue_operations,
+        )
+
+    def overwritten(self) -> list[Subject]:
+        """Return the keys and ranges that the transaction has read and also writes. Call this after the last read."""
+        self._read_set.add(self._conditions[self._read_set.size :])
+        buckets = [*self._writes, *self._pending.buckets()]
+        written = {bucket: sorted(self._written_keys(bucket)) for bucket in buckets}
+        subjects: list[Subject] = [
+            (bucket, key) for bucket, keys in written.items() for key in keys if self._read_set.contains(bucket, key)
+        ]
+        for bucket, low, high in self._scans.values():
+            keys = written.get(bucket, [])
+            first = bisect_left(keys, low)
+            if first < len(keys) and _in_range(keys[first], low, high):
+                subjects.append((bucket, low, high))
+        return subjects
+
+    def _written_keys(self, bucket: bytes) -> list[bytes]:
+        return [*self._writes.get(bucket, ()), *self._pending.keys(bucket)]
+
+    def _conflict(self, unmet: AtRevision | RangeUnchanged) -> Conflict:
+        """Record that the condition *unmet* no longer holds, and return the error to raise."""
+        self.changed = self._scans[unmet] if isinstance(unmet, RangeUnchanged) else (unmet.bucket, unmet.key)
+        return _conflict_error(unmet)
+
+    # ------------------------------------------------------------------ reads
+
+    def query_local(self, query: Query[R]) -> R:
+        """Evaluate *query* as part of the transaction. The result includes the transaction's own writes.
+
+        Raises:
+            Conflict: a key or range that was read earlier has changed.
+        """
+        self.check_open()
+        result: Any  # Any: mypy does not infer R from the class of the query
+        match query:
+            case ValueQuery(bucket, key):
+                (entry,) = self.get(bucket, (key,))
+                result = None if entry is None else entry.value
+            case EntriesQuery(bucket, keys):
+                result = self.get(bucket, keys)
+            case ScanQuery(bucket, prefix, start, stop, limit, reverse):
+                result = self.scan(bucket, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
+            case CountQuery(bucket):
+                result = len(self.scan(bucket, b"", start=None, stop=None, limit=None, reverse=False))
+            case TtlQuery(bucket, key):
+                result = self._ttl(bucket, key)
+            case _:
+                raise InvalidRequest(f"a transaction does not support {type(query).__name__}")
+        return result
+
+    def get(self, bucket: bytes, keys: Sequence[bytes]) -> list[KeyValue | None]:
+        """Return the entries for *keys* in order, including the transaction's own writes."""
+        pending = self._writes.get(bucket, {})
+        stored = self._get_stored(bucket, [key for key in dict.fromkeys(keys) if key not in pending])
+        return [self._with_own_writes(bucket, key, stored.get(key)) for key in keys]
+
+    def _get_stored(self, bucket: bytes, keys: Sequence[bytes]) -> dict[bytes, KeyValue | None]:
+        """Read the stored entries for the distinct *keys*, and require at commit that they are unchanged."""
+        if not keys or bucket in self._cleared:
+            return {}
+        entries, now = self._read(EntriesQuery(bucket, tuple(keys)))
+        found = dict(zip(keys, entries, strict=True))
+        for key, entry in found.items():
+            self._stored_ttls[bucket, key] = inf if entry is None else entry.ttl
+        self._note_read(bucket, {key: 0 if entry is None else entry.mod_revision for key, entry in found.items()}, now)
+        return found
+
+    def _note_read(self, bucket: bytes, mod_revisions: Mapping[bytes, int], now: ReadPoint) -> None:
+        """Require at commit that keys still have the *mod_revisions* that they had at *now*. An absent key has 0."""
+        earlier_count = len(self._conditions)
+        for key, mod_revision in mod_revisions.items():
+            revisions = (mod_revision,)
+            earlier = self._key_conditions.get((bucket, key))
+            if earlier is None:
+                condition = self._key_conditions[bucket, key] = AtRevision(bucket, key, revisions)
+                self._add_condition(condition, 1)
+            elif earlier.revisions != revisions:
+                # Revalidation can miss this change: a key that was absent at first may be deleted again by then.
+                raise self._conflict(earlier)
+        # A key that has not been modified since the read point needs no revalidation.
+        if [revision for revision in mod_revisions.values() if not 0 < revision <= self._read_point[0]]:
+            self._advance_read_point(now, earlier_count)
+
+    def preview(
+        self, key: bytes, operations: Sequence[Operation], elements: Elements | None = None
+    ) -> tuple[CommandResult, ...]:
+        """Return the results that *operations* on *key* would have after the transaction's writes so far.
+
+        This counts as a read of the whole key. To commit the operations, also pass them to ``add_operations``. They
+        must not depend on time or randomness, because the commit runs them again.
+
+        Args:
+            elements: the only elements of the collection that the results depend on, if known.
+
+        Raises:
+            CommandFailed: one of the operations fails, or an earlier operation on the key does.
+            Conflict: a key or range that was read earlier has changed.
+        """
+        self.check_open()
+        return self._preview(operations[0].bucket, key, operations, elements).results
+
+    def _preview(
+        self, bucket: bytes, key: bytes, operations: Sequence[Operation], elements: Elements | None
+    ) -> Preview:
+        is_cleared = bucket in self._cleared
+        earlier = [*self._plain_writes(bucket, key), *self._pending.select(bucket, key, elements)]
+        query = PreviewQuery(bucket, key, (*[Clear(bucket)] * is_cleared, *earlier, *operations), len(operations))
+        preview = self._query_at(query, self._read_point)
+        if not is_cleared:
+            self._note_read(bucket, {key: preview.mod_revision}, preview.read_point)
+        if preview.results and isinstance(failure := preview.results[0], FailureResult):
+            raise command_failed(failure.code, failure.message)
+        return preview
+
+    def _plain_writes(self, bucket: bytes, key: bytes) -> list[Operation]:
+        """Return the operation that commits the entry of *key* in ``_writes`` or ``_new_ttls``, if there is one."""
+        if key in self._writes.get(bucket, ()):
+            return list(build_operations({bucket: {key: self._writes[bucket][key]}}))
+        return [Expire(bucket, key, self._new_ttls[bucket, key])] if (bucket, key) in self._new_ttls else []
+
+    def _ttl(self, bucket: bytes, key: bytes) -> float | None:
+        pending = self._writes.get(bucket, {}).get(key)
+        if pending is not None and pending.keep_ttl:
+            self._get_stored(bucket, (key,))
+        (entry,) = self.get(bucket, (key,))
+        return None if entry is None else entry.ttl
+
+    def _with_own_writes(self, bucket: bytes, key: bytes, stored: KeyValue | None) -> KeyValue | None:
+        """Return the entry of *key* after applying the transaction's writes to its *stored* entry."""
+        if self._pending.has_key(bucket, key):
+            return EntryQuery(bucket, (key,)).decode_result(self._preview(bucket, key, (), None).entry)[0]
+        writes = self._writes.get(bucket, {})
+        if key not in writes:
+            if stored is None or (bucket, key) not in self._new_ttls:
+                return stored
+            return attrs.evolve(stored, ttl=_ttl_seconds(self._new_ttls[bucket, key]))
+        pending = writes[key]
+        if pending is None:
+            return None
+        ttl = self._stored_ttls.get((bucket, key), inf) if pending.keep_ttl else _ttl_seconds(pending.ttl)
+        return KeyValue(key, pending.value, 0, 0, 0, ttl)
+
+    def _merge(
+        self, bucket: bytes, stored: Iterable[KeyValue], written: Iterable[bytes], *, reverse: bool
+    ) -> list[KeyValue]:
+        """Return the *stored* entries and the *written* keys in order, after applying the transaction's writes."""
+        by_key: dict[bytes, KeyValue | None] = {**dict.fromkeys(written), **{entry.key: entry for entry in stored}}
+        entries = [self._with_own_writes(bucket, key, by_key[key]) for key in sorted(by_key, reverse=reverse)]
+        return [entry for entry in entries if entry is not None]
+
+    def scan(
+        self,
+        bucket: bytes,
+        prefix: bytes,
+        *,
+        start: bytes | None,
+        stop: bytes | None,
+        limit: int | None,
+        reverse: bool,
+    ) -> list[KeyValue]:
+        """Return the entries in a range, including the transaction's own writes. See ``Bucket.scan``."""
+        low = prefix if start is None else max(prefix, start)
+        high = prefix_end(prefix) if prefix.strip(b"\xff") else None
+        high = stop if high is None or (stop is not None and stop < high) else high
+        if limit == 0 or (high is not None and low >= high):
+            return []
+        writes = [key for key in self._written_keys(bucket) if _in_range(key, low, high)]
+        # Fetch extra entries, because each buffered write may hide a stored key.
+        fetch_limit = KEYS_MAX + 1 if limit is None else min(limit + len(writes), KEYS_MAX + 1)
+        if bucket in self._cleared:
+            return self._merge(bucket, (), writes, reverse=reverse)[:limit]
+        entries, now = self._read(ScanQuery(bucket, b"", low, high, fetch_limit, reverse))
+        found = [entry for entry in entries if entry is not None]
+        result = self._merge(bucket, found, writes, reverse=reverse)[:limit]
+        requested = bucket, low, high
+        if len(result) == limit:
+            # Keys beyond the last result were not read.
+            low, high = (result[-1].key, high) if reverse else (low, result[-1].key + b"\0")
+        revisions = [entry.mod_revision for entry in found if _in_range(entry.key, low, high)]
+        earlier_count = len(self._conditions)
+        condition = RangeUnchanged(bucket, low, high, len(revisions), max(revisions, default=0))
+        self._scans[condition] = requested
+        self._add_condition(condition, len(revisions))
+        self._advance_read_point(now, earlier_count)
+        return result
+
+    def _read(self, query: EntriesQuery | ScanQuery) -> tuple[Sequence[KeyValue | None], ReadPoint]:
+        """Return the stored entries that *query* selects, and the revision and time at which they were read."""
+        now, _, entries = self._query_at(TransactionQuery(query=query), self._read_point)
+        return entries, now
+
+    def _query_at(self, query: Query[R], since: ReadPoint) -> R:
+        """Evaluate *query* on a state that is no older than *since*."""
+        return self._backend.query_at(query, since[0])
+
+    def _add_condition(self, condition: AtRevision | RangeUnchanged, count: int) -> None:
+        """Add a condition that must still hold at commit. It counts as *count* keys towards the limit on reads."""
+        self._conditions.append(condition)
+        self._read_count += count
+        if self._read_count > KEYS_MAX or len(self._conditions) > KEYS_MAX:
+            raise InvalidRequest(f"a transaction can read at most {KEYS_MAX} keys")
+
+    def _advance_read_point(self, now: ReadPoint, earlier_count: int) -> None:
+        """Advance the read point, the point in time at which all of the transaction's reads are known to be valid.
+
+        Args:
+            now: the revision and cluster time (the replicated clock) of the state that the latest read saw. The new
+                read point is *now* or later.
+            earlier_count: the number of conditions that earlier reads have added. Each condition requires a key or
+                range to be unchanged.
+
+        Raises:
+            Conflict: a key or range that was read earlier has changed.
+        """
+        if now != self._read_point and earlier_count and self._may_have_changed(now, earlier_count):
+            now, unmet, _ = self._query_at(TransactionQuery(tuple(self._conditions)), now)
+            if unmet is not None:
+                raise self._conflict(self._conditions[unmet])
+        self._read_point = now
+
+    def _may_have_changed(self, now: ReadPoint, earlier_count: int) -> bool:
+        """Return whether any key or range that the transaction read earlier may have changed by the time *now*.
+
+        The transaction records one condition for each key or range that it reads, and the first *earlier_count*
+        conditions belong to the earlier reads. Rechecking all of them after every read would take quadratic time. So
+        this method instead looks at the changes that were made since the last check.
+        """
+        limit = min(CHANGES_MIN + earlier_count + self._read_count, V9_KEYS_MAX)  # Older nodes accept no more.
+        try:
+            revision, cluster_time, changed = self._query_at(ChangesQuery(*self._read_point, limit), self._read_point)
+        except InvalidRequest:  # The member runs an older version, which does not know this query.
+            return True
+        latest = revision, cluster_time
+        # After a failover, another member may reply with an earlier revision or cluster time.
+        in_order = all(self._read_point[part] <= now[part] <= latest[part] for part in (0, 1))
+        if changed is None or not in_order:
+            return True
+        self._read_set.add(self._conditions[self._read_set.size : earlier_count])
+        return any(self._read_set.contains(bucket, key) for bucket, key in changed)
+
+    # ------------------------------------------------------------------ writes
+
+    def set(self, bucket: bytes, key: bytes, value: bytes, ttl: int | None, *, keep_ttl: bool) -> None:
+        """Buffer a write of *key* with a TTL of *ttl* nanoseconds.
+
+        The arguments are those of ``SetWithOptions``, already validated.
+        """
+        value = check_value(value, self._backend.value_bytes_max)
+        if keep_ttl and not self._pending.has_key(bucket, key):
+            # If the transaction has already changed the key's TTL, keep that one instead of the stored one.
+            writes = self._writes.get(bucket, {})
+            if key in writes:
+                earlier = writes[key]
+                ttl, keep_ttl = (None, False) if earlier is None else (earlier.ttl, earlier.keep_ttl)
+            elif (bucket, key) in self._new_ttls or bucket in self._cleared:
+                ttl, keep_ttl = self._new_ttls.get((bucket, key)), False
+        self._write(bucket, key, PendingPut(value, ttl, keep_ttl))
+
+    def delete(self, bucket: bytes, key: bytes) -> None:
+        """Buffer a deletion of *key*."""
+        self._write(bucket, key, None)
+
+    def expire(self, bucket: bytes, key: bytes, ttl: int | None) -> None:
+        """Buffer a change of the TTL of the existing *key* to *ttl* nanoseconds. None removes the TTL."""
+        pending = self._writes.get(bucket, {}).get(key)
+        if ttl == 0:
+            self.delete(bucket, key)
+        elif self._pending.has_key(bucket, key):
+            self.add_operations((Expire(bucket, key, ttl),), key)
+        elif pending is not None:
+            self._write(bucket, key, PendingPut(pending.value, ttl, keep_ttl=False))
+        else:
+            is_new = (bucket, key) not in self._new_ttls
+            self._new_ttls[bucket, key] = ttl
+            self._count_writes(is_new)
+
+    def clear(self, bucket: bytes) -> None:
+        """Buffer a deletion of all keys in *bucket*. It replaces the earlier writes to that bucket."""
+        new_ttls = {bucket_key: ttl for bucket_key, ttl in self._new_ttls.items() if bucket_key[0] != bucket}
+        replaced = len(self._writes.pop(bucket, ())) + len(self._new_ttls) - len(new_ttls) + (bucket in self._cleared)
+        self._new_ttls, self._cleared[bucket] = new_ttls, None
+        self._count_writes(1 - replaced - self._pending.discard_bucket(bucket))
+
+    def add_operations(
+        self, operations: Sequence[Operation], key: bytes | None = None, elements: Elements | None = None
+    ) -> None:
+        """Buffer *operations*, without reading anything. At commit they run in the order in which they were added.
+
+        An operation that fails at commit aborts the transaction, unless it fails with ``CompareFailed``.
+
+        Args:
+            key: the only key that the operations change, or None if they change no key. Later reads see the changes.
+            elements: the only elements of that key's collection that they change, if known. A read of other elements
+                then does not replay the operations.
+        """
+        self.check_open()
+        if self._write_count + len(operations) > KEYS_MAX:
+            raise InvalidRequest(f"a transaction can write at most {KEYS_MAX} keys; each call on a collection counts")
+        bucket = operations[0].bucket
+        if key is not None:
+            for earlier in self._plain_writes(bucket, key):
+                self._pending.add(earlier, key)
+                self._writes.get(bucket, {}).pop(key, None)
+                self._new_ttls.pop((bucket, key), None)
+        for operation in operations:
+            self._pending.add(operation, key, elements)
+        self._count_writes(len(operations))
+
+    def add_jobs(self, command: PutJobs) -> None:
+        """Buffer a put of jobs, which may have no values."""
+        self.check_open()
+        if self._write_count + len(command.values) > KEYS_MAX:
+            raise InvalidRequest(f"a transaction can write at most {KEYS_MAX} keys; each job counts")
+        if command.values:
+            self._queue_operations.append(command)
+            self._count_writes(len(command.values))
+
+    def change_limit(self, name: bytes, change: LimitChange) -> None:
+        """Buffer a change to a limit of the queue *name*."""
+        self.check_open()
+        last = self._queue_operations[-1] if self._queue_operations else None
+        if isinstance(last, ChangeLimits) and last.name == name and len(last.changes) < BATCH_JOBS_MAX:
+            self._queue_operations[-1] = ChangeLimits(name, (*last.changes, change))
+        else:
+            self._queue_operations.append(ChangeLimits(name, (change,)))
+        self._count_writes(1)
+
+    def finish_job(self, lease: Lease) -> None:
+        """Make the commit depend on *lease*, and acknowledge its job. Call this before any write.
+
+        The acknowledgement precedes the transaction's puts, so one of them can use the job's deduplication key.
+        """
+        self._finishing = lease
+        settlement = Settlement(lease.delivery.id, lease.delivery.fence)
+        self._queue_operations.append(SettleJobs(lease.ledger.name, (settlement,)))
+        self._count_writes(1)
+
+    def _write(self, bucket: bytes, key: bytes, pending: PendingPut | None) -> None:
+        if self._pending.has_key(bucket, key):
+            self.add_operations(list(build_operations({bucket: {key: pending}})), key)
+            return
+        writes = self._writes.setdefault(bucket, {})
+        is_new = key not in writes and (bucket, key) not in self._new_ttls
+        self._new_ttls.pop((bucket, key), None)
+        writes[key] = pending
+        self._count_writes(is_new)
+
+    def _count_writes(self, count: int) -> None:
+        self._write_count += count
+        if self._write_count > KEYS_MAX:
+            raise InvalidRequest(f"a transaction can write at most {KEYS_MAX} keys")
+
+
+def _in_range(key: bytes, low: bytes, high: bytes | None) -> bool:
+    return low <= key and (high is None or key < high)
+
+
+def _ttl_seconds(ttl: int | None) -> float:
+    return inf if ttl is None else ttl / 1e9
+
+
+def build_operations(writes: Mapping[bytes, Mapping[bytes, PendingPut | None]]) -> Iterable[Operation]:
+    """Yield the operations that commit *writes*.
+
+    Each bucket gets one operation for its deletions, and one operation for each group of keys with the same TTL.
+    """
+    for bucket, keys in writes.items():
+        deleted = tuple([key for key, pending in keys.items() if pending is None])
+        if deleted:
+            yield Delete(bucket, deleted)
+        by_ttl: dict[tuple[int | None, bool], list[tuple[bytes, bytes]]] = {}
+        for key, pending in keys.items():
+            if pending is not None:
+                by_ttl.setdefault((pending.ttl, pending.keep_ttl), []).append((key, pending.value))
+        for (ttl, keep_ttl), items in by_ttl.items():
+            yield SetWithOptions(bucket, tuple(items), ttl, keep_ttl)
+
+
+def _conflict_error(condition: AtRevision | RangeUnchanged) -> Conflict:
+    subject = (
+        f"the key range from {condition.start!r}" if isinstance(condition, RangeUnchanged) else repr(condition.key)
+    )
+    return Conflict(f"{subject} in bucket {condition.bucket!r} has changed since it was read; nothing was written")

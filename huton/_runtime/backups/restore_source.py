@@ -1,0 +1,358 @@
+"""Choose what to restore from a prefix or a directory, and fetch it.
+
+An explicit restore turns its choice into a backup file. A restore on start continues the archived log instead, with the
+whole state, in a new timeline.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+from bisect import bisect_left
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import aclosing, closing, contextmanager
+from functools import partial
+from io import BytesIO
+from pathlib import Path
+from typing import BinaryIO, Final, TypeVar
+
+import trio
+from msgspec.structs import replace
+from trio.to_thread import run_sync  # noqa: TID251  # the thread calls back into the event loop
+
+from huton._runtime.backups.archive_store import Store, is_backup_target, open_store
+from huton._runtime.backups.directory import staging_directory
+from huton._runtime.eventloop.env import Env
+from huton._runtime.node.restore import (
+    InitialState,
+    Origin,
+    make_origin,
+    read_header,
+    restore_error,
+    restored_state,
+    save_origin,
+)
+from huton._runtime.object_store import REQUESTS_MAX, ObjectStore
+from huton._util.object_url import ARCHIVE_NAME, BACKUP_SUFFIXES, parse_object_url
+from huton._util.system import files
+from huton._util.text import open_chunks
+from huton.config import Config, restores_on_start
+from huton.core.archive.catalog import BASE, FORK, Archived, Catalog, format_time
+from huton.core.archive.lineage import ListedBackup, list_backups
+from huton.core.archive.plan import RestorePlan, backup_before, choices, history_of_start, restore_plan
+from huton.core.archive.prefix import claim_numbers, next_floor, read_old_archive, survey_prefix
+from huton.core.archive.replay import Replay, forked_records, replay_archive
+from huton.core.archive.shipper import ShippingRules
+from huton.core.archive.survey import Survey
+from huton.core.kv.backup import empty_backup
+from huton.core.storage.interface import Storage
+from huton.errors import BackupUnavailable, ConfigError, CorruptRecord, FormatTooNew, StorageError
+
+__all__ = ["choose", "claim", "fetch_backup", "fetch_restore", "open_backup_file"]
+
+log: Final = logging.getLogger("huton.backup")
+
+T = TypeVar("T")
+
+OWNER: Final = "huton-owner"
+"""A node that restores from its own ``backup_url`` writes its id to this object.
+
+That lets only one of two simultaneous restores succeed, and ends the backups of a replaced node of huton 0.4.
+"""
+
+CLAIM_PAUSE_NS_MAX: Final = 500_000_000
+
+UNWRITABLE: Final = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT)
+
+
+async def open_backup_file(config: Config, env: Env, storage: Storage) -> InitialState | None:
+    """Return the state in the file or pipe ``config.restore``, or None if no restore is needed."""
+    path, origin = config.restore, None
+    assert isinstance(path, Path), "the caller has checked the setting"
+    if storage.cluster_info is not None:
+        log.warning(
+            "the backup %r is not restored, because the data directory already belongs to a cluster: "
+            "remove the restore option, or use a new data directory",
+            str(path),
+        )
+        return None
+    if not await env.offload.run_sync(partial(files.is_stream, path)):
+        highest = await _find_highest(open_store(path.parent)[0]) if list_backups([path.name]) else -1
+        origin = make_origin(await env.offload.run_sync(partial(read_header, path)), None, highest)
+    await env.offload.run_sync(partial(save_origin, config.data_dir, origin))
+    return restored_state(path, origin)
+
+
+async def fetch_restore(config: Config, env: Env, storage: Storage, time_ms: int | None = None) -> InitialState | None:
+    """Return a local copy of the state that ``config.restore`` selects, or None if no restore is needed.
+
+    Args:
+        time_ms: the moment to restore from an archive, instead of the latest state.
+
+    Raises:
+        ConfigError: the backup is missing, corrupt or forbidden, or the prefix has a conflict.
+        BackupUnavailable: the storage is down, or another node has restored the backup meanwhile.
+    """
+    assert config.restore is not None, "the caller has checked the setting"
+    store, name = open_store(config.restore)
+    source, is_latest = store.url / name, not name and _before(config.restore) is None and time_ms is None
+    is_automatic = is_latest and restores_on_start(config)
+    own = store if isinstance(store, ObjectStore) and is_backup_target(store, config) else None
+    if storage.cluster_info is not None:
+        if not is_automatic:
+            log.warning("%s is not restored, because the data directory already belongs to a cluster", source)
+        return None
+    try:
+        condition = (await own.read_for_update(OWNER))[1] if own else None
+        if is_automatic:
+            state, origin = await _continue_latest(config, env, store)
+        else:
+            plan, survey = await choose(store, config.restore, time_ms)
+            path, listed = await fetch_backup(config, env, store, plan, time_ms)
+            highest = await _find_highest(store) if survey is None else survey.highest_number()
+            origin = make_origin(await env.offload.run_sync(partial(read_header, path)), listed, highest)
+            state = restored_state(path, origin)
+        if own and condition is not None and not await own.update(OWNER, storage.identity.node_id.encode(), condition):
+            raise BackupUnavailable(
+                f"restore: another node has just started from {source}: run only one, and join the others"
+            )
+    except OSError as error:
+        raise restore_error(str(source), error) from error
+    except FormatTooNew as error:
+        raise ConfigError(f"restore: {source}: {error}") from error
+    if is_latest:
+        origin = replace(origin, latest_of=str(source.absolute() if isinstance(source, Path) else source))
+    await env.offload.run_sync(partial(save_origin, config.data_dir, origin))
+    return state
+
+
+async def choose(store: Store, source: Path | str, time_ms: int | None = None) -> tuple[RestorePlan, Survey | None]:
+    """Return what *source* selects in its *store*, and the survey if one was needed. Raises ``OSError``."""
+    name, before = open_store(source)[1], _before(source)
+    archive = ARCHIVE_NAME.fullmatch(name)
+    if name and archive is None:
+        return RestorePlan(name), None
+    survey = await survey_prefix(store, whole=before is None)
+    if before is not None:
+        return backup_before(survey, before), survey
+    return restore_plan(survey, time_ms, archive[1] if archive else ""), survey
+
+
+def _before(source: Path | str) -> float | None:
+    return parse_object_url(source).before if isinstance(source, str) else None
+
+
+async def _find_highest(store: Store) -> int:
+    """Return the highest number in *store*. The operator may have access to only one backup."""
+    try:
+        return (await survey_prefix(store)).highest_number()
+    except (OSError, FormatTooNew) as error:
+        log.warning("cannot list %s, so the revisions of a later cluster may repeat: %s", store.url, error)
+        return -1
+
+
+async def claim(store: Store, survey: Survey, env: Env, minimum: int = 0) -> tuple[int, Survey]:
+    """See ``claim_numbers``."""
+
+    async def pause() -> None:
+        await env.clock.sleep_until(env.clock.now() + env.random.randrange(CLAIM_PAUSE_NS_MAX))
+
+    return await claim_numbers(store, survey, env.random.randbytes(16), pause, minimum)
+
+
+# ---------------------------------------------------------------------- restore on start
+
+
+async def _continue_latest(config: Config, env: Env, store: Store) -> tuple[InitialState, Origin]:
+    survey = await survey_prefix(store)
+    _plan_start(survey)  # A start that fails anyway must not use up numbers.
+    try:
+        floor, survey = await claim(store, survey, env)
+    except OSError as error:
+        if error.errno not in UNWRITABLE:
+            raise
+        log.warning("cannot write to %s, so the next start may repeat revisions: %s", store.url, error.strerror)
+        floor = next_floor(survey)
+    plan = _plan_start(survey)
+    if plan and plan.catalog and plan.catalog.last and not plan.catalog.leading_to(plan.catalog.last.last):
+        plan = _plan_start(survey := await survey_prefix(store, whole=True))
+    if plan is None:
+        log.warning("%s has no backup yet: starting without data", store.url)
+        path = staging_directory(config).path / "empty.backup"
+        await env.offload.run_sync(partial(path.write_bytes, empty_backup(env.clock.utc())))
+    elif plan.catalog is None or not plan.timeline:
+        path, _ = await fetch_backup(config, env, store, plan)
+    elif fork := await _replay(config, env, store, plan, Replay.fork):
+        history = history_of_start(survey, floor, env.clock.utc() // 10**6, plan.timeline, fork)
+
+        def records(cluster_id: bytes) -> Iterator[tuple[bytes, bytes]]:
+            with closing(_open_scratch(config, env)) as replayed:
+                yield from forked_records(replayed.state(), history.command(cluster_id))
+
+        needs_base = ShippingRules(interval_ns=0).replay_share(plan.catalog.leading_to(fork.index - 1)) >= 2
+        end, epoch_ns = survey.ends[plan.timeline], fork.time_ms * 10**6 - fork.stamp
+        state = InitialState(_scratch(config), records, (fork.index, fork.stamp), needs_base)
+        return state, Origin(end.cluster, end.revision, floor, "", epoch_ns)
+    else:
+        path = await _download(config, store, RestorePlan(plan.substitute))
+    header = await env.offload.run_sync(partial(read_header, path))
+    origin = make_origin(header, None, floor)
+    # A renamed backup may have a higher revision than its name says.
+    floor = floor if floor >= header.revision else origin.first_revision
+    origin = replace(origin, first_revision=floor, epoch_ns=header.written_ns)
+    history = history_of_start(survey, floor, env.clock.utc() // 10**6, plan.timeline if plan else "", None)
+    return restored_state(path, origin, history), origin
+
+
+def _plan_start(survey: Survey) -> RestorePlan | None:
+    """Return None if the prefix has nothing that could be a backup."""
+    is_empty = not choices(survey) and not any(name.endswith(BACKUP_SUFFIXES) for name in survey.names)
+    return None if is_empty else restore_plan(survey)
+
+
+# ---------------------------------------------------------------------- transfers
+
+
+async def fetch_backup(
+    config: Config, env: Env, store: Store, plan: RestorePlan, time_ms: int | None = None
+) -> tuple[Path, ListedBackup | None]:
+    """Return a local backup file with the result of *plan*, and what the name of a downloaded one says."""
+    path = staging_directory(config).path / "replayed.backup"
+
+    def write_backup(replay: Replay) -> bool:
+        with open(path, "wb", opener=files.open_file) as file:
+            for block in replay.backup_blocks(time_ms):
+                trio.from_thread.check_cancelled()
+                file.write(block)
+        return True
+
+    if plan.catalog is not None:
+        if await _replay(config, env, store, plan, write_backup, time_ms=time_ms):
+            await env.offload.run_sync(partial(files.discard_tree, _scratch(config)))
+            return path, None
+        plan = RestorePlan(plan.substitute)
+    return await _download(config, store, plan), next(iter(list_backups([plan.name])), None)
+
+
+async def _download(config: Config, store: Store, plan: RestorePlan) -> Path:
+    url, staging = store.url / plan.name, staging_directory(config)
+    log.info("downloading %s", url)
+    try:
+        async with aclosing(store.download(plan.name)) as parts, staging.stage(parts) as (file, backup):
+            await staging.publish(file, backup)
+    except FileNotFoundError as error:
+        if plan.previous is None:
+            raise
+        raise BackupUnavailable(f"restore: {url} was deleted during the restore") from error
+    except StorageError as error:
+        # An older backup lacks writes, so the operator decides whether to use it.
+        advice = f". To restore the previous backup, add /{plan.previous} to the prefix" if plan.previous else ""
+        raise ConfigError(f"restore: {url}: {error}{advice}") from error
+    return staging.path / backup.name
+
+
+def _scratch(config: Config) -> Path:
+    return staging_directory(config).path / "replay"
+
+
+def _open_scratch(config: Config, env: Env) -> Storage:
+    return env.open_storage(_scratch(config), config.name, bytes(16))
+
+
+async def _replay(
+    config: Config,
+    env: Env,
+    store: Store,
+    plan: RestorePlan,
+    finish: Callable[[Replay], T],
+    *,
+    time_ms: int | None = None,
+) -> T | None:
+    """Replay the archive of *plan* into the scratch directory, and return the result of *finish*, which may block.
+
+    Return None if the archive is damaged, and the plan has a substitute.
+    """
+    url = store.url / plan.name
+    log.info("replaying %s", url)
+    catalog = plan.catalog if plan.timeline else await read_old_archive(store, plan.name)
+    assert catalog is not None, "the plan names an archive"
+    position, reader = catalog.last_until(time_ms), _ObjectReader(store, catalog)
+
+    def new_storage() -> closing[Storage]:
+        files.discard_tree(_scratch(config))
+        return closing(_open_scratch(config, env))
+
+    def run() -> T:
+        try:
+            with replay_archive(
+                catalog, reader.open, new_storage, position.last if position else -1, time_ms
+            ) as replay:
+                if replay.skipped:
+                    log.warning("%s: %s, so an older base was replayed", url, replay.skipped)
+                log.info("replayed the writes up to %s", format_time(replay.time_ms))
+                return finish(replay)
+        except BaseException:
+            files.discard_tree(_scratch(config))
+            raise
+
+    try:
+        return await run_sync(run)
+    except StorageError as error:
+        if not (plan.substitute and isinstance(error, CorruptRecord)):
+            if reader.has_missed_object and isinstance(error, CorruptRecord):
+                raise BackupUnavailable(
+                    f"restore: {url}: an object was deleted during the restore, so try again: {error}"
+                ) from error
+            raise ConfigError(f"restore: {url}: {error}") from error
+        log.warning("%s has the same writes, and is restored instead of %s: %s", plan.substitute, url, error)
+        return None
+
+
+class _ObjectReader:
+    """Reads the objects of *catalog* for a worker thread. It fetches ``REQUESTS_MAX`` segments at once.
+
+    Attributes:
+        has_missed_object: whether a listed object was gone. A running cluster may have pruned it.
+    """
+
+    def __init__(self, store: Store, catalog: Catalog) -> None:
+        self.has_missed_object = False
+        self._store = store
+        self._segments = [each for each in catalog.segments if each.kind != FORK]
+        self._fetched: dict[Archived, bytes | OSError] = {}
+
+    @contextmanager
+    def open(self, archived: Archived) -> Iterator[BinaryIO]:
+        if archived.kind == BASE:
+            parts = self._store.download(archived.path, archived.size)
+            try:
+                yield open_chunks(iter(partial(trio.from_thread.run, _next_part, parts), b""))
+            except FileNotFoundError:
+                self.has_missed_object = True
+                raise
+            finally:
+                trio.from_thread.run(parts.aclose)
+            return
+        if archived not in self._fetched:
+            trio.from_thread.run(self._fetch_from, bisect_left(self._segments, archived))
+        content = self._fetched.pop(archived)
+        if isinstance(content, OSError):
+            self.has_missed_object |= isinstance(content, FileNotFoundError)
+            raise content
+        yield BytesIO(content)
+
+    async def _fetch_from(self, start: int) -> None:
+        async def fetch(segment: Archived) -> None:
+            try:
+                self._fetched[segment] = await self._store.read(segment.path, segment.size)
+            except OSError as error:
+                self._fetched[segment] = error  # The replay may not need this segment.
+
+        self._fetched.clear()
+        async with trio.open_nursery() as nursery:
+            for segment in self._segments[start : start + REQUESTS_MAX]:
+                nursery.start_soon(fetch, segment)
+
+
+async def _next_part(parts: AsyncIterator[bytes]) -> bytes:
+    return await anext(parts, b"")

@@ -1,0 +1,122 @@
+"""Begin the timeline of a running cluster. A cluster that restored on start has had one since its first entry."""
+
+from __future__ import annotations
+
+import errno
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from huton._runtime.backend.local import LocalBackend
+from huton._runtime.backend.submit import submit
+from huton._runtime.backups.archive_store import open_target
+from huton._runtime.backups.restore_source import claim
+from huton._runtime.node.driver import ReplicaDriver
+from huton._runtime.node.restore import Origin
+from huton.config import Config, restores_on_start
+from huton.core.archive.history import History, Timeline, decode_history
+from huton.core.archive.plan import Restored, Retention, history_of_cluster
+from huton.core.archive.prefix import ClusterArchive, survey_prefix
+from huton.core.bootstrap.force_new_cluster import REVISION_BUMP
+from huton.core.kv.results import ChangeResult
+from huton.core.kv.timeline import TIMELINES_SINCE, BeginTimeline, read_timeline
+from huton.errors import CommandFailed
+
+__all__ = ["OwnTimeline"]
+
+UPGRADE_HEARTBEATS: Final = 5
+
+
+class OwnTimeline:
+    """The timeline of the cluster of *backend*, in the target of *config*.
+
+    Args:
+        origin: the backup from which this member's data directory was restored, if it was.
+        is_latest: whether that was the latest state in the target.
+    """
+
+    def __init__(self, backend: LocalBackend, config: Config, origin: Origin | None, *, is_latest: bool) -> None:
+        self._backend = backend
+        self._origin = origin if origin is not None and origin.epoch_ns is None else None
+        self._is_latest = is_latest
+        self._restores_on_start = restores_on_start(config)
+        self._is_new = False
+        # The timeline's last write from before the directory was reopened.
+        self._old_write: int | None = None
+        self._store = open_target(config)
+        self._retention = Retention(round(config.backup_interval * 1e9), config.backup_keep)
+        self._history: History | None = None
+        self._archive: ClusterArchive | None = None
+        self._beginning = trio.Lock()
+
+    def archive(self, cluster_id: str) -> ClusterArchive:
+        self._archive = self._archive or ClusterArchive(
+            self._store, cluster_id, self._retention, self.get_history, self._has_only_old_writes
+        )
+        return self._archive
+
+    def _has_only_old_writes(self) -> bool:
+        return self._backend.last_write == self._old_write
+
+    async def reserve_numbers(self) -> bool:
+        """Begin the timeline of a restored, recovered or upgraded sole member, which later starts then exceed.
+
+        Return whether such a member has begun it during this start.
+        """
+        status = self._backend.status
+        if (self._origin is not None or self._restores_on_start) and len(status().members) <= 1:
+            # The directory of an older release is upgraded at a heartbeat, unless an old client prevents that.
+            for _ in range(UPGRADE_HEARTBEATS):
+                if await self.get_history() is None:
+                    await trio.sleep(self._backend.core.config.heartbeat_interval)
+            if self._is_new:
+                await self.archive(status().cluster_id or "").ensure_history()
+                return True
+        return False
+
+    async def get_history(self) -> History | None:
+        """Return the history of the timeline, or None if the cluster's data version is too old for one.
+
+        Raises:
+            OSError, RequestError: the timeline cannot begin yet.
+        """
+        async with self._beginning:
+            if self._history is None:
+                driver = await self._backend.core.wait_for_driver()
+                if self._own_command(driver) is None:
+                    if driver.replica.raft.log.configurations.newest.version < TIMELINES_SINCE:
+                        return None
+                    await driver.confirm_read()
+                if self._own_command(driver) is None:
+                    self._is_new = True
+                    await self._begin()
+                    await driver.confirm_read()
+                if (command := self._own_command(driver)) is None:
+                    raise OSError(errno.EAGAIN, "the cluster has not begun its timeline yet")
+                self._history = decode_history(command.history)
+                timeline, last_write = self._history.timeline, self._backend.last_write
+                if not self._is_new and (timeline.counts_as_write or last_write > timeline.floor):
+                    self._old_write = last_write
+            return self._history
+
+    def _own_command(self, driver: ReplicaDriver) -> BeginTimeline | None:
+        command = read_timeline(driver.replica.state)
+        return command if command is not None and command.cluster_id == self._backend.core.cluster_id else None
+
+    async def _begin(self) -> None:
+        backend, origin, cluster_id = self._backend, self._origin, self._backend.status().cluster_id or ""
+        survey = await survey_prefix(self._store)
+        floor, restored, counts_as_write = backend.replica.revision, None, True
+        # The origin is outdated after a recovery, and huton 0.5 may have recorded it already.
+        is_recorded = cluster_id[:8] in survey.lineage().replaced
+        if origin is not None and 0 <= floor - origin.first_revision < REVISION_BUMP and not is_recorded:
+            floor, survey = await claim(self._store, survey, backend.core.env, origin.first_revision)
+            restored = Restored(origin.cluster, origin.revision, is_latest=bool(origin.latest_of))
+            counts_as_write = not self._is_latest or floor != origin.first_revision
+        timeline = Timeline(floor, cluster_id, backend.clock.utc() // 10**6, counts_as_write=counts_as_write)
+        previous = read_timeline(backend.replica.state())
+        lost = None if previous is None else decode_history(previous.history)
+        command = history_of_cluster(survey, timeline, restored, lost).command(bytes.fromhex(cluster_id))
+        with suppress(CommandFailed):  # Another member was faster.
+            await submit(backend, command, ChangeResult)

@@ -1,0 +1,155 @@
+"""Reject calls from the wrong thread, event loop or process.
+
+A node belongs to one event loop, and therefore to one thread of one process.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import AbstractContextManager
+from threading import RLock, get_ident  # noqa: TID251  # starts no thread; only identifies the calling thread
+from typing import Final, NoReturn
+
+import trio
+
+from huton._util.fork_safety import MULTIPROCESS_HINT, check_fork, release_inherited
+from huton._util.public import public
+from huton._util.system.forks import ProcessLocalInt, process_local_int
+from huton.errors import HutonError, StorageError, WrongProcess, WrongThread
+
+__all__ = ["Closed", "DirectoryGone", "ThreadGuard", "check_trio"]
+
+NO_THREAD: Final = 0
+"""A thread id that matches no thread. In a forked child, ``ThreadGuard`` holds this value as the loop's thread id."""
+
+
+@public("huton")
+class Closed(HutonError, trio.ClosedResourceError):
+    """Your program has already closed this node or view. The call had no effect."""
+
+
+class DirectoryGone(StorageError, Closed):
+    """The node's data directory was deleted, moved or replaced. Background tasks end as they do after ``close``."""
+
+
+class ThreadGuard:
+    """Checks that callers run in the node's event loop. Must be created in that loop.
+
+    Attributes:
+        thread_id: ``thread_id[0]`` is the id of the loop's thread. It is ``NO_THREAD`` after the node is closed and in
+            a forked child, so one comparison with the current thread id detects a wrong thread, a closed node and a
+            fork.
+        read_lock: other threads hold this lock while they read the node's data. After replacing a version of the data,
+            the node can acquire the lock to make sure that no thread still reads the old version. The lock is
+            reentrant, because a signal handler may read too.
+    """
+
+    def __init__(self) -> None:
+        self.thread_id: Final[ProcessLocalInt] = process_local_int(get_ident())
+        self.read_lock: Final[AbstractContextManager[object]] = RLock()
+        self._closed = False
+        self._loss: str | None = None
+
+    def close(self, loss: str | None = None) -> None:
+        """Mark the node as closed, and wait for reads in other threads to finish.
+
+        If the data directory is gone, *loss* is the message for all later calls.
+        """
+        self._loss = self._loss or loss
+        self._closed = True
+        self.thread_id[0] = NO_THREAD
+        with self.read_lock:
+            pass
+
+    @property
+    def in_loop_thread(self) -> bool:
+        """Whether the caller runs in the event loop's thread, and the node is open."""
+        return get_ident() == self.thread_id[0]
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the node is open in this process."""
+        return bool(self.thread_id[0])
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the node has been closed, either in this process or in the parent process before the fork."""
+        return self._closed
+
+    @property
+    def is_forked(self) -> bool:
+        """Whether this process is a forked child of the process that has the node open."""
+        return not (self.is_open or self._closed)
+
+    def check_process(self) -> None:
+        """Check that the node belongs to this process.
+
+        Raises:
+            WrongProcess: this process is a forked child of the node's process.
+        """
+        if self.is_forked:
+            release_inherited()
+            raise WrongProcess(
+                f"this node belongs to the parent process and cannot be used after a fork. {MULTIPROCESS_HINT}"
+            )
+
+    def check_usable(self) -> None:
+        """Check that the node is open in this process.
+
+        Raises:
+            WrongProcess: the node belongs to another process.
+            Closed: the node is closed.
+        """
+        if not self.is_open:
+            self.check_process()
+            raise DirectoryGone(self._loss) if self._loss else Closed("this node is closed")
+
+    def raise_wrong_context(self) -> NoReturn:
+        """Raise the error that explains why the caller cannot use the node: closed, wrong process or wrong thread."""
+        self.check_usable()
+        raise WrongThread(f"this node runs in another event loop: {_usage_hint()}")
+
+    def check_task(self) -> None:
+        """Check that the caller is a task in the node's own event loop.
+
+        Raises:
+            WrongThread, WrongProcess: the caller runs elsewhere.
+            Closed: the node is closed.
+        """
+        if get_ident() != self.thread_id[0] or not _in_task():
+            self.raise_wrong_context()
+
+
+def check_trio(what: str) -> None:
+    """Check that the caller runs in a trio task.
+
+    Raises:
+        WrongThread: the caller is not in a trio task. The message says that *what* requires trio, and lists the
+            alternatives.
+        WrongProcess: trio cannot run in this forked process.
+    """
+    check_fork()
+    if not _in_task():
+        raise WrongThread(f"{what} requires trio, which is not running here: {_usage_hint()}")
+
+
+def _in_task() -> bool:
+    try:
+        trio.lowlevel.current_task()
+    except RuntimeError:
+        return False
+    return True
+
+
+def _usage_hint() -> str:
+    """Return advice on what to call instead, depending on whether the caller runs under asyncio."""
+    asyncio = sys.modules.get("asyncio")
+    if asyncio is not None and asyncio._get_running_loop() is not None:
+        return (
+            "under asyncio, including notebooks, use huton.aio.open or huton.aio.connect, whose nodes have the same "
+            "methods, or run your program with trio.run"
+        )
+    return (
+        "in a thread started by trio.to_thread, use trio.from_thread.run(method, ...); in a program "
+        "without trio, use huton.sync.open or huton.sync.connect, whose nodes work from every thread"
+    )

@@ -1,0 +1,82 @@
+"""Load a node's credentials file, and reload it while the node runs."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import Final, NoReturn
+
+from huton._runtime.eventloop.env import Env
+from huton._runtime.eventloop.ticker import sleep_aligned
+from huton._util.security.secret_files import read_regular_file, warn_if_readable_by_others
+from huton.config import Config
+from huton.core.access.credentials import Credential, Credentials, parse_credentials
+from huton.errors import ConfigError
+
+__all__ = ["CredentialsFile", "warn_if_clients_can_join"]
+
+log: Final = logging.getLogger("huton.node")
+
+POLL_INTERVAL_NS: int = 1_000_000_000
+"""How often the file is read. A change is loaded once two reads agree, so that a partly written file is not loaded."""
+
+FILE_BYTES_MAX: Final = 4 << 20
+
+
+class CredentialsFile:
+    """The credentials in the file *path*. The constructor blocks while it reads the file.
+
+    Raises:
+        ConfigError: the file is unreadable or invalid.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path.absolute()
+        self._loaded = self._read()
+        self.credentials: Final = Credentials(self._parse(self._loaded))
+        warn_if_readable_by_others("credentials_file", self._path)
+
+    async def reload_on_change(self, env: Env) -> NoReturn:
+        """Poll the file until cancelled. If the file becomes unreadable or invalid, keep the current credentials."""
+        previous = self._loaded
+        while True:
+            await sleep_aligned(env.clock, POLL_INTERVAL_NS)
+            content = await env.offload.run_sync(self._read)
+            if content == previous != self._loaded:
+                self._loaded = content
+                try:
+                    credentials = await env.offload.run_sync(lambda: self._parse(self._loaded))
+                except ConfigError as error:
+                    log.warning("cannot reload the credentials, keeping the old ones: %s", error)
+                else:
+                    self.credentials.replace(credentials)
+                    log.info("reloaded %s; credentials: %d", self._path, len(credentials))
+            previous = content
+
+    def _read(self) -> bytes | str:
+        return read_regular_file(self._path, FILE_BYTES_MAX)
+
+    def _parse(self, content: bytes | str) -> dict[str, Credential]:
+        if isinstance(content, str):
+            raise ConfigError(f"credentials_file: {self._path}: {content}")
+        try:
+            return parse_credentials(content)
+        except ConfigError as error:
+            raise ConfigError(f"credentials_file: {self._path}: {error}") from None
+
+
+def warn_if_clients_can_join(config: Config) -> None:
+    """Log a warning if a client of the peer port could join the cluster, and so bypass the limits of its credential."""
+    if config.peer_secret is not None or config.member_san is not None or config.key_source is not None:
+        return
+    if config.tls is not None and not config.allow_members:
+        log.warning(
+            "any certificate with a DNS name from this CA can join the cluster and read all data, including a "
+            "client's: set member_san (--member-san), allow_members (--allow-member) or peer_secret "
+            "(--peer-secret-file)"
+        )
+    elif config.tls is None and config.credentials_file is not None:
+        log.warning(
+            "any process that can reach the peer port can join the cluster and read all data without a credential: "
+            "set peer_secret (--peer-secret-file) or cluster_key (--cluster-key-file)"
+        )

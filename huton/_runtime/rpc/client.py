@@ -1,0 +1,362 @@
+"""The trio RPC client, which maintains a connection to a node in another process."""
+
+from __future__ import annotations
+
+import os
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final, NoReturn
+
+import trio
+
+from huton._runtime.eventloop.env import Clock
+from huton._runtime.eventloop.thread_guard import DirectoryGone, ThreadGuard
+from huton._runtime.eventloop.wakeup import TaskWaiter, Wakeup
+from huton._runtime.rpc.client_protocol import Loan, PendingCalls, Result, ResultCallback
+from huton._runtime.rpc.handshake import ClientHandshake
+from huton._runtime.rpc.send_buffer import SendBuffer
+from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.rpc import (
+    ClientKeepAlive,
+    ClientMessage,
+    ClientReply,
+    ClientWelcome,
+    NodeRequest,
+    QueryRequest,
+    decode_client_frame,
+)
+from huton.errors import FrameError, HutonError, NoLeader, ReadOnly
+
+__all__ = ["GRACE_S", "RECEIVE_BYTES", "Dial", "RpcClient", "SharedNodeClient"]
+
+RECEIVE_BYTES: Final = 1 << 18
+
+GRACE_S: Final = 0.25
+"""A client waits this much longer than the node's timeout, so that it can report the node's more specific error."""
+
+HANDSHAKE_TIMEOUT_S: Final = 5.0
+"""The client considers a node hung if the node sends nothing for this long during the handshake.
+
+A node that is merely slow to start sends a keep-alive every second.
+"""
+
+EXPIRY_POLL_S: Final = 0.1
+"""How often pending calls are checked for timeouts."""
+
+REFUSAL_RETRY_S: Final = 0.5
+"""The delay before reconnecting after the node refused the client."""
+
+CLOSE_TIMEOUT_S: Final = 0.5
+"""The timeout for sending the final messages when the client closes."""
+
+RECONNECT_DELAY_S: Final = 0.02
+"""The delay before reconnecting after the node closed the connection during the handshake."""
+
+Dial = Callable[[], Awaitable[trio.abc.Stream]]
+"""A function that returns a connection, waiting as long as necessary.
+
+It raises a ``HutonError`` if connecting is impossible.
+"""
+
+
+class RpcClient(ABC):
+    """The base class of the trio RPC clients. It manages calls; subclasses maintain the connection.
+
+    Args:
+        clock: the time source.
+        timeout_s: the timeout of each call.
+
+    Attributes:
+        calls: the pending calls.
+        welcome: the node's latest welcome message.
+        guard: rejects calls from outside the event loop that created the client.
+        check_directory: raises ``DirectoryGone`` if the node's shared data directory is gone. Thread-safe.
+        write_refusal: why this client may not write; empty if it may.
+    """
+
+    def __init__(self, clock: Clock, timeout_s: float) -> None:
+        self.calls: Final = PendingCalls(round((timeout_s + GRACE_S) * 1e9))
+        self.guard: Final = ThreadGuard()
+        self.check_directory: Callable[[], None] = lambda: None
+        self.write_refusal = ""
+        self.welcome: ClientWelcome
+        self.timeout_s: Final = timeout_s
+        self._clock = clock
+        # The send buffer of the current connection, if there is one.
+        self._sender: SendBuffer | None = None
+        self._call_wakeup = Wakeup()
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> NoReturn:
+        """Maintain a connection until cancelled. Report the task as started to trio once the first connection is open.
+
+        Raises:
+            HutonError: the first connection could not be established.
+        """
+        try:
+            await self._stay_connected(task_status.started)
+        finally:
+            self.guard.close()
+            self.calls.describe_target = lambda: "this node was closed"
+            self.calls.close()
+            sender, self._sender = self._sender, None
+            if sender is not None:
+                with trio.move_on_after(CLOSE_TIMEOUT_S, shield=True):
+                    await sender.close(self.calls.take_outgoing())
+
+    @abstractmethod
+    async def _stay_connected(self, started: Callable[[], object]) -> NoReturn:
+        """Connect, call *started*, and reconnect as needed.
+
+        When cancelled, this method must leave the sending side of the connection (``_sender``) open. ``run`` still
+        needs it to send the client's last messages before closing.
+        """
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the client currently has a connection to a node."""
+        return self.guard.is_open and self._sender is not None
+
+    @property
+    def in_contact(self) -> bool:
+        """Whether the client is connected, and the node last reported contact with its cluster. Thread-safe."""
+        return self.is_connected and self.welcome.in_contact
+
+    @property
+    def connection_token(self) -> object:
+        """An object that identifies the current connection; None if there is none. Thread-safe."""
+        return self._sender
+
+    def hold_sends(self) -> None:
+        """Send the next call together with those that the other ready tasks make. The node then syncs only once."""
+        if self._sender is not None:
+            self._sender.hold()
+
+    def _flush(self) -> None:
+        """Send the frames that the pending calls have queued."""
+        if self._sender is not None and (data := self.calls.take_outgoing()):
+            self._sender.send(data)
+
+    # ------------------------------------------------------------------ calls
+
+    def check_writable(self) -> None:
+        """Raise ``ReadOnly`` if this client may not write."""
+        if self.write_refusal:
+            self.guard.check_usable()
+            raise ReadOnly(f"{self.write_refusal}; nothing was written")
+
+    async def write(self, command: bytes, min_version: int = 1) -> bytes:
+        """Execute *command* exactly once, and return its result.
+
+        Args:
+            command: the encoded command, as stored in the log.
+            min_version: the RPC version that the node must support; likewise in the methods below.
+
+        Raises:
+            RequestError: the write failed or its outcome is unknown. The subclass gives the reason.
+        """
+        self.check_writable()
+        return await self._call(partial(self.calls.write, self._clock.now(), command), min_version)
+
+    async def query(self, query: bytes, min_version: int = 1, *, since: int | None = None) -> bytes:
+        """Run *query* on the node, and return its result.
+
+        The read is linearizable, unless *since* is given. Then it may use any state at revision *since* or later.
+
+        Raises:
+            RequestError: the read failed. The subclass gives the reason.
+        """
+        start = partial(
+            self.calls.request, self._clock.now(), lambda request_id: QueryRequest(request_id, query, since)
+        )
+        return await self._call(start, min_version)
+
+    async def call_node(self, method: str, arguments: bytes, min_version: int = 1) -> bytes:
+        """Call *method* on the node, and return its result.
+
+        Raises:
+            HutonError: the error that the method raised.
+        """
+        start = partial(
+            self.calls.request, self._clock.now(), lambda request_id: NodeRequest(request_id, method, arguments)
+        )
+        return await self._call(start, min_version)
+
+    def notify_node(self, method: str, arguments: bytes, min_version: int) -> None:
+        """Call *method* on the node without waiting for the reply."""
+        self.guard.check_usable()
+        if self.calls.version >= min_version:
+            self.calls.request(
+                self._clock.now(),
+                lambda request_id: NodeRequest(request_id, method, arguments),
+                _ignore_result,
+                min_version,
+            )
+            self._call_wakeup.set()
+            self._flush()
+
+    def probe(self, callback: ResultCallback) -> None:
+        """Start an empty linearizable read, and pass its result to *callback*."""
+        self.calls.request(self._clock.now(), lambda request_id: QueryRequest(request_id, b""), callback)
+        self._call_wakeup.set()
+        self._flush()
+
+    async def resume_write(self, loan: Loan, command: bytes, sent_at: int, reply: ClientReply | None) -> bytes:
+        """Complete a write that another connection has sent; see ``PendingCalls.resume_write``."""
+
+        def start(waiter: TaskWaiter, _min_version: int) -> int:
+            def wake(result: Result) -> None:
+                # The result may be known at once, but only a task that is waiting can be woken.
+                trio.lowlevel.current_trio_token().run_sync_soon(waiter, result)
+
+            return self.calls.resume_write(self._clock.now(), loan, command, wake, sent_at=sent_at, reply=reply)
+
+        return await self._call(start, 1)
+
+    def return_session(self, loan: Loan) -> None:
+        """See ``PendingCalls.return_session``."""
+        self.calls.return_session(loan)
+        self._flush()
+
+    async def _call(self, start: Callable[[TaskWaiter, int], int], min_version: int) -> bytes:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        self.guard.check_task()
+        if not self.calls:  # One check covers a burst of calls. The node checks each write too.
+            self.check_directory()
+        self.calls.check_version(min_version)
+        waiter = TaskWaiter()
+        id = start(waiter, min_version)
+        self._call_wakeup.set()
+        self._flush()
+        try:
+            return await waiter.wait()
+        except trio.Cancelled:
+            self.calls.abort(id)
+            raise
+
+
+class SharedNodeClient(RpcClient):
+    """A client of the node that owns a shared data directory.
+
+    Args:
+        dial: opens a connection.
+        clock, timeout_s: see ``RpcClient``.
+        describe_target: returns a description of the node, for timeout messages.
+    """
+
+    def __init__(self, dial: Dial, clock: Clock, timeout_s: float, describe_target: Callable[[], str]) -> None:
+        super().__init__(clock, timeout_s)
+        self._dial = dial
+        self._describe_target = describe_target
+        # The reason that the node gave for refusing the connection, if any.
+        self._refusal = ""
+        self.calls.describe_target = lambda: self._refusal or f"no reply from {describe_target()}"
+
+    async def _stay_connected(self, started: Callable[[], object]) -> NoReturn:
+        stream, reader = await self._connect()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._expire_calls)
+            started()
+            while True:
+                await self._run_connection(stream, reader)
+                stream, reader = await self._reconnect()
+
+    async def _expire_calls(self) -> NoReturn:
+        while True:
+            await self._call_wakeup.wait()
+            while self.calls:
+                await trio.sleep(EXPIRY_POLL_S)
+                self.calls.expire(self._clock.now())
+                self._flush()
+
+    async def _reconnect(self) -> tuple[trio.abc.Stream, FrameReader]:
+        """Reconnect to the node, and retry indefinitely if it refuses. Pending calls still time out in the meantime."""
+        while True:
+            try:
+                return await self._connect()
+            except DirectoryGone as error:
+                self._refusal = str(error)
+                self.calls.close()
+                await trio.sleep_forever()
+            except HutonError as error:
+                self._refusal = str(error)
+                await trio.sleep(REFUSAL_RETRY_S)
+
+    async def _connect(self) -> tuple[trio.abc.Stream, FrameReader]:
+        """Connect to the node's process, and wait until the node has finished starting.
+
+        Raises:
+            HutonError: the node refused the client, or could not be opened.
+        """
+        while True:
+            stream = await self._dial()
+            reader, handshake = FrameReader(FRAME_BYTES_MAX), ClientHandshake(None, os.getpid(), updates=True)
+            try:
+                await stream.send_all(handshake.hello)
+                while handshake.welcome is None:
+                    handshake.receive(await self._receive_message(stream, reader))
+            except (trio.BrokenResourceError, trio.ClosedResourceError):
+                # A standby process is taking over, or a new one is about to start.
+                await trio.aclose_forcefully(stream)
+                await trio.sleep(RECONNECT_DELAY_S)
+            except BaseException:
+                await trio.aclose_forcefully(stream)
+                raise
+            else:
+                self.welcome, self._refusal = handshake.welcome, ""
+                return stream, reader
+
+    async def _receive_message(self, stream: trio.abc.Stream, reader: FrameReader) -> ClientMessage:
+        """Return the node's next handshake message.
+
+        Raises:
+            NoLeader: the node sent nothing before the timeout.
+            BrokenResourceError: the node closed the connection.
+        """
+        timeout_s = max(self.timeout_s, HANDSHAKE_TIMEOUT_S)
+        while (frame := reader.next_frame()) is None:
+            with trio.move_on_after(timeout_s) as timeout_scope:
+                data = await stream.receive_some(RECEIVE_BYTES)
+            if timeout_scope.cancelled_caught:
+                raise NoLeader(f"no reply from {self._describe_target()}")
+            if not data:
+                raise trio.BrokenResourceError("the node closed the connection")
+            reader.feed(data)
+        return decode_client_frame(frame.kind, frame.payload)
+
+    async def _run_connection(self, stream: trio.abc.Stream, reader: FrameReader) -> None:
+        """Send calls and receive replies on *stream* until the connection ends."""
+        sender = self._sender = SendBuffer(stream)
+        self.calls.on_connected(self._clock.now(), self.welcome.version, has_positions=self.welcome.has_positions)
+        self._flush()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(sender.run)
+            await self._receive_replies(stream, reader)
+            nursery.cancel_scope.cancel()
+        # Not in a ``finally``: after a cancellation, ``run`` still needs the sender to end the session.
+        self._sender = None
+        self.calls.on_disconnected()
+        await trio.aclose_forcefully(stream)
+
+    async def _receive_replies(self, stream: trio.abc.Stream, reader: FrameReader) -> None:
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError, FrameError):
+            while True:
+                now = self._clock.now()
+                while (frame := reader.next_frame()) is not None:
+                    message = decode_client_frame(frame.kind, frame.payload)
+                    if isinstance(message, ClientReply):
+                        self.calls.handle_reply(now, message)
+                    elif isinstance(message, ClientWelcome):
+                        self.welcome = message
+                    elif isinstance(message, ClientKeepAlive):
+                        self.calls.on_keep_alive(now)
+                self._flush()
+                data = await stream.receive_some(RECEIVE_BYTES)
+                if not data:
+                    return
+                reader.feed(data)
+
+
+def _ignore_result(_: object) -> None:
+    """Discard the result of a call that no caller waits for."""

@@ -1,0 +1,1 @@
+"""What operators read and change of the runs of tasks. ``huton._runtime.runs`` defines their records."""

@@ -1,0 +1,175 @@
+"""How runs use the limits of their queue (``huton.core.kv.queues.gate``). A run's holder has the run's id as its name.
+
+    key                     value
+    declared/TASK           the ``Declaration`` that governs the task's runs. Until it exists, workers use the old line
+    old-rate/TASK           empty; it expires when the starts of the old line no longer count towards the task's rate
+    stray/ID                a queue, whose holder ID/stray keeps the slots for a function that has outlived its run
+
+``huton.tasks._worker.refiling`` maintains the declarations, and ``huton._runtime.runs.legacy_limits`` has the old line.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from huton._runtime.runs.records import State, derive_id, evolve
+from huton.core.kv.queues.limit_changes import (
+    NOT_ADMITTED,
+    Cool,
+    Declare,
+    Hold,
+    JobSettings,
+    LimitChange,
+    Put,
+    Release,
+    Rules,
+    Start,
+)
+from huton.core.kv.queues.limit_reads import HolderInfo
+
+__all__ = [
+    "NOT_ADMITTED",
+    "STRAY_SUFFIX",
+    "Cool",
+    "Declaration",
+    "Declare",
+    "Gate",
+    "HolderInfo",
+    "LimitChange",
+    "Refiling",
+    "Release",
+    "Rules",
+    "Start",
+    "as_waiting",
+    "declaration_key",
+    "encode_key",
+    "old_rate_key",
+    "stray_key",
+    "to_ns",
+]
+
+STRAY_SUFFIX: Final = "/stray"
+
+KEY_CHARACTERS_MAX: Final = 300
+"""A key with longer JSON is replaced by its beginning and its digest."""
+
+
+class Gate(NamedTuple):
+    """Where a run is filed. Version 0.5 drops this from a ``State``, but the holder stays, and a worker finds it again.
+
+    Attributes:
+        queue: the full name of the queue that has the limit.
+        key: see ``encode_key``; "" without ``limit_by``.
+        numbers: the fields of ``Rules``. They apply only if the queue lacks the limit.
+        signature: the same for all declarations that file runs alike.
+        has_started: whether a try has begun since the run was enqueued or retried.
+        is_refiled: whether a worker has computed the key. It does so once, because a function may give varying keys.
+    """
+
+    queue: str
+    limit: str
+    key: str
+    numbers: list[Any]
+    signature: str
+    has_started: bool = False
+    is_refiled: bool = False
+
+    @classmethod
+    def of(cls, state: State) -> Gate | None:
+        return None if state.gate is None else cls(*state.gate)
+
+    @property
+    def rules(self) -> Rules:
+        return Rules(*self.numbers)
+
+    @property
+    def place(self) -> tuple[str, str, str]:
+        return self.queue, self.limit, self.key
+
+    def shared_slots(self, other: Gate | None) -> int:
+        """Return the size of the smallest pool in which both runs need a slot until they finish, or 0."""
+        if other is None or other.limit != self.limit:
+            return 0
+        return min(filter(None, [self.rules.total, self.key == other.key and self.rules.per_key]), default=0)
+
+    def hold(self, holder: str) -> Hold:
+        return Hold(holder, self.limit, self.key, self.rules)
+
+    def put(self, run_id: str, state: State, delay: float, tries: int, position: int | None) -> Put:
+        """Return the change that adds the run's current job."""
+        settings = JobSettings(to_ns(state.lease), tries, *map(to_ns, state.backoff))
+        value = f"@@{run_id}/{state.turn}".encode()
+        return Put(run_id, self.limit, self.key, self.rules, value, settings, to_ns(delay), state.priority, position)
+
+
+class Refiling(msgspec.Struct):
+    """What all workers need to give a stored run the same position, in whichever order they find the runs.
+
+    Attributes:
+        clock_offset: cluster time minus POSIX time, in nanoseconds.
+        line_start: the position of the old line's ticket 0.
+        closed: the queue and the name of each limit that is closed meanwhile.
+    """
+
+    clock_offset: int
+    line_start: int
+    closed: list[tuple[str, str]] = []
+
+
+class Declaration(msgspec.Struct):
+    """The limit of a task, as a *gate* without a key, or None if the task no longer has one.
+
+    Attributes:
+        refiling: None once all stored runs are filed accordingly.
+        is_challenged: set by a worker that disagrees, and cleared by any that agrees.
+    """
+
+    gate: Gate | None
+    refiling: Refiling | None = None
+    is_challenged: bool = False
+
+    @classmethod
+    def decode(cls, data: bytes | None) -> Declaration | None:
+        """Return None for a missing or damaged record, which a worker then replaces."""
+        try:
+            return None if data is None else msgspec.json.decode(data, type=cls)
+        except (msgspec.DecodeError, ValueError):
+            return None
+
+    def files_like(self, gate: Gate | None) -> bool:
+        return (self.gate and self.gate.signature) == (gate and gate.signature)
+
+
+def declaration_key(task: str) -> str:
+    return f"declared/{task}"
+
+
+def old_rate_key(task: str) -> str:
+    return f"old-rate/{task}"
+
+
+def stray_key(run_id: str) -> str:
+    return f"stray/{run_id}"
+
+
+def to_ns(seconds: float) -> int:
+    return round(seconds * 1e9)
+
+
+def encode_key(key: object) -> str:
+    """Return the stored form of a *key*, which is a str, None, or a list of keys."""
+    text = json.dumps(key)
+    return text if len(text) <= KEY_CHARACTERS_MAX else json.dumps(f"{key!s:.20}...{derive_id(key)}")
+
+
+def as_waiting(state: State, holder: HolderInfo | None) -> State:
+    """Return the state that readers show. A run whose job is blocked is stored as ready."""
+    if holder is None or not holder.is_in_line or state.status != "READY":
+        return state
+    label = f"{'the rate' if holder.waits_for == 'rate' else 'a slot'} of {holder.limit}"
+    if holder.key:
+        label += f" for {json.loads(holder.key)!r:.100}"
+    return evolve(state, status="WAITING", waiting=["limit", label])

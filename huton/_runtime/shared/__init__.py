@@ -1,0 +1,1 @@
+"""The files through which processes share a data directory, and find its node."""

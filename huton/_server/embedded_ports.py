@@ -1,0 +1,102 @@
+"""Serve the Redis and HTTP ports of an embedded or shared node. ``open_embedded`` loads this module on demand."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final
+
+import attrs
+import trio
+
+from huton._runtime.backend.server_context import ServerContext
+from huton._runtime.node.core import NodeCore
+from huton._runtime.node.transport.listener import bound_address
+from huton._server.agent_ports import log_port_exposures, peer_port_exposure
+from huton._server.client_ports import ListenAddresses, start_client_ports, warn_if_insecure
+from huton.config import Config, DirectoryConfig, load_server_tls
+from huton.errors import ConfigError
+
+__all__ = ["EmbeddedPorts"]
+
+SETTINGS_BY_OPTION: Final = {"--password-file": "password", "--token-file": "client_token"}
+"""The setting of ``Config`` that corresponds to each of the agent's options for securing a client port."""
+
+
+class EmbeddedPorts:
+    """The client ports that *config* asks for. The constructor blocks while it reads the certificate.
+
+    Raises:
+        ConfigError: a port that other machines can reach lacks TLS or credentials, or the certificate is unusable.
+    """
+
+    def __init__(self, config: Config) -> None:
+        tls = None
+        needs_tls = any(getattr(config, port) is not None and port not in config.plain for port in ("http", "resp"))
+        if config.tls is not None and needs_tls:
+            if config.tls.files is None:
+                raise ConfigError("tls: the http and resp ports need TLS settings from huton.config.load_tls")
+            tls = load_server_tls(*config.tls.files[:2])
+        self._config = config
+        self._addresses = ListenAddresses(
+            resp=config.resp,
+            resp_advertise=config.resp_advertise,
+            http=config.http,
+            tls=tls,
+            password=config.password,
+            token=config.client_token,
+            admin_token=config.admin_token,
+            insecure=config.insecure,
+            has_cluster_key=config.key_source is not None,
+            http_hosts=config.http_hosts,
+            plain=config.plain,
+            broker=config.broker,
+            has_credentials=config.credentials_file is not None,
+        )
+
+    @asynccontextmanager
+    async def serve(self, core: NodeCore, context: ServerContext) -> AsyncIterator[None]:
+        """Serve the ports during the block, and close them before the node stops.
+
+        Raises:
+            ConfigError: an address cannot be bound.
+        """
+        # The servers are tasks of the node. A nursery around the block would wrap the program's errors in a group.
+        scope, started, stopped = trio.CancelScope(), trio.Event(), trio.Event()
+        errors: list[ConfigError] = []
+
+        async def run() -> None:
+            try:
+                with scope:
+                    async with trio.open_nursery() as nursery:
+                        try:
+                            await self._start(nursery, core, context)
+                        except ConfigError as error:
+                            errors.append(error)
+                        started.set()
+            finally:
+                stopped.set()
+
+        core.start_soon(run)
+        try:
+            await started.wait()
+            if errors:
+                raise errors[0]
+            yield
+        finally:
+            scope.cancel()
+            if started.is_set():
+                with trio.CancelScope(shield=True):
+                    await stopped.wait()
+
+    async def _start(self, nursery: trio.Nursery, core: NodeCore, context: ServerContext) -> None:
+        config = self._config
+        exposures = [
+            attrs.evolve(exposure, securing_options=SETTINGS_BY_OPTION[exposure.securing_options])
+            for exposure in await start_client_ports(nursery, context, core.env, self._addresses)
+        ]
+        if not isinstance(config, DirectoryConfig) or config.listens:
+            peers = peer_port_exposure(config, bound_address(config, context.admin.address))
+            exposures.append(attrs.evolve(peers, securing_options="cluster_key, peer_secret or tls"))
+        log_port_exposures(exposures)
+        warn_if_insecure(self._addresses, "http_hosts")

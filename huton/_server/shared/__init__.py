@@ -1,0 +1,1 @@
+"""The background process that runs the node of a shared data directory."""

@@ -1,0 +1,132 @@
+"""The node processes' side of the handover of a shared node; see ``huton._runtime.shared.handover``."""
+
+from __future__ import annotations
+
+import socket  # noqa: TID251  # runs outside the node
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from math import inf
+from typing import Final
+
+import attrs
+import trio
+
+from huton._runtime.node.system import accept_with_retry
+from huton._runtime.shared.deployments import Deployment, DeploymentChoice
+from huton._runtime.shared.directory import HANDOVER_FILE, LOG_FILE, SharedDirectory
+from huton._runtime.shared.handover import MessageReader, Notice, Offer, encode_message
+from huton._util.system.lock_files import receive_locks, send_locks
+
+__all__ = ["AttachedPrograms", "Predecessor", "Successor", "wait_for_handover"]
+
+ASK_INTERVAL_S: Final = 15.0
+"""How long the owner waits for a successor before it asks the programs again."""
+
+SEND_TIMEOUT_S: Final = 0.1
+"""A program that has stopped reading misses its notice after this time."""
+
+
+@attrs.frozen
+class Successor:
+    """The owner's connection to a process that is ready to open the node.
+
+    Attributes:
+        done: set when the owner no longer needs the connection.
+    """
+
+    deployment: Deployment
+    stream: trio.SocketStream
+    done: trio.Event = attrs.field(factory=trio.Event)
+
+    async def hand_over(self, locks: Sequence[int]) -> str:
+        """Let the successor open the node. Return its error, or "" if it is the owner now."""
+        notice = None
+        with suppress(OSError):
+            await send_locks(self.stream, locks)
+            notice = await MessageReader(self.stream).receive(Notice)
+        self.done.set()
+        return f"the new node process exited or timed out: see {LOG_FILE}" if notice is None else notice.error
+
+
+class AttachedPrograms:
+    """The deployments of the programs that use this process's node, which has the deployment *running*.
+
+    Attributes:
+        wanted: the deployment that should take over, if any.
+    """
+
+    def __init__(self, running: Deployment, on_successor: Callable[[Successor], Awaitable[None]]) -> None:
+        self.wanted: Deployment | None = None
+        self._choice = DeploymentChoice(running)
+        self._on_successor = on_successor
+        self._programs: dict[trio.SocketStream, Deployment] = {}
+        self._asked_at = -inf
+        self._sending = trio.Lock()
+
+    async def serve(self, listening: trio.socket.SocketType) -> None:
+        """Accept the connections of programs and successors."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                nursery.start_soon(self._serve, trio.SocketStream(await accept_with_retry(listening)))
+
+    async def _serve(self, stream: trio.SocketStream) -> None:
+        async with stream:
+            reader = MessageReader(stream)
+            offer = await reader.receive(Offer)
+            if offer is None:
+                return
+            if offer.is_successor:
+                await self._on_successor(Successor(offer.deployment, stream))
+                return
+            self._programs[stream] = offer.deployment
+            await reader.receive(Offer)  # Returns when the program leaves.
+            del self._programs[stream]
+
+    async def update(self, now: float, data_version: int, *, has_legacy_programs: bool) -> None:
+        """Choose the deployment, and ask its programs for a successor. See ``DeploymentChoice.update``."""
+        programs = list(self._programs.values())
+        self.wanted = self._choice.update(now, programs, data_version, has_legacy_programs=has_legacy_programs)
+        if self.wanted is None:
+            self._asked_at = -inf
+        elif now - self._asked_at >= ASK_INTERVAL_S:
+            self._asked_at = now
+            await self._notify(self.wanted, Notice())
+
+    async def reject(self, deployment: Deployment, error: str) -> None:
+        """Stop choosing *deployment*, and tell its programs why."""
+        self.wanted = None
+        self._choice.failed.append(deployment)
+        await self._notify(deployment, Notice(error))
+
+    async def _notify(self, deployment: Deployment, notice: Notice) -> None:
+        async with self._sending:
+            for stream in [stream for stream, offered in self._programs.items() if offered == deployment]:
+                with trio.move_on_after(SEND_TIMEOUT_S), suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+                    await stream.send_all(encode_message(notice))
+
+
+@attrs.frozen
+class Predecessor:
+    """A successor's connection to the owner, which has closed the node and shared its file locks."""
+
+    connection: socket.socket
+    owner_lock: int
+    standby_lock: int
+
+    def report(self, error: str = "") -> None:
+        """Tell the owner to exit or, after an *error*, to open the node again."""
+        with self.connection, suppress(OSError):
+            self.connection.sendall(encode_message(Notice(error.encode(errors="replace").decode())))
+
+
+def wait_for_handover(directory: SharedDirectory, deployment: Deployment) -> Predecessor | None:
+    """Block until the owner has closed the node. Return None if it has exited, or no longer wants *deployment*."""
+    connection = directory.connect(HANDOVER_FILE)
+    if connection is not None:
+        with suppress(OSError):
+            connection.settimeout(None)
+            connection.sendall(encode_message(Offer(deployment, is_successor=True)))
+            if locks := receive_locks(connection, 2):
+                return Predecessor(connection, *locks)
+        connection.close()
+    return None

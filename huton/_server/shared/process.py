@@ -1,0 +1,533 @@
+"""The background process that runs the node of a shared data directory; see ``huton._runtime.shared.directory``.
+
+The first client that needs the node starts this process. If another process is already running the node, this process
+waits to take over. It exits a few seconds after its last client disconnects. The last client can also ask it to exit at
+once, and a client created by ``huton.open`` does so when it closes. It also exits after a handover to other code
+or settings (``huton._runtime.shared.handover``), and when its directory is gone.
+
+After SIGTERM, the process keeps running until no client is left, and then exits at once. A service manager may signal
+all processes at the same time, and the clients need the node until they have exited.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import suppress
+from typing import Final
+
+import attrs
+import trio
+
+from huton._api.embedded import open_embedded
+from huton._api.node import Node, serve_shared_stream
+from huton._runtime.backend.remote.local_clients import peek_data_version
+from huton._runtime.eventloop.ticker import TICK_NS
+from huton._runtime.node.closed_state import leave_closed_state, wait_until_settled
+from huton._runtime.node.core import NodeCore
+from huton._runtime.node.driver import wait_for_tick
+from huton._runtime.node.system import accept_with_retry, stream_from_socket, system_env
+from huton._runtime.shared.config import decode_settings, describe_deployment
+from huton._runtime.shared.deployments import DataVersionHold
+from huton._runtime.shared.directory import (
+    HANDOVER_FILE,
+    LOG_FILE,
+    RELEASE_FILE,
+    SOCKET_FILE,
+    STOPPING_FILE,
+    Role,
+    SharedDirectory,
+)
+from huton._runtime.shared.legacy import find_legacy_group
+from huton._server.process_tuning import exit_at_once, tune_interpreter
+from huton._server.shared.handover import AttachedPrograms, Predecessor, Successor, wait_for_handover
+from huton._server.shared.watchdog import Heartbeat, Watchdog, load_timeout
+from huton._util.system.files import remove_file
+from huton._util.system.local_sockets import Listener, count_hung_up, for_trio
+from huton._util.system.processes import ForkedProcess, can_fork_safely, descriptor_of, fork, kill_group
+from huton._util.system.signals import exit_after
+from huton._util.text import EscapingFormatter
+from huton.config import Config, restores_on_start
+from huton.core.raft.types import DATA_VERSION
+from huton.core.wire.rpc import ClientKeepAlive, ClientRefusal, encode_client_frame
+from huton.errors import (
+    AddressUnavailable,
+    ConfigError,
+    DirectoryLocked,
+    HutonError,
+    RemoteError,
+    StorageError,
+    stable_name,
+)
+
+__all__ = ["main"]
+
+log = logging.getLogger("huton.owner")
+
+IDLE_TIMEOUT_S: Final = 5.0
+"""How long the process keeps running without a connected client."""
+
+KEEP_ALIVE_INTERVAL_S: Final = 1.0
+"""How often clients get a keep-alive while the node is opening."""
+
+REFUSAL_PERIOD_S: Final = 1.0
+"""How long the process reports a startup error to clients before it exits."""
+
+DRAIN_TIMEOUT_S: Final = 0.5
+"""How long a process that was asked to exit keeps handling the last requests of clients that have disconnected."""
+
+DRAIN_POLL_S: Final = 0.002
+
+KILL_DELAY_S_MAX: Final = 1.0
+"""How soon after the exit of its first process a container kills the others."""
+
+RETRY_DELAY_S: Final = 0.05
+"""The delay between attempts to open the node while the process that previously owned its directory is exiting."""
+
+VIEWS_TIMEOUT_S: Final = 60.0
+"""How long a handover waits for a moment without open views and backups, which would end with this process."""
+
+SUCCESSOR_TIMEOUT_S: Final = 30
+"""A successor exits if it takes longer to open the node."""
+
+SOCKETS: Final = (HANDOVER_FILE, RELEASE_FILE, SOCKET_FILE)
+"""The owner's sockets, in the order in which it starts to listen."""
+
+
+def main() -> None:
+    """Read the settings from stdin, wait until this process owns the shared data directory, and then run its node."""
+    # After an upgrade in place, programs of earlier releases start this code, and pass no arguments.
+    role, installation = sys.argv[1:3] or (Role.STANDBY, "")
+    config, lock = decode_settings(sys.stdin.buffer.read())
+    directory, lock, watchdog = SharedDirectory(config.data_dir, installation), descriptor_of(lock), None
+    if sys.argv[3:]:  # An owner of an earlier release sends no heartbeats.
+        pipe, pid, timeout_s = sys.argv[3:6]
+        watchdog = Watchdog(directory.path, descriptor_of(int(pipe)), int(pid), float(timeout_s), is_needed=True)
+    handler = logging.StreamHandler()
+    handler.setFormatter(EscapingFormatter("%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s"))
+    logging.basicConfig(handlers=[handler], level=logging.INFO)
+    logging.getLogger("huton").setLevel(logging.WARNING)
+    log.setLevel(logging.INFO)
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    tune_interpreter()
+    while watchdog is None or watchdog.watch():
+        hang_timeout_s = load_timeout(directory.path) if watchdog is None else watchdog.next_timeout_s
+        process = _SharedNodeProcess(config, directory, Role(role), hang_timeout_s)
+        if not process.take_directory(lock):
+            break
+        if (watchdog := process.fork_standby()) is None:
+            trio.run(process.run)
+            break
+        # This is the standby now. The operator's take_over applies only to the first start.
+        config, role = attrs.evolve(config, take_over=False), Role.STANDBY
+    exit_at_once()
+
+
+class _SharedNodeProcess:
+    """Runs the node of a shared data directory, and serves the client processes that connect to it."""
+
+    def __init__(self, config: Config, directory: SharedDirectory, role: Role, hang_timeout_s: float) -> None:
+        # The silence after which the standby kills this process.
+        self._hang_timeout_s = hang_timeout_s
+        self._heartbeat = Heartbeat()
+        self._config = config
+        self._directory = directory
+        self._role = role
+        self._deployment = describe_deployment(config, directory.installation)
+        self._owner_lock: int
+        # This process shares the standby's lock with its standby, so that no client can start another one.
+        self._standby_lock: int | None = None
+        self._standby: subprocess.Popen[bytes] | ForkedProcess | None = None
+        self._sockets: list[Listener] = []
+        # The clients that wait for this process to exit.
+        self._releases: list[socket.socket] = []
+        self._predecessor: Predecessor | None = None
+        self._successor: Successor | None = None
+        self._programs = AttachedPrograms(self._deployment, self._start_handover)
+        # The clients of an earlier owner need time to reconnect and show their versions.
+        self._hold = DataVersionHold(is_held=role is not Role.FIRST)
+        self._core: NodeCore | None = None
+        self._node: Node | None = None
+        # Set once the node has opened or has failed to open.
+        self._startup_done = trio.Event()
+        self._startup_error: HutonError | None = None
+        # Each client with its ``ClientHello.data_version``, if it has sent one.
+        self._clients: dict[trio.socket.SocketType, int | None] = {}
+        self._accepting = trio.CancelScope()
+        self._running = trio.CancelScope()
+        self._idle_since = 0.0
+        self._shutdown_requested = False
+        self._shutdown = trio.Event()
+
+    def take_directory(self, lock: int) -> bool:
+        """Block until this process may open the node. Return False if it is no longer needed.
+
+        *lock* is the descriptor of the standby's or the successor's file lock.
+        """
+        directory = self._directory
+        if self._role is Role.SUCCESSOR:
+            self._predecessor = wait_for_handover(directory, self._deployment)
+            if self._predecessor is None:
+                return False
+            self._owner_lock, self._standby_lock = self._predecessor.owner_lock, self._predecessor.standby_lock
+            exit_after(SUCCESSOR_TIMEOUT_S)
+            os.close(lock)
+        elif self._role is Role.LEGACY_SUCCESSOR:
+            if (group := find_legacy_group(directory)) is None:
+                return False
+            log.info("replacing process %s, which runs an older version", directory.owner_pid())
+            self._listen()  # A client that found no listener would start the older version again.
+            kill_group(group)
+            exit_after(SUCCESSOR_TIMEOUT_S)  # A standby outside that group may get the lock first.
+            self._owner_lock = directory.become_owner()
+            exit_after(0)
+            os.close(lock)
+        else:
+            # The directory may be deleted or replaced while this process starts, and while it waits.
+            if not directory.is_standby_lock(lock):
+                return False
+            self._owner_lock, self._standby_lock = directory.become_owner(), lock
+            if not directory.is_standby_lock(lock):
+                return False
+            self._listen()
+        return True
+
+    def fork_standby(self) -> Watchdog | None:
+        """Create the standby by forking if that is safe, so that both share their memory. Return None in the owner."""
+        if self._role not in (Role.FIRST, Role.STANDBY) or not can_fork_safely():
+            return None  # ``_ensure_standby`` launches one later.
+        owner, (read_end, write_end) = os.getpid(), os.pipe()
+        try:
+            self._standby = fork()
+        except OSError:
+            pass  # Probably out of processes or memory.
+        else:
+            if self._standby is None:
+                for listener in self._sockets:
+                    listener.close()
+                os.close(self._owner_lock)
+                os.close(write_end)
+                return Watchdog(self._directory.path, read_end, owner, self._hang_timeout_s, is_needed=False)
+        self._send_heartbeats(read_end, write_end)
+        return None
+
+    def _listen(self) -> None:
+        self._sockets = [self._directory.listen(name) for name in SOCKETS]
+
+    async def run(self) -> None:
+        """Serve clients until the node is no longer needed, or a successor has taken it over."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._handle_signals)
+            nursery.start_soon(self._heartbeat.run, self._directory.path, self._has_standby)
+            if self._predecessor is None:
+                self._start_serving(nursery)
+            try:
+                with self._running:
+                    await self._run_node(nursery)
+                while self._successor is not None and not await self._hand_over(self._successor):
+                    await self._run_node(nursery)
+                self._report_final_backup()
+            except Exception as error:
+                await self._report_failure(error)
+            finally:
+                self._stop_standby()
+                nursery.cancel_scope.cancel()
+        log.info("stopped")
+
+    def _start_serving(self, nursery: trio.Nursery) -> None:
+        self._idle_since = trio.current_time()
+        handovers, releases, clients = map(for_trio, self._sockets)
+        nursery.start_soon(self._programs.serve, handovers)
+        nursery.start_soon(self._accept_releases, releases)
+        nursery.start_soon(self._accept, clients)
+        nursery.start_soon(self._monitor)
+        if restores_on_start(self._config):
+            nursery.start_soon(self._accept_stopping, for_trio(self._directory.listen(STOPPING_FILE)))
+
+    async def _run_node(self, nursery: trio.Nursery) -> None:
+        """Open the node, and close it for a shutdown or a handover."""
+        config = self._config
+        # A predecessor has released the directory and the ports already, and its clients are waiting.
+        retry_until = trio.current_time() + (config.request_timeout if self._predecessor is None else 0)
+        while True:
+            try:
+                env = system_env(config, may_block=True)
+                async with open_embedded(config, env, self._prepare, finish=leave_closed_state) as node:
+                    log.info("%s opened %s", node, config.data_dir)
+                    retry_until = trio.current_time()
+                    self._replace_predecessor(nursery)
+                    self._node = node
+                    self._startup_done.set()
+                    await self._shutdown.wait()
+                    # The standby stays until the node is closed, because closing can hang too.
+                    if self._successor is None:
+                        # Later clients start a new process once the standby has gone.
+                        self._accepting.cancel()
+                        self._unlock_standby()
+                        if self._core is not None:
+                            await wait_until_settled(self._core)
+                    elif self._core is not None:
+                        self._core.is_handing_over = True
+            except Exception as error:
+                if isinstance(error, AddressUnavailable) and self._node is not None:
+                    # As after a crash, the standby takes over and the clients reconnect. It chooses the new address.
+                    exit_at_once()
+                if not _is_transient(error) or trio.current_time() >= retry_until:
+                    raise
+                await trio.sleep(RETRY_DELAY_S)
+            else:
+                return
+
+    def _prepare(self, core: NodeCore) -> None:
+        def exit_if_directory_is_gone() -> None:
+            try:
+                check_directory()
+            except StorageError as error:
+                # Closing the node would change files that the user is deleting. Clients find the cause themselves.
+                log.error("%s", error)
+                self._stop_standby()
+                exit_at_once()
+
+        check_directory, core.check_directory = core.check_directory, exit_if_directory_is_gone
+        self._core = core
+        self._update_hold()
+
+    def _check_directory(self) -> None:
+        if self._core is not None:
+            self._core.check_directory()
+
+    async def _report_failure(self, error: Exception) -> None:
+        """Tell the predecessor or the clients why the node did not open, or has stopped."""
+        if isinstance(error, HutonError):
+            log.error("%s: %s", type(error).__name__, error)
+        else:
+            # Without a refusal, a client that is opening the directory would start new processes forever.
+            log.error("the node failed", exc_info=error)
+            error = HutonError(f"the node failed with {error!r}: see {self._directory.path / LOG_FILE}")
+        if self._predecessor is not None:
+            self._predecessor.report(f"{type(error).__name__}: {error}")
+        else:
+            self._check_directory()
+            self._node, self._startup_error = None, error
+            self._startup_done.set()
+            await trio.sleep(REFUSAL_PERIOD_S)
+
+    async def _accept(self, listening: trio.socket.SocketType) -> None:
+        async with trio.open_nursery() as nursery:
+            with self._accepting:
+                while True:
+                    nursery.start_soon(self._serve, await accept_with_retry(listening))
+            listening.close()
+
+    async def _serve(self, connection: trio.socket.SocketType) -> None:
+        """Serve one client. An error on its connection ends only that connection."""
+        stream = stream_from_socket(connection)
+        self._clients[connection] = None
+        try:
+            self._clients[connection] = await peek_data_version(connection)
+            self._update_hold()
+            while not self._startup_done.is_set():
+                await stream.send_all(encode_client_frame(ClientKeepAlive(os.getpid())))
+                with trio.move_on_after(KEEP_ALIVE_INTERVAL_S):
+                    await self._startup_done.wait()
+            if self._startup_error is not None:
+                await stream.send_all(
+                    encode_client_frame(ClientRefusal(stable_name(self._startup_error), str(self._startup_error)))
+                )
+            elif self._node is not None:
+                self._check_directory()  # The client may have opened the directory at its new path.
+                await serve_shared_stream(self._node, connection, stream)
+        except* (trio.BrokenResourceError, trio.ClosedResourceError):
+            pass
+        except* RemoteError as errors:
+            log.warning("disconnecting a client: %s", errors.exceptions[0])
+        except* Exception:
+            log.exception("a client connection failed")
+        finally:
+            del self._clients[connection]
+            self._idle_since = trio.current_time()
+            with suppress(trio.BrokenResourceError):
+                await trio.aclose_forcefully(stream)
+
+    # ------------------------------------------------------------------ deployments
+
+    def _update_hold(self) -> None:
+        versions = [version for version in self._clients.values() if version is not None]
+        # Without the standby's lock, the standby is one that another program has started.
+        has_older = min(versions, default=DATA_VERSION) < DATA_VERSION or self._standby_lock is None
+        self._hold.update(trio.current_time(), has_older=has_older, has_current=bool(versions))
+        if self._core is not None:
+            self._core.hold_data_version(self._hold.is_held)
+
+    async def _start_handover(self, successor: Successor) -> None:
+        """Disconnect the clients and close the node, if *successor* is still wanted."""
+        with trio.move_on_after(VIEWS_TIMEOUT_S):
+            while self._core is not None and self._core.has_read_snapshots:  # noqa: ASYNC110  # there is no event
+                await trio.sleep(DRAIN_POLL_S)
+        is_serving = self._node is not None and not self._shutdown.is_set()
+        if not is_serving or self._standby_lock is None or successor.deployment != self._programs.wanted:
+            return
+        changed = ", ".join(sorted(successor.deployment.differences(self._deployment))) or "none"
+        log.info("handing over to %s; changed settings: %s", successor.deployment.installation, changed)
+        self._successor, self._node, self._startup_done = successor, None, trio.Event()
+        # A closing node fails its pending calls. A client that gets no reply sends them again instead.
+        for connection in self._clients:
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
+        self._shutdown.set()
+        await successor.done.wait()
+
+    async def _hand_over(self, successor: Successor) -> bool:
+        """Let *successor* open the node, which this process has closed. Return whether this process should exit."""
+        assert self._standby_lock is not None
+        self._stop_standby()
+        error = await successor.hand_over((self._owner_lock, self._standby_lock))
+        if not error:
+            return True
+        log.error("keeping the previous code and settings: %s", error)
+        await self._programs.reject(successor.deployment, error)
+        self._successor, self._shutdown = None, trio.Event()
+        # If the successor got as far as replacing the sockets, clients cannot reach this process and must start one.
+        return self._directory.owner_pid() != os.getpid()
+
+    def _replace_predecessor(self, nursery: trio.Nursery) -> None:
+        if self._predecessor is not None:
+            exit_after(0)
+            self._directory.record_owner(self._owner_lock)
+            self._listen()
+            self._start_serving(nursery)
+            self._predecessor.report()
+            self._predecessor = None
+
+    # ------------------------------------------------------------------ shutdown and standby
+
+    async def _monitor(self) -> None:
+        """Follow the clients: keep a standby and the right deployment for them, and shut down once they have left."""
+        while True:
+            if self._core is not None and self._clients and not self._shutdown_requested:
+                await wait_for_tick(self._core.env.clock, self._core.driver)
+            else:
+                await trio.sleep(TICK_NS / 1e9)
+            self._check_directory()
+            if self._shutdown.is_set():
+                if self._core is None:
+                    self._running.cancel()  # The node may wait forever for an address.
+                continue
+            if self._clients:
+                if self._node is not None:
+                    self._ensure_standby()
+            elif self._shutdown_requested or trio.current_time() - self._idle_since >= IDLE_TIMEOUT_S:
+                self._shutdown.set()
+            self._update_hold()
+            if self._node is not None and self._core is not None and (driver := self._core.driver) is not None:
+                data_version = driver.replica.raft.log.configurations.newest.version
+                await self._programs.update(
+                    trio.current_time(), data_version, has_legacy_programs=0 in self._clients.values()
+                )
+
+    async def _accept_releases(self, listening: trio.socket.SocketType) -> None:
+        """Start the shutdown when a client asks for it, unless another client is still connected."""
+        while True:
+            with await accept_with_retry(listening) as request:
+                with trio.move_on_after(DRAIN_TIMEOUT_S):
+                    while self._clients and not self._has_live_client():  # noqa: ASYNC110  # no event says "hung up"
+                        await trio.sleep(DRAIN_POLL_S)
+                self._check_directory()
+                if self._has_live_client() or self._successor is not None:
+                    continue
+                # The client waits for the end of this connection, which now comes when this process exits.
+                self._releases.append(socket.socket(fileno=request.detach()))
+                self._shutdown.set()
+                # Few tools can copy a directory that contains a socket.
+                for name in (*reversed(SOCKETS), STOPPING_FILE):
+                    with suppress(OSError):
+                        remove_file(self._directory.path / name)
+
+    def _report_final_backup(self) -> None:
+        if self._core is not None and (failure := self._core.final_backup_error):
+            for request in self._releases:
+                with suppress(OSError):
+                    request.send(failure.encode())
+
+    async def _accept_stopping(self, listening: trio.socket.SocketType) -> None:
+        async with trio.open_nursery() as nursery:
+            while True:
+                nursery.start_soon(self._serve_stopping, await accept_with_retry(listening))
+
+    async def _serve_stopping(self, program: trio.socket.SocketType) -> None:
+        """Prepare to be killed when *program* exits. The reply is a line with the reason for a failure, if any."""
+        survived = trio.Event()
+        with program, suppress(OSError):
+            await self._startup_done.wait()
+            if self._node is not None and self._core is not None and self._core.prepare_for_kill is not None:
+                reason = await self._core.prepare_for_kill(survived)
+                await program.send(f"{reason or ''}\n".encode())
+                await program.recv(1)
+        await trio.sleep(KILL_DELAY_S_MAX)
+        survived.set()
+
+    def _has_live_client(self) -> bool:
+        """Return whether any client is still connected. A closed connection never counts, even with unread data."""
+        descriptors = [connection.fileno() for connection in self._clients if connection.fileno() >= 0]
+        return count_hung_up(descriptors) < len(descriptors)
+
+    def _has_standby(self) -> bool:
+        return (standby := self._standby) is not None and standby.poll() is None
+
+    def _ensure_standby(self) -> None:
+        """Keep a standby process running, which takes over the node if this process is killed or hangs."""
+        self._heartbeat.request_successor()
+        if self._has_standby():
+            return
+        if self._standby_lock is not None and not self._directory.is_standby_lock(self._standby_lock):
+            self._unlock_standby()
+            return  # Do not create the file at once, because the whole directory may be being deleted.
+        try:
+            if self._standby_lock is None:
+                self._standby_lock = self._directory.try_lock()
+            if self._standby_lock is not None:
+                self._standby, (read_end, write_end) = None, os.pipe()
+                try:
+                    heartbeats = read_end, self._hang_timeout_s
+                    self._standby = self._directory.launch(self._config, self._standby_lock, Role.STANDBY, heartbeats)
+                finally:
+                    self._send_heartbeats(read_end, write_end)
+        except OSError:
+            pass  # Probably out of file descriptors; the next check tries again.
+        except HutonError as error:
+            log.warning("cannot start a standby process: %s", error)
+
+    def _send_heartbeats(self, read_end: int, write_end: int) -> None:
+        """Take over a new pipe, whose *read_end* the standby has inherited if it has started."""
+        os.close(read_end)
+        try:
+            self._heartbeat.send_to(write_end)
+        except RuntimeError:  # Without heartbeats, the standby would kill this process.
+            self._stop_standby()
+            os.close(write_end)
+
+    def _stop_standby(self) -> None:
+        if (standby := self._standby) is not None:
+            standby.kill()
+            standby.wait()
+            self._standby = None
+
+    def _unlock_standby(self) -> None:
+        if self._standby_lock is not None:
+            os.close(self._standby_lock)
+            self._standby_lock = None
+
+    async def _handle_signals(self) -> None:
+        with trio.open_signal_receiver(signal.SIGTERM) as signals:
+            async for _ in signals:
+                self._shutdown_requested = True
+
+
+def _is_transient(error: Exception) -> bool:
+    """Return whether *error* may mean that an exiting process still holds the directory's lock or the port."""
+    port_is_taken = isinstance(error, ConfigError) and isinstance(error.__cause__, OSError)
+    return port_is_taken or isinstance(error, DirectoryLocked)

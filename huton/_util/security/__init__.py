@@ -1,0 +1,1 @@
+"""Cluster keys, certificates and the files that hold secrets."""

@@ -1,0 +1,66 @@
+"""Where a typed value keeps its patch. See ``huton._api.values.patches`` and ``docs/internals/formats.md``."""
+
+from __future__ import annotations
+
+import operator
+import zlib
+from itertools import product
+from typing import Final
+
+__all__ = ["STAMP", "append_patch", "appended_patch", "has_patch", "inserted_patch"]
+
+PLAIN_PATCH_BYTES_MAX: Final = 256
+"""After JSON, a longer patch is compressed."""
+
+EXPANSION_MAX: Final = 32
+"""A compressed patch holds at most this many bytes for each byte of the stored value. Readers refuse a larger one."""
+
+STAMP: Final = b"$huton:"
+STAMP_OFFSET_MAX: Final = 1024
+"""Readers search only this many bytes of MessagePack for the ``STAMP`` that starts a patch."""
+
+_MARKER: Final = b"\t\r\r\t"
+_SPACES: Final = [bytes(each) for each in product(b" \t\n\r", repeat=4)]
+_DIGITS: Final = bytes.maketrans(b" \t\n\r", b"0123")
+
+
+def has_patch(data: bytes) -> bool:
+    """Return whether the stored value *data* has a patch, without decompressing it."""
+    return data.startswith(_MARKER, len(data.rstrip()), -4) or inserted_patch(data) is not None
+
+
+def append_patch(data: bytes, text: bytes) -> bytes:
+    """Return the JSON *data* with the patch *text* in trailing whitespace."""
+    if len(text) > PLAIN_PATCH_BYTES_MAX:
+        compressed = zlib.compress(text)
+        if len(text) <= EXPANSION_MAX * (len(data) + 4 * len(compressed)):
+            text = compressed
+    return b"".join([data, _MARKER, *operator.itemgetter(*text)(_SPACES)])
+
+
+def appended_patch(data: bytes) -> bytes | None:
+    """Return the patch of the JSON *data*, if it has one. Raises ``ValueError`` if the patch is damaged."""
+    if not (spaces := data[len(data.rstrip()) :]).startswith(_MARKER, 0, -4):
+        return None
+    digits = spaces[4 : len(spaces) // 4 * 4].translate(_DIGITS)  # An editor may have added a line feed.
+    text = int(digits, 4).to_bytes(len(digits) // 4)
+    if text.startswith(b"["):
+        return text
+    inflater = zlib.decompressobj()
+    try:
+        text = inflater.decompress(text, EXPANSION_MAX * len(data))
+    except zlib.error:
+        raise ValueError("its patch is damaged: restore the whitespace after the JSON, or remove all of it") from None
+    if not inflater.eof:
+        raise ValueError("its patch is incomplete or too large")
+    return text
+
+
+def inserted_patch(data: bytes) -> bytes | None:
+    """Return the patch of the MessagePack *data*, unless it has none or has changed since it was written."""
+    if data.find(STAMP, 0, STAMP_OFFSET_MAX) < 0:
+        return None
+    before, _, rest = data.partition(STAMP)
+    if rest[8:16] != b"%08x" % zlib.crc32(before + rest[16:]) or rest[:8].strip(b"0123456789abcdef"):
+        return None
+    return rest[16 : 16 + int(rest[:8], 16)]

@@ -1,0 +1,1 @@
+"""The pure core: events go in, and effects come out. It has no clock, socket, file or thread."""

@@ -1,0 +1,12 @@
+"""The Raft core: a pure state machine driven by events. It follows the Raft paper and thesis."""
+
+from typing import TYPE_CHECKING
+
+from huton._util.lazy_exports import lazy_exports
+
+if TYPE_CHECKING:
+    from huton.core.raft.core import Raft
+else:
+    __getattr__ = lazy_exports(__name__, "core")
+
+__all__ = ["Raft"]

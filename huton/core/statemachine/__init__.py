@@ -1,0 +1,37 @@
+"""Protocols for replicated state machines."""
+
+from huton.core.statemachine.protocols import (
+    CHANGE_OVERHEAD_BYTES,
+    COMMAND_CHANGES_BYTES_MAX,
+    ENTRY_FULL,
+    FIRST_KEY,
+    OMITTED,
+    RESERVED_PREFIX,
+    STATE_KEY_BYTES_MAX,
+    ApplyContext,
+    BatchApply,
+    ChangeBuffer,
+    ChangeRecord,
+    Maintenance,
+    StateMachine,
+    StateReader,
+    StateWriter,
+)
+
+__all__ = [
+    "CHANGE_OVERHEAD_BYTES",
+    "COMMAND_CHANGES_BYTES_MAX",
+    "ENTRY_FULL",
+    "FIRST_KEY",
+    "OMITTED",
+    "RESERVED_PREFIX",
+    "STATE_KEY_BYTES_MAX",
+    "ApplyContext",
+    "BatchApply",
+    "ChangeBuffer",
+    "ChangeRecord",
+    "Maintenance",
+    "StateMachine",
+    "StateReader",
+    "StateWriter",
+]

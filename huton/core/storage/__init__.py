@@ -1,0 +1,1 @@
+"""The storage interface, the overlay, and the implementation in memory."""

@@ -1,0 +1,327 @@
+"""``Connection``: the node that a ``Tasks`` object opens on first use, and the requests that all its parts make."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import re
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import cache, partial
+from pathlib import Path
+from typing import Any, Final, TypeAlias, TypeVar
+
+import attrs
+
+import huton
+import huton.sync
+from huton._api.bridge.gates import add_change, backend_of, get_holders, may_use_gates
+from huton._api.bridge.guesses import KEYS_MAX, CannotGuess, Guess, Known, LeaseHolder, Proposal, commit_proposal, peek
+from huton._runtime.runs.gates import Gate, HolderInfo, as_waiting
+from huton._runtime.runs.records import State, keys_of, step_key
+from huton._runtime.runs.store import RunStore
+from huton.tasks._calls.runtimes import ASYNCIO, Runtime
+
+__all__ = [
+    "RETRY_INTERVAL_S",
+    "TEMPORARY_ERRORS",
+    "Connection",
+    "Guess",
+    "Hooks",
+    "Known",
+    "Location",
+    "Proposal",
+    "commit_proposal",
+    "is_simulated",
+    "worker_name",
+]
+
+T = TypeVar("T")
+
+Location: TypeAlias = str | os.PathLike[str] | huton.sync.Node | Callable[[], huton.sync.Node]
+
+ADDRESS: Final = re.compile(r"[^/\s,]+:\d+")
+
+TEMPORARY_ERRORS: Final = (huton.NoLeader, huton.Overloaded, huton.StorageFull, huton.OutcomeUnknown, huton.Conflict)
+RETRY_INTERVAL_S: Final = 0.5
+
+POLL_PAUSES_S: Final = tuple(0.0005 * 1.2**number for number in range(16))
+"""The pauses between the direct reads with which the wait for a result begins. They add up to 44 ms."""
+
+POLL_FAILURES_MAX: Final = 1
+"""If more reads than this fail in a row, the node offers no direct reads."""
+
+GUESS_RUNS_MAX: Final = 4
+"""How often a guess runs its change. Through ``connect``, each read of unknown keys takes a further run."""
+
+UPGRADE_CHECK_S: Final = 2.0
+"""How often a process that uses the old line asks whether the upgrade is complete."""
+
+_process_number: Final = huton.process_local(itertools.count().__next__)
+"""0 in the real process, and higher in those of ``huton.testing``."""
+
+
+def is_simulated() -> bool:
+    return _process_number() > 0
+
+
+def worker_name() -> str:
+    """Return the name of this process. A simulation must store the same data on every machine."""
+    return "simulated" if is_simulated() else _real_name(os.getpid())
+
+
+@cache
+def _real_name(pid: int) -> str:
+    return f"{socket.gethostname()}-{pid}"
+
+
+@attrs.define
+class _Process:
+    """The node of one real or simulated process. A forked child keeps the node, but needs its own lock."""
+
+    node: huton.sync.Node | None = None
+    locks: dict[int, threading.Lock] = attrs.Factory(dict)
+    last_enqueue: tuple[float, float] = (0, 0)  # The clock's reading, and the result of ``enqueue_time``.
+    gates: tuple[object, bool | None, float] = None, None, 0  # A backend, its ``may_use_gates``, and the time of that.
+
+
+@attrs.define
+class Hooks:
+    """The functions that the decorators of ``Tasks`` with these names have registered; see ``huton.tasks.hooks``."""
+
+    on_start: list[Callable[..., Any]] = attrs.Factory(list)
+    on_stop: list[Callable[..., Any]] = attrs.Factory(list)
+    on_enqueue: list[Callable[..., Any]] = attrs.Factory(list)
+    around: list[Callable[..., Any]] = attrs.Factory(list)
+    on_failure: dict[str, Any] = attrs.Factory(dict)  # Any: a ``Task`` for each hook, by name
+    may_set_thread_locals: bool = False  # Whether one of the ``around`` hooks may; see ``huton.tasks._calls.overruns``.
+    # Only tracing uses these two; see the methods of ``Application``.
+    before_kill: list[Callable[..., Any]] = attrs.Factory(list)
+    on_killed: list[Callable[..., Any]] = attrs.Factory(list)
+
+
+class Connection:
+    """Gives access to the runs in *bucket* at *location*. The arguments are those of ``Tasks``."""
+
+    def __init__(self, location: Location, bucket: str, settings: Mapping[str, Any]) -> None:
+        self.bucket: Final = bucket
+        self.hooks: Final = Hooks()
+        self.lease_holder: LeaseHolder | None = None  # Set in the children of a process pool.
+        self.directory: Final = _directory_of(location)
+        self._open: Final = _opener(location, settings)
+        self._process: Final = huton.process_local(lambda: _Process())  # The factory identifies this connection.
+
+    def __getstate__(self) -> tuple[huton.sync.Node, str, Hooks]:
+        return self.node(), self.bucket, self.hooks  # Unlike the settings, a pickled node holds no credentials.
+
+    def __setstate__(self, state: tuple[huton.sync.Node, str, Hooks]) -> None:
+        node, bucket, hooks = state
+        vars(self).update(vars(Connection(node, bucket, {})), hooks=hooks)
+
+    @property
+    def is_open(self) -> bool:
+        return self._process().node is not None
+
+    def node(self) -> huton.sync.Node:
+        """Return this process's node, and open it if necessary."""
+        process = self._process()
+        if process.node is None:
+            with process.locks.setdefault(os.getpid(), threading.Lock()):
+                if process.node is None:
+                    process.node = _check_node(self._open())
+        return process.node
+
+    @contextmanager
+    def use(self, node: huton.sync.Node) -> Iterator[None]:
+        process = self._process()
+        before, process.node = process.node, _check_node(node)
+        try:
+            yield
+        finally:
+            process.node = before
+
+    async def node_for(self, runtime: Runtime) -> Any:  # Any: see ``Runtime.adapt``
+        return runtime.adapt(self._process().node or await runtime.offload(self.node))
+
+    def enqueue_time(self) -> float:
+        """Return the time for a new run. Refiling orders runs by it, so it advances even if a coarse clock has not."""
+        process, now = self._process(), time.time()
+        reading, last = process.last_enqueue
+        unique = now if now < reading else max(now, last + 1e-6)
+        process.last_enqueue = now, unique
+        return unique
+
+    def store(self, transaction: object) -> RunStore:
+        return RunStore(transaction, self.bucket, time.time(), add_change)
+
+    def uses_gates(self, source: object, max_age: float = UPGRADE_CHECK_S) -> bool | None:
+        """Return ``may_use_gates`` for a node or a transaction. This blocks, unless the answer is recent or true."""
+        if self._must_ask(source, max_age):
+            self._process().gates = backend_of(source), may_use_gates(source, self.bucket), time.monotonic()
+        return self._process().gates[1]
+
+    async def prepare_gates(self, runtime: Runtime) -> bool | None:
+        """Like ``uses_gates``, without blocking the caller's event loop. The next call of that then has its answer."""
+        if (node := self._process().node) is None or self._must_ask(node, UPGRADE_CHECK_S / 2):
+            await runtime.offload(lambda: self.uses_gates(self.node(), 0))
+        return self._process().gates[1]
+
+    def _must_ask(self, source: object, max_age: float) -> bool:
+        backend, answer, asked_at = self._process().gates
+        return backend is not backend_of(source) or not (answer or time.monotonic() - asked_at < max_age)
+
+    def states(self, ids: Sequence[str]) -> dict[str, State]:
+        """Return the states of those of the runs *ids* that exist and are not damaged. This blocks."""
+        found = {}
+        for id, entry in zip(
+            ids, self.node().bucket(self.bucket).get_many([keys_of(id)[1] for id in ids]), strict=True
+        ):
+            with suppress(ValueError, TypeError):
+                if entry is not None:
+                    Gate.of(state := State.decode(entry.value))
+                    found[id] = state
+        return found
+
+    def holders(self, states: Mapping[str, State]) -> dict[str, HolderInfo]:
+        """Return the holders of up to 1,000 runs, given their *states* by id. This blocks."""
+        by_queue: dict[str, list[str]] = {}
+        for id, state in states.items():
+            if (gate := Gate.of(state)) is not None:
+                by_queue.setdefault(gate.queue, []).append(id)
+        return {
+            each.name: each for queue, ids in by_queue.items() for each in get_holders(self.node(), queue, ids) if each
+        }
+
+    def has_limited_job(self, queue: str, run_id: str) -> bool:
+        """Return whether the run has a holder with a job in *queue*. This blocks."""
+        return any(holder and holder.job for holder in get_holders(self.node(), queue, [run_id]))
+
+    async def shown_state(self, runtime: Runtime, run_id: str, state: State) -> State:
+        """Return *state* as readers show it; see ``as_waiting``."""
+        if state.gate is None or state.status != "READY":
+            return state
+        return as_waiting(state, (await runtime.offload(partial(self.holders, {run_id: state}))).get(run_id))
+
+    async def transact(
+        self,
+        runtime: Runtime,
+        change: Callable[[RunStore], T],
+        holding: huton.JobToken | None = None,
+        known: Known | None = None,
+    ) -> T:
+        """Call *change* in a transaction, as ``Node.transact`` does.
+
+        Args:
+            known: first try a ``Guess`` based on this. *change* must then keep its transaction to itself.
+        """
+        node = await self.node_for(runtime)
+        if known is not None:
+            guess, is_committed = Guess(node, self.bucket, known, holding), False
+            try:
+                if (prepared := await self._prepare(runtime, node, guess, known, change)) is not None:
+                    commit = guess.acommit if runtime is ASYNCIO else partial(guess.commit, self.lease_holder)
+                    if is_committed := await runtime.call(commit):
+                        return prepared[0]
+            finally:
+                if not is_committed:
+                    known.forget()
+        result: T = await runtime.call(node.transact, lambda each: change(self.store(each)), holding=holding)
+        return result
+
+    async def _prepare(  # Any: see ``Runtime.adapt``
+        self, runtime: Runtime, node: Any, guess: Guess, known: Known, change: Callable[[RunStore], T]
+    ) -> tuple[T] | None:
+        """Run *change* in *guess*, and fetch what that cannot read directly. Return the result unless it gives up."""
+        for _ in range(GUESS_RUNS_MAX):
+            try:
+                return (guess.run(lambda each: change(self.store(each))),)
+            except CannotGuess as error:
+                keys, needs_scan = error.keys, error.needs_scan
+            if keys:
+                guess.supply(keys, await runtime.call(node.bucket(self.bucket).get_many, keys))
+            elif needs_scan:
+                known.replace(await runtime.call(node.bucket(self.bucket).scan, known.prefix, limit=KEYS_MAX + 1))
+            else:
+                break
+        return None
+
+    async def records(self, runtime: Runtime, run_id: str) -> list[huton.KeyValue]:
+        """Return all records of a run."""
+        node = await self.node_for(runtime)
+        return list(await runtime.call(node.bucket(self.bucket).scan, f"{run_id}/"))
+
+    async def poll(self, runtime: Runtime, key: bytes, deadline: float) -> State | None:
+        """Return the final state at *key* if direct reads soon show it. These cost much less than a watch."""
+        node, failures, last = await self.node_for(runtime), 0, None
+        for pause in POLL_PAUSES_S:
+            if failures > POLL_FAILURES_MAX or time.monotonic() + pause > deadline:
+                break
+            await runtime.sleep(pause)
+            failures = failures + 1 if (data := peek(node, self.bucket, key)) is None else 0
+            if data is not None and data != last and (state := State.decode(last := data)).is_finished:
+                return state
+        return None
+
+    async def wake_if_missed(self, runtime: Runtime, run_id: str) -> None:
+        """Wake a run that waits for several steps, if an event or a result has arrived that it has not seen."""
+        scan, count = (await self.node_for(runtime)).bucket(self.bucket).scan, 0
+        for prefix in (step_key(run_id, "event", ""), step_key(run_id, "result", "")):
+            count += len(await runtime.call(scan, prefix))
+
+        def wake(store: RunStore) -> None:
+            if (state := store.state(run_id)) is not None and state.deliveries is not None and state.deliveries < count:
+                store.wake(run_id, state)
+
+        await self.transact(runtime, wake)
+
+    def access(self, runtime: Runtime) -> _Access:
+        return _Access(self, runtime)
+
+
+@attrs.frozen
+class _Access:
+    """See ``huton._runtime.runs.trees.Access``."""
+
+    connection: Connection
+    runtime: Runtime
+
+    async def transact(self, change: Callable[[RunStore], T]) -> T:
+        return await self.connection.transact(self.runtime, change)
+
+    async def delete_job(self, queue: str, job_id: int) -> None:
+        await self.runtime.call((await self.connection.node_for(self.runtime)).queue(queue).delete, job_id)
+
+
+def _directory_of(location: Location) -> Path | None:
+    if isinstance(location, str) and all(ADDRESS.fullmatch(part.strip()) for part in location.split(",")):
+        return None
+    return Path(location).absolute() if isinstance(location, str | os.PathLike) else None
+
+
+def _opener(location: Location, settings: Mapping[str, Any]) -> Callable[[], huton.sync.Node]:
+    if isinstance(location, str):
+        if not location.strip() or "://" in location:  # The message omits the URL, which may contain a password.
+            raise huton.InvalidRequest('expected a data directory, or addresses such as "h1:7420,h2:7420"')
+        addresses = [part.strip() for part in location.split(",")]
+        if _directory_of(location) is None:
+            return lambda: huton.sync.connect(addresses, **settings).__enter__()
+    if isinstance(location, str | os.PathLike):
+        return partial(huton.sync.open, Path(location).absolute(), **settings)
+    if settings:
+        raise huton.InvalidRequest(f"{next(iter(settings))} is a setting for a directory or addresses, not for a node")
+    if callable(location):
+        return location
+    node = _check_node(location)
+    return lambda: node
+
+
+def _check_node(node: object) -> huton.sync.Node:
+    if not isinstance(node, huton.sync.Node):
+        raise huton.InvalidRequest(
+            f"expected a huton.sync.Node, got {type(node).__module__}.{type(node).__name__}: "
+            "on asyncio and trio, you can also pass the data directory or the addresses to Tasks"
+        )
+    return node

@@ -1,0 +1,83 @@
+"""Detect tasks that wait in ``Run.result`` for runs that cannot start, because such tasks occupy all workers."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any, Final
+
+import attrs
+
+import huton
+from huton._runtime.runs.gates import Gate
+from huton._runtime.runs.records import State, index_prefix, keys_of, pause_key
+from huton._runtime.runs.store import RunStore
+from huton.tasks._calls.attempt import Attempt
+from huton.tasks._calls.runtimes import BLOCKING, Runtime, complete, start_thread
+
+__all__ = ["DeadlockCheck"]
+
+RUNNING_MAX: Final = 10_000
+
+
+class DeadlockCheck:
+    """Watches the wait of *attempt* for the run *run_id*. The attempt's state shows that wait to other workers."""
+
+    def __init__(self, attempt: Attempt, runtime: Runtime, run_id: str) -> None:
+        self._attempt: Final = attempt
+        self._runtime: Final = runtime
+        self._id: Final = run_id
+        self._is_announced = False
+        self._is_suspected = False
+
+    async def check(self, node: Any, state: State) -> None:  # Any: see ``Runtime.adapt``
+        """Raise ``InvalidRequest`` if this call and the previous one find a deadlock. *state* is the awaited one."""
+        limit, gate = self._attempt.limit, self._attempt.gate
+        has_only_slot = limit is not None and limit.slots == 1 and not limit.is_for_rate
+        needs_it = (
+            gate.shared_slots(Gate.of(state)) == 1 if gate else has_only_slot and state.limit == list(limit or ())
+        )
+        if needs_it and state.is_in_line:
+            message = f"{self._attempt} waits for {state.name}[{self._id}], which has the same limit and needs its slot"
+            raise self._attempt.final(huton.InvalidRequest(message))
+        if not self._is_announced:
+            await self._attempt.update(self._runtime, blocked_on=[state.queue, self._id])
+            self._is_announced = True
+        was_suspected, self._is_suspected = self._is_suspected, await self._is_stuck(node, state.queue)
+        if was_suspected and self._is_suspected:
+            raise self._attempt.final(
+                huton.InvalidRequest(
+                    f"{self._attempt} waits for {state.name}[{self._id}], but every worker that could run it is "
+                    "waiting too: use a workflow with context.start and context.result, which hold no worker"
+                )
+            )
+
+    def end(self) -> None:
+        """Withdraw the announcement in the background, because the caller may have been cancelled."""
+
+        def withdraw(store: RunStore) -> None:
+            state = self._attempt.own(store.state(self._attempt.id))
+            if state.blocked_on and state.blocked_on[1] == self._id:
+                store.save(self._attempt.id, state, attrs.evolve(state, blocked_on=None))
+
+        if self._is_announced:
+            start_thread(lambda: complete(self._attempt.commit(BLOCKING, withdraw)))
+
+    async def _is_stuck(self, node: Any, first_queue: str) -> bool:
+        """Return whether the queue's workers, and those that they wait for, all wait for each other."""
+        call, bucket = self._runtime.call, node.bucket(self._attempt.connection.bucket)
+        ids = [
+            entry.key[-32:].decode() for entry in await call(bucket.scan, index_prefix("running"), limit=RUNNING_MAX)
+        ]
+        entries = await call(bucket.get_many, [keys_of(each)[1] for each in ids])
+        states = {each: State.decode(entry.value) for each, entry in zip(ids, entries, strict=True) if entry}
+        waits = [(state.queue, *state.blocked_on) for state in states.values() if state.blocked_on]
+        waiters, queues = Counter(queue for queue, _, _ in waits), [first_queue]
+        for queue in queues:
+            counts = await call(node.queue(queue).counts)
+            if await call(bucket.get, pause_key(queue)) is not None:  # It may have idle workers.
+                return False
+            are_running = all(target in states for _, target_queue, target in waits if target_queue == queue)
+            if not 0 < counts.leased == waiters[queue] or not (counts.ready or are_running):
+                return False
+            queues += dict.fromkeys(target for source, target, _ in waits if source == queue and target not in queues)
+        return True

@@ -1,0 +1,242 @@
+"""When to try a task or a step again, and ``StepTries``, which gives a step its own tries and time limit."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Future
+from math import inf
+from typing import Any, Final
+
+import attrs
+import trio
+
+from huton._runtime.runs.records import derive_id
+from huton.tasks._calls.attempt import Attempt, leaves, report_error, running_step
+from huton.tasks._calls.overruns import Overrun, Watchdog
+from huton.tasks._calls.runtimes import ASYNCIO, BLOCKING, WAIT_MIN_S, current_runtime, start_thread
+from huton.tasks._calls.supervisor import POLL_S, has_lost_lease
+from huton.tasks.errors import Fail, Retry, StepFailed, TaskTimeout, WorkerLost, raised_cause
+from huton.tasks.options import (
+    DURATION_MAX_S,
+    TRIES_MAX,
+    RetryIf,
+    check_integer,
+    check_retry_if,
+    to_backoff,
+    to_seconds,
+)
+
+__all__ = ["DeadlinePassed", "StepTries", "backoff_delay", "fraction", "may_retry", "requested_retry", "unwrapped"]
+
+JITTER: Final = 0.25
+"""A delay is longer than its backoff by up to this share."""
+
+# Any, throughout this module: the results of steps.
+
+
+def fraction(*parts: object) -> float:
+    """Return a number from 0 to 1 that looks random. It leaves the application's random generator alone."""
+    return int(derive_id(*parts)[:8], 16) / 2**32
+
+
+def backoff_delay(backoff: Sequence[float], number: int, run_id: str) -> float:
+    """Return the delay after the try *number*. Runs that have failed together get different ones."""
+    delay = min(backoff[0] * 2.0 ** min(number - 1, 100), backoff[1])
+    return min(delay * (1 + JITTER * fraction(run_id, number)), DURATION_MAX_S)
+
+
+def unwrapped(error: BaseException) -> list[BaseException]:
+    """Return the ``leaves`` of *error*, with the exception of each failed step in place of its ``StepFailed``."""
+    found = [raised_cause(each) or each if isinstance(each, StepFailed) else each for each in leaves(error)]
+    return [leaf for each in found for leaf in leaves(each)]
+
+
+def requested_retry(error: BaseException) -> Retry | None:
+    return next((each for each in unwrapped(error) if isinstance(each, Retry)), None)
+
+
+def may_retry(error: BaseException, retry_if: RetryIf | None, attempt: Attempt) -> bool:
+    """Return whether a try that has ended with *error* may have a successor."""
+    errors = [each for each in unwrapped(error) if not isinstance(each, Retry | TaskTimeout | WorkerLost)]
+    if any(isinstance(each, Fail) for each in errors):
+        return False
+    if retry_if is None:
+        return True
+    if isinstance(retry_if, type | tuple):
+        return all(isinstance(each, retry_if) for each in errors)
+    try:
+        return all(map(retry_if, errors))
+    except Exception:
+        attempt.logger.exception("retry_if has failed for %s, which therefore keeps its tries", attempt)
+        return True
+
+
+class DeadlinePassed(Exception):
+    """A step gets no further try, because a block of ``Context.timeout`` around it is due. No workflow sees this."""
+
+
+@attrs.frozen
+class StepTries:
+    """The arguments of ``Context.using``. Without *tries*, a failed step is left to the tries of its workflow.
+
+    Attributes:
+        time_left: returns for how many more seconds another try may begin.
+    """
+
+    attempt: Attempt
+    tries: int | None
+    backoff: list[float]
+    timeout: float | None
+    retry_if: RetryIf | None
+    time_left: Callable[[], float] = attrs.field(default=lambda: inf)
+
+    @classmethod
+    def parse(
+        cls, attempt: Attempt, tries: object, backoff: object, timeout: object, retry_if: RetryIf | None
+    ) -> StepTries:
+        """Raises ``InvalidRequest``."""
+        return cls(
+            attempt,
+            None if tries is None else check_integer("tries", tries, 1, TRIES_MAX),
+            to_backoff(backoff),
+            None if timeout is None else to_seconds("timeout", timeout, 0.001),
+            check_retry_if(retry_if),
+        )
+
+    def call(self, function: Callable[[], Any]) -> Any:
+        """Return the result of *function*, or a coroutine for it if *function* returns an awaitable."""
+        if inspect.iscoroutinefunction(function):
+            return self._await(function, None, 1)
+        number, running, called_in = 1, Future[Any](), 1
+        while True:
+            try:
+                if (overrun := self._take_overrun()) is not None:
+                    number, running, called_in = overrun.number, overrun.call, overrun.number
+                    raise self._timed_out()
+                if self.timeout is None:
+                    value = function()
+                else:
+                    # A thread cannot be stopped, so the next try waits for the same call.
+                    if number == 1 or not _may_succeed(running):
+                        running, called_in = self._start(function, self.timeout, number), number
+                    value = self._result(running)
+                return self._await(function, value, number) if inspect.isawaitable(value) else value
+            except Exception as error:
+                if (
+                    number == self.tries
+                    and self.timeout
+                    and not running.done()
+                    and self._may_repeat(number - called_in)
+                ):
+                    raise
+                self._back_off(self._delay(error, number), running)
+                if self._is_over():
+                    raise
+            number += 1
+
+    def _back_off(self, delay: float, running: Future[Any]) -> None:
+        end = time.monotonic() + delay
+        while not self._is_over():
+            # A try that only waits for the *running* call begins nothing.
+            limit = inf if self.timeout and _may_succeed(running) else self._check_deadline()
+            if (now := time.monotonic()) >= end:
+                return
+            deadline = min(end, now + limit)  # The fixture ``huton_tasks`` skips to this time.
+            left = deadline - now
+            time.sleep(max(WAIT_MIN_S, min(left, POLL_S)))
+
+    async def _back_off_async(self, delay: float) -> None:
+        while (limit := max(WAIT_MIN_S, self._check_deadline())) < delay:
+            await current_runtime().sleep(limit)
+            delay -= limit
+        await current_runtime().sleep(delay)
+        self._check_deadline()
+
+    def _check_deadline(self) -> float:
+        """Return ``time_left``, or raise ``DeadlinePassed``."""
+        if (left := self.time_left()) <= 0:
+            raise DeadlinePassed
+        return left
+
+    def _take_overrun(self) -> Overrun | None:
+        """Return the call that this step has begun before the workflow moved to this thread, if any."""
+        if (overrun := self.attempt.overrun) is None or self._watchdog() is None:
+            return None
+        self.attempt.overrun = None
+        # If the step's name changes in each replay, the result may belong to another step.
+        return overrun if overrun.step == running_step.get() else attrs.evolve(overrun, number=1, call=Future())
+
+    def _watchdog(self) -> Watchdog | None:
+        watchdog = self.attempt.watchdog
+        return watchdog if watchdog is not None and watchdog.thread is threading.current_thread() else None
+
+    def _may_repeat(self, waits: int) -> bool:
+        """Return whether the workflow's next try should repeat a hung call, for which *waits* tries only waited."""
+        return self.attempt.is_killable and self.attempt.run is not None and self.attempt.run.attempt <= waits
+
+    def _start(self, function: Callable[[], Any], timeout: float, number: int) -> Future[Any]:
+        def on_expiry() -> None:
+            self.attempt.is_over = self.attempt.has_stray_step = True
+
+        if (watchdog := self._watchdog()) is not None:
+            return watchdog.call(function, timeout, running_step.get(), number, on_expiry)
+        return start_thread(self.attempt.activity(function))
+
+    def _result(self, running: Future[Any]) -> Any:
+        if not BLOCKING.event_of(running).wait(self.timeout):
+            raise self._timed_out()
+        return running.result()
+
+    async def _await(self, function: Callable[[], Any], first: Awaitable[Any] | None, number: int) -> Any:
+        while True:
+            try:
+                return await self._limit(function() if first is None else first)
+            except Exception as error:
+                await self._back_off_async(self._delay(error, number))
+            first, number = None, number + 1
+
+    async def _limit(self, awaitable: Awaitable[Any]) -> Any:
+        if self.timeout is None:
+            return await awaitable
+        if current_runtime() is ASYNCIO:
+            scope = asyncio.timeout(self.timeout)
+            try:
+                async with scope:
+                    return await awaitable
+            except TimeoutError:
+                if not scope.expired():
+                    raise
+        else:
+            with trio.move_on_after(self.timeout):
+                return await awaitable
+        raise self._timed_out()
+
+    def _timed_out(self) -> TaskTimeout:
+        self.attempt.has_stray_step = True  # An async function may have started a thread too.
+        return TaskTimeout(f"the step exceeded its time limit of {self.timeout:g} s")
+
+    def _is_over(self) -> bool:
+        return self.attempt.is_over or has_lost_lease(self.attempt)
+
+    def _delay(self, error: Exception, number: int) -> float:
+        """Return the delay after the try *number*, or raise its *error* if it was the last."""
+        report_error(error)
+        retry = requested_retry(error)
+        if retry is not None and not retry.use_try:
+            raise error
+        if number == self.tries or not may_retry(error, self.retry_if, self.attempt):
+            raise self.attempt.final(error)
+        if self.tries is None:
+            raise error
+        self.attempt.logger.warning("a step of %s failed in try %d of %d: %r", self.attempt, number, self.tries, error)
+        if retry is not None and retry.after is not None:
+            return retry.after
+        return backoff_delay(self.backoff, number, self.attempt.id)
+
+
+def _may_succeed(running: Future[Any]) -> bool:
+    return not running.done() or running.exception() is None

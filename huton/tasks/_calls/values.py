@@ -1,0 +1,98 @@
+"""Convert arguments and results to JSON values, and back to the types of their annotations."""
+
+from __future__ import annotations
+
+import base64
+import inspect
+import pickle
+from collections.abc import Callable
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, get_type_hints
+
+import huton
+from huton._api.values.exact import Mode, dump_exact, dump_plain, load_accepted
+from huton._runtime.runs.records import Exact
+
+__all__ = ["dump", "dump_result", "is_decorated", "load", "loader", "resolve", "result_type"]
+
+# Any, throughout this module: the application's values, and type expressions.
+
+
+def dump(subject: str, value: object, kind: Any, codec: str = "json", mode: Mode = "typed") -> Any:
+    """Return *value* as JSON types or as an ``Exact``. Raises ``InvalidRequest`` unless ``load`` would restore it."""
+    try:
+        if codec == "pickle":
+            return base64.b64encode(pickle.dumps(value, protocol=5)).decode()
+        if codec == "plain-json":
+            return Exact.join(*dump_plain(value, kind, mode))
+        return Exact.join(*dump_exact(value, kind, mode, warns=codec == "json"))
+    except RecursionError:
+        raise huton.InvalidRequest(f"cannot store {subject}: it contains itself, or is nested too deeply") from None
+    except Exception as error:
+        raise huton.InvalidRequest(f"cannot store {subject}: {error}") from None
+
+
+def dump_result(function: object, subject: str, value: object, kind: Any, codec: str) -> Any:
+    """Like ``dump``, for a result of *function*. A decorator may return another type than the annotation says."""
+    try:
+        return dump(subject, value, kind, codec)
+    except huton.InvalidRequest:
+        if not is_decorated(function):
+            raise
+        return dump(subject, value, kind, codec, "unchecked")
+
+
+def load(subject: str, data: Any, kind: Any, codec: str = "json", *, sent_at: float | None = None) -> Any:
+    """Reverse ``dump``, or raise ``InvalidRequest``. For *sent_at*, see ``load_accepted``."""
+    try:
+        if codec == "pickle":
+            return pickle.loads(base64.b64decode(data))  # noqa: S301  # the task's declaration asks for it
+        return load_accepted(*Exact.split(data), kind, sent_at)
+    except Exception as error:
+        raise huton.InvalidRequest(f"{subject} does not match its declaration: {error}") from None
+
+
+def loader(subject: str, data: Any, patch: Any, kind: Any, codec: str) -> Callable[[], Any]:
+    """Return a function that does what ``load`` does as quickly as possible, and shares no part between its results."""
+    copy = partial(pickle.loads, pickle.dumps(data))  # A fast deep copy of JSON types. It loads only its own bytes.
+    if patch is not None:
+        copy_patch = partial(pickle.loads, pickle.dumps(patch))
+        return lambda: load(subject, Exact(copy(), copy_patch()), kind, codec)
+    return copy if load(subject, data, kind, codec) is data else lambda: load(subject, copy(), kind, codec)
+
+
+def is_decorated(function: object) -> bool:
+    """Return whether *function* has the signature of another function that it wraps."""
+    while isinstance(function, partial):
+        function = function.func
+    return hasattr(function, "__wrapped__")
+
+
+def resolve(function: object, annotation: object) -> Any:
+    """Evaluate an *annotation* of *function*. Return ``Any`` if it is missing, or exists only for type checkers."""
+    if annotation is inspect.Parameter.empty:
+        return Any
+    if type(annotation) is type:
+        return annotation
+    try:
+        namespace = getattr(_unwrap(function), "__globals__", {})
+        return get_type_hints(SimpleNamespace(__annotations__={"it": annotation}), namespace, include_extras=True)["it"]
+    except Exception:
+        return Any
+
+
+def result_type(function: Callable[..., object]) -> Any:
+    """Return the declared type of the result of *function*."""
+    if isinstance(inner := _unwrap(function), type):
+        return inner
+    try:
+        return resolve(inner, inner.__annotations__["return"])
+    except (AttributeError, KeyError, NameError):
+        return Any
+
+
+def _unwrap(function: Any) -> Any:
+    while isinstance(function, partial):
+        function = function.func
+    return inspect.unwrap(function) if hasattr(function, "__wrapped__") else function

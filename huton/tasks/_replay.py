@@ -1,0 +1,184 @@
+"""Check unfinished runs against the current code, for ``huton tasks replay``.
+
+A *dry run* replays a workflow with its real context. It calls no hook and no step, and each branch ends at its first
+step that is not saved. The code between the steps does run.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextvars import copy_context
+from functools import partial
+from typing import Any, Final, Literal, NoReturn
+
+import attrs
+
+import huton
+from huton._runtime.runs.records import TIMEOUT_NAME, UNFINISHED, Call, State, index_prefix, is_journal, is_timeout
+from huton.tasks._calls.attempt import Attempt, current_attempt, leaves
+from huton.tasks._calls.loops import start_alone
+from huton.tasks._calls.runtimes import BLOCKING, AsyncRuntime, Runtime, complete, start_thread
+from huton.tasks._worker.registered import RegisteredTasks, current_run
+from huton.tasks._workflows.history import History
+from huton.tasks.app import Tasks
+from huton.tasks.context import AsyncContext, Context
+from huton.tasks.errors import Retry
+from huton.tasks.task import Task
+
+__all__ = ["Finding", "Replayer"]
+
+PAGE_RUNS: Final = 500
+
+HUNG_MAX: Final = 3
+"""After this many replays of one task have exceeded the time limit, its other runs are skipped. Each keeps a thread."""
+
+_silent: Final = logging.Logger(__name__, logging.CRITICAL)  # noqa: LOG001  # no configuration may enable it
+
+Verdict = Literal["same", "new step", "unused records", "unchecked", "broken"]
+
+# Any, throughout this module: the arguments and results of tasks.
+
+
+@attrs.frozen
+class Finding:
+    """What the current code would do to a run of *task*.
+
+    Attributes:
+        names: the steps, waits or timeouts that differ. For "unchecked", the task.
+        reason: why the run is broken or unchecked.
+    """
+
+    task: str
+    verdict: Verdict
+    names: tuple[str, ...] = ()
+    reason: str = ""
+
+
+class _DryAttempt(Attempt):
+    async def commit(self, *_args: object, **_kwargs: object) -> NoReturn:
+        raise huton.ReadOnly("a dry run writes nothing")
+
+    async def update(self, runtime: Runtime, **fields: Any) -> None:
+        """Ignore a report of progress."""
+
+
+class Replayer:
+    """Makes dry runs of *tasks*, each for at most *timeout* seconds. Async workflows run on *library*."""
+
+    def __init__(self, tasks: Tasks, library: AsyncRuntime, timeout: float) -> None:
+        self._connection: Final = tasks._connection
+        self._application: Final = RegisteredTasks(tasks._connection, tasks.registered, library)
+        self._timeout: Final = timeout
+        self._hung: Final = Counter[str]()
+
+    def unfinished(self) -> Iterator[str]:
+        """Yield the id of each unfinished run once, the oldest first."""
+        bucket, start = self._connection.node().bucket(self._connection.bucket), ""
+        while True:
+            keys: set[str] = set()
+            for prefix in map(index_prefix, UNFINISHED * 2):  # A run can change its status between two scans.
+                entries = bucket.scan(prefix, start=prefix + start, limit=PAGE_RUNS)
+                keys.update(entry.key.decode().removeprefix(prefix) for entry in entries)
+            page = sorted(keys)[:PAGE_RUNS]
+            yield from (key.partition("/")[2] for key in page)
+            if len(page) < PAGE_RUNS:
+                return
+            start = page[-1] + "\0"
+
+    def check(self, run_id: str, task_name: str | None = None) -> Finding | None:
+        """Return None if the run is missing or finished, or belongs to another task than *task_name*."""
+        history, name = History(complete(self._connection.records(BLOCKING, run_id))), "-"
+        try:
+            if (state := history.state()) is None or state.is_finished:
+                return None
+            call = Call.decode(history.records["call", ""][1]).join()
+            if task_name not in (None, name := call.path):
+                return None
+            if self._application.queue_of(call) is None:
+                return Finding(name, "broken", reason="the task is unknown, so workers would postpone the run")
+            task = self._application._task_of(call)
+            args, kwargs = task._parameters.load(call.args, call.kwargs)
+            if not task.is_workflow:
+                return Finding(name, "same")
+            token = huton.JobToken(state.queue.encode(), state.fence, state.job)
+            attempt = _DryAttempt(self._connection, run_id, token, _silent, name=name, new_steps=[])
+            attempt.tries_left = state.tries - 1
+            attempt.run = current_run(attempt, call, state)
+            return self._replay(task, attempt, state, history, lambda it: task.function(it, *args, **kwargs))
+        except (huton.InvalidRequest, KeyError, ValueError) as error:  # A value does not fit, or a record is damaged.
+            return Finding(name, "broken", reason=_describe(error))
+
+    def _replay(
+        self, task: Task[..., Any], attempt: Attempt, state: State, history: History, workflow: Callable[[Any], Any]
+    ) -> Finding:
+        context = (AsyncContext if task.is_async else Context)(attempt, state, history, task.options.codec)
+        ending = copy_context().run(self._call, task, attempt, partial(context._run, workflow))
+        if ending is None:
+            return Finding(task.name, "unchecked", (task.name,), f"its replay takes more than {self._timeout:g} s")
+        unreached, new = _unreached(context, state, history), attempt.new_steps
+        if attempt.refusal is not None:
+            if not (new and unreached):  # Otherwise the step that did not run may be the reason.
+                return Finding(task.name, "broken", reason=_describe(attempt.refusal))
+        elif not attempt.waits and (error := ending.exception()) is not None:
+            for each in leaves(error):
+                if isinstance(each, huton.ReadOnly):
+                    return Finding(task.name, "unchecked", (task.name,), "it writes to huton outside its steps")
+                # A failed child or an expired timeout that the run has yet to see would fail it with any code.
+                is_due = bool(attempt.causes(each)) and not unreached and not isinstance(each, huton.InvalidRequest)
+                if not is_due and not isinstance(each, Retry):
+                    return Finding(task.name, "broken", reason=_describe(each))
+        elif not attempt.waits:
+            task._dump_result(ending.result())
+        return _difference(task.name, context, state, unreached)
+
+    def _call(self, task: Task[..., Any], attempt: Attempt, body: Callable[[], Any]) -> Future[Any] | None:
+        """Return the outcome of *body*, or None if it takes too long."""
+        if self._hung[task.name] >= HUNG_MAX:
+            return None
+        current_attempt.set(attempt)
+        future = start_alone(self._application.library, attempt, body).future if task.is_async else start_thread(body)
+        has_ended = BLOCKING.event_of(future).wait(self._timeout)
+        attempt.is_over = True
+        self._hung[task.name] += not has_ended
+        return future if has_ended else None
+
+
+def _difference(task: str, context: Context | AsyncContext, state: State, unreached: list[str]) -> Finding:
+    """Return the finding for a replay that has neither failed nor stopped."""
+    attempt, new = context._attempt, context._attempt.new_steps
+    if context._blocks.held_up and not new:
+        return Finding(task, "unused records", tuple(dict.fromkeys(context._blocks.held_up)))
+    if not unreached:
+        return Finding(task, "same")
+    waits = [name for _, name in attempt.waits if not is_timeout(name)]
+    if not new and (awaited := _awaited(state)) is not None and awaited not in waits:
+        new = waits
+    return Finding(task, "new step" if new else "unused records", tuple(new or unreached))
+
+
+def _awaited(state: State) -> str | None:
+    """Return the name of a wait at which the run is suspended."""
+    wait = state.waiting_for or state.waiting
+    return wait[1] if wait and wait[0] in ("sleep", "event", "result") and not is_timeout(wait[1]) else None
+
+
+def _unreached(context: Context | AsyncContext, state: State, history: History) -> list[str]:
+    """Return the names of the steps, waits and timeouts that earlier replays have reached, but not this one."""
+    attempt, names = context._attempt, []
+    reached = {*context._used, *context._enqueues.repeated, *(name for _, name in attempt.waits)}
+    for kind, name in history.records:
+        if kind in ("step", "transact", "start", "sleep", "rejected") and name not in reached:
+            found = history.find("sleep", name)
+            names += [] if found and is_journal(found[1]) else [name]
+    if (awaited := _awaited(state)) is not None and awaited not in reached:
+        names.append(awaited)
+    native = [*history.timeouts, *(name for _, name, _ in state.timers or () if TIMEOUT_NAME.fullmatch(name))]
+    names += [name for name in native if name not in attempt.matched_timeouts]
+    return list(dict.fromkeys([*names, *context._journal.unrepeated()]))
+
+
+def _describe(error: BaseException) -> str:
+    return f"{type(error).__name__}: {error!s:.500}"

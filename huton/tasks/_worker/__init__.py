@@ -1,0 +1,1 @@
+"""Take jobs, and look after the runs of their queues."""

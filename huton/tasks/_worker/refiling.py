@@ -1,0 +1,336 @@
+"""Make the current declaration of each task's limit govern its stored runs.
+
+A starting worker stores its declarations (``huton._runtime.runs.gates``). If only numbers have changed, the queue applies them.
+Any other change needs the application's code, and so does the upgrade from the old line. The worker then *refiles* the
+runs: it closes the limits, moves each run with its slots or its position, and opens them again. Any worker with the
+same declaration can resume that. ``check_filing`` catches the runs that outdated producers add later.
+
+A running worker that disagrees with a declaration challenges it, and replaces it if no other worker defends it.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, Literal, TypeVar
+
+import msgspec
+
+import huton
+from huton._api.bridge.gates import list_holders, list_limits
+from huton._runtime.runs import trees
+from huton._runtime.runs.gates import (
+    Declaration,
+    Declare,
+    Gate,
+    Refiling,
+    declaration_key,
+    old_rate_key,
+    stray_key,
+    to_ns,
+)
+from huton._runtime.runs.legacy_limits import slot_key, ticket_key
+from huton._runtime.runs.records import Call, State, busy_key, index_prefix, keys_of
+from huton._runtime.runs.store import RunStore
+from huton.tasks._calls.runtimes import BLOCKING, complete
+from huton.tasks._worker.application import Application
+
+__all__ = ["Declarations", "Verdict", "check_filing"]
+
+T = TypeVar("T")
+
+PAGE_RUNS: int = 250
+
+CLOSED_S: Final = 60.0
+"""A limit opens by itself after this long without progress, because no worker may be left to resume the refiling."""
+
+CHALLENGE_ROUNDS: Final = 3
+STALLED_ROUNDS: Final = 2
+"""A worker replaces a challenged declaration, or resumes a refiling, once this many rounds have seen it unchanged."""
+
+Verdict = Literal["start", "old line", "old rate", "new job", "postpone"]
+
+
+def check_filing(
+    application: Application, store: RunStore, run_id: str, call: Call, state: State
+) -> tuple[State, Verdict]:
+    """Refile a run that is about to start, if necessary. Return the state to save, and what the run needs."""
+    stored = Gate.of(state)
+    wanted = application.gate_for(call, stored)
+    is_in_place = (stored and stored.place) == (wanted and wanted.place)
+    is_settled = is_in_place and (call.path in application.declared if stored else call.limit is None)
+    if is_settled or application.queue_of(call) is None:  # The caller postpones the run of an unknown task.
+        return state, "start"
+    if (declaration := store.declaration(call.path)) is None:
+        if wanted is None and call.limit_key is not None and state.limit is None:
+            return store.refile(run_id, state, None), "start"
+        if application.needs_gate(call) or (stored and call.limit is None):
+            return state, "postpone"
+        return store.refile(run_id, state, None) if stored else state, "old line"
+    if not (has_old_rate := store.get(old_rate_key(call.path)) != [None]):
+        application.declared.add(call.path)
+    if stored and (is_in_place or not declaration.files_like(wanted)):
+        agrees = wanted is not None and declaration.gate == wanted._replace(key="")
+        return state, "old rate" if has_old_rate and agrees else "start"
+    wanted = declaration.gate and wanted
+    if declaration.refiling is not None:
+        store.positions[run_id] = _position(store, declaration.refiling, run_id, call)
+    return store.refile(run_id, state, wanted, passes_on=not declaration.refiling), "new job" if wanted else "start"
+
+
+def _position(store: RunStore, refiling: Refiling, run_id: str, call: Call) -> int:
+    """Return the position for a run whose holder has none."""
+    slot, ticket = store.get(slot_key(run_id), ticket_key(run_id))
+    if slot is None and ticket is None:
+        return to_ns(call.run_after or call.enqueued_at) + refiling.clock_offset
+    return refiling.line_start + (0 if ticket is None else int(ticket.rpartition(b"/")[2]))
+
+
+class _Superseded(Exception):
+    """Another worker has completed the refiling, or has replaced a declaration."""
+
+
+class Declarations:
+    """Maintains the limits of the tasks in *queues*. The methods block, and raise the errors of requests."""
+
+    def __init__(self, application: Application, queues: Sequence[str]) -> None:
+        self._application: Final = application
+        self._connection: Final = application.connection
+        self._node: Final = self._connection.node()
+        self._bucket: Final = self._node.bucket(self._connection.bucket)
+        self._queues: Final = queues
+        self._gates: Mapping[str, Gate | None] = {}
+        self._has_declared = False
+        self._sightings = Counter[tuple[str, int]]()
+        self._cursors: Final[dict[str, bytes]] = {}
+        self._pages: Iterator[None] = iter(())
+
+    def check(self) -> None:
+        """Store, defend or challenge the declarations. ``refile`` must follow."""
+        self._gates = gates = self._application.gates(self._queues)
+        entries = {each.key: each for each in self._bucket.scan(declaration_key(""))} if gates else {}
+        if not entries and not any(gates.values()):
+            self._has_declared = True
+            return
+        if not entries and not self._connection.uses_gates(self._node):
+            return
+        to_declare, sightings, self._sightings = [], self._sightings, Counter()
+        undeclared = self._find_undeclared() if self._has_declared else set()
+        for name, gate in gates.items():
+            entry = entries.get(declaration_key(name).encode())
+            if entry is None or (stored := Declaration.decode(entry.value)) is None:
+                to_declare += [name] if gate else []
+                continue
+            rounds = self._sightings[name, entry.mod_revision] = sightings[name, entry.mod_revision] + 1
+            if agrees := stored.gate == gate:
+                is_due = bool(stored.refiling and (rounds >= STALLED_ROUNDS or stored.is_challenged))
+                is_due |= gate is not None and gate.limit in undeclared
+            else:
+                is_due = stored.is_challenged and rounds >= CHALLENGE_ROUNDS
+            if is_due or not self._has_declared:
+                to_declare.append(name)
+            elif stored.is_challenged == agrees:
+                self._transact(partial(self._vote, name))
+        if to_declare and (names := self._transact(partial(self._declare, to_declare, *self._plan()))):
+            self._pages = self._refile_pages(names)
+        self._has_declared = True
+
+    def refile(self, may_continue: Callable[[int], bool]) -> None:
+        """Refile a page of runs at a time, while *may_continue* accepts their number."""
+        with suppress(_Superseded):
+            for count, _ in enumerate(self._pages, 1):
+                if not may_continue(count):
+                    return
+
+    def reclaim_slots(self) -> None:
+        """Free the slots that a client of version 0.5 has left, or a worker that has died with a stray function."""
+        for queue in self._limited_queues() if self._has_declared else ():
+            holders, after = list_holders(self._node, queue, self._cursors.get(queue, b""), 2 * PAGE_RUNS)
+            names = [each.name for each in holders if each.has_started]
+            self._cursors[queue] = after if len(names) == len(holders) else b""
+            entries = self._bucket.get_many([keys_of(name)[1] for name in names])
+            for name, entry in zip(names, entries, strict=True):
+                with suppress(ValueError, TypeError):
+                    if entry is None or State.decode(entry.value).is_finished:
+                        self._transact(partial(RunStore.reclaim_holder, queue=queue, holder=name))
+
+    def _transact(self, change: Callable[[RunStore], T]) -> T:
+        return complete(self._connection.transact(BLOCKING, change))
+
+    def _limited_queues(self) -> list[str]:
+        return sorted({gate.queue for gate in self._gates.values() if gate})
+
+    # ------------------------------------------------------------------ declarations
+
+    def _find_undeclared(self) -> set[str]:
+        """Return the limits that a producer has created again after a purge."""
+        limits = [each for queue in self._limited_queues() for each in list_limits(self._node, queue)[0]]
+        return {each.name for each in limits if not each.is_declared}
+
+    def _vote(self, name: str, store: RunStore) -> None:
+        if (stored := store.declaration(name)) is not None:
+            stored.is_challenged = stored.gate != self._gates[name]
+            store.bucket.set(declaration_key(name), msgspec.json.encode(stored))
+
+    def _plan(self) -> tuple[Refiling, bool]:
+        """Return a refiling that begins now, and whether the old line is in use."""
+        _, now = list_limits(self._node, f"{self._connection.bucket}/{self._queues[0]}")
+        offset = now - to_ns(time.time())
+        for status in ("ready", "waiting"):
+            for entry in self._bucket.scan(index_prefix(status), limit=1):
+                with suppress(ValueError):
+                    now = min(now, int(entry.key.split(b"/")[2]) * 1_000 + offset)
+        return Refiling(offset, now - to_ns(1)), bool(self._bucket.scan(slot_key(""), limit=1))
+
+    def _declare(self, names: Sequence[str], plan: Refiling, has_old_line: bool, store: RunStore) -> list[str]:
+        """Store the declarations of the tasks *names*, and return those that need refiling."""
+        declarations = {}
+        for name in names:
+            gate, before = self._gates[name], store.declaration(name)
+            refiling = before.refiling if before else None
+            if before is None or not before.files_like(gate):
+                refiling = refiling or Refiling(plan.clock_offset, plan.line_start)
+                # The runs of a new task are probably in place, so its limit stays open until one is not.
+                if before is not None or has_old_line:
+                    _close(refiling, gate, before.gate if before else None)
+                if before is None and gate and gate.rules.is_rate_per_key:  # The old line has no named limits.
+                    store.bucket.set(old_rate_key(name), b"", ttl=2 * gate.rules.cool_down / 1e9 + 1)
+            declarations[name] = Declaration(gate, refiling)
+        _save(store, declarations)
+        return [name for name, each in declarations.items() if each.refiling]
+
+    def _read_unfinished(self, names: Collection[str], store: RunStore) -> dict[str, Refiling]:
+        found = {}
+        for name in names:
+            if (stored := store.declaration(name)) is None or stored.gate != self._gates[name] or not stored.refiling:
+                raise _Superseded
+            found[name] = stored.refiling
+        return found
+
+    def _report_progress(self, names: Sequence[str], to_close: Collection[str], store: RunStore) -> None:
+        refilings = self._read_unfinished(names, store)
+        for name in to_close:
+            _close(refilings[name], self._gates[name])
+        _save(store, {name: Declaration(self._gates[name], each) for name, each in refilings.items()})
+
+    def _finish(self, names: Sequence[str], store: RunStore) -> None:
+        for name, refiling in self._read_unfinished(names, store).items():
+            store.bucket.set(declaration_key(name), msgspec.json.encode(Declaration(self._gates[name])))
+            for queue, limit in refiling.closed:
+                store.change_limit(queue, Declare(limit, None))
+
+    # ------------------------------------------------------------------ runs
+
+    def _refile_pages(self, names: Sequence[str]) -> Iterator[None]:
+        refilings = self._transact(partial(self._read_unfinished, names))
+
+        def check(store: RunStore) -> None:
+            self._read_unfinished(names, store)
+
+        def reads(run_id: str) -> list[str]:
+            return [*keys_of(run_id), busy_key(run_id), slot_key(run_id), ticket_key(run_id)]
+
+        for ids in self._stored_runs(sorted({queue for each in refilings.values() for queue, _ in each.closed})):
+            states = {
+                id: state
+                for id, state in self._connection.states(ids).items()
+                if state.name in refilings and self._is_misfiled(state)
+            }
+            if states or len(ids) == PAGE_RUNS:
+                self._transact(partial(self._report_progress, names, [state.name for state in states.values()]))
+            positions = {id: holder.position for id, holder in self._connection.holders(states).items()}
+            change = partial(self._refile_run, refilings, positions)
+            complete(trees.in_batches(self._connection.access(BLOCKING), change, list(states), check, reads=reads))
+            if len(ids) == PAGE_RUNS:
+                yield
+        for ids in self._ids_under(busy_key("")):  # This comes last, because a run may expire during the refiling.
+            complete(trees.in_batches(self._connection.access(BLOCKING), partial(self._hold_orphan, names), ids, check))
+        self._transact(partial(self._finish, names))
+
+    def _stored_runs(self, queues: Sequence[str]) -> Iterator[list[str]]:
+        """Yield the ids of all unfinished runs. Those with a slot may change their status, so they come up twice."""
+        for queue in queues:
+            after = b""
+            while True:
+                holders, after = list_holders(self._node, queue, after, PAGE_RUNS)
+                yield [each.name for each in holders if each.has_started]
+                if not after or not holders[-1].has_started:
+                    break
+        statuses = map(index_prefix, ("running", "sleeping", "waiting", "ready", "running"))
+        for prefix in (*statuses, slot_key(""), busy_key("")):
+            yield from self._ids_under(prefix)
+
+    def _ids_under(self, prefix: str) -> Iterator[list[str]]:
+        start = None
+        while page := self._bucket.scan(prefix, start=start, limit=PAGE_RUNS):
+            start = page[-1].key + b"\0"
+            yield [entry.key[-32:].decode(errors="replace") for entry in page]
+            if len(page) < PAGE_RUNS:
+                break
+
+    def _hold_orphan(self, names: Collection[str], store: RunStore, run_id: str) -> None:
+        """Give slots to a function whose run has expired or was deleted. A new run may have the same id."""
+        data, state, busy = store.get(*keys_of(run_id), busy_key(run_id))
+        try:
+            if data is None or busy is None or (state is not None and State.decode(state).started_at is not None):
+                return
+            call = Call.decode(data).join()
+        except ValueError:  # A damaged record must not keep the limit closed.
+            return
+        is_affected = call.path in names and self._application.queue_of(call) is not None
+        if is_affected and (gate := self._application.gate_for(call, None)):
+            store.hold_stray(run_id, gate)
+
+    def _is_misfiled(self, state: State) -> bool:
+        return state.limit is not None or not Declaration(self._gates[state.name]).files_like(Gate.of(state))
+
+    def _refile_run(
+        self, refilings: Mapping[str, Refiling], positions: Mapping[str, int | None], store: RunStore, run_id: str
+    ) -> None:
+        found = None
+        with suppress(ValueError):  # A damaged record must not keep the limit closed.
+            found = store.state_and_call(run_id)
+        if found is None or self._application.queue_of(found[1]) is None or not self._is_misfiled(found[0]):
+            return
+        before, call, is_busy = found
+        gate = self._application.gate_for(call, Gate.of(before))
+        if gate and is_busy and (before.is_finished or store.get(stray_key(run_id)) != [None]):
+            store.hold_stray(run_id, gate)
+        if before.is_finished:
+            store.release_slot(run_id, passes_on=False)
+            return
+        position, refiling = positions.get(run_id), refilings[before.name]
+        store.positions[run_id] = position or _position(store, refiling, run_id, call)
+        after = store.refile(run_id, before, gate, passes_on=False)
+        filed = Gate.of(after)
+        if filed is not None and is_busy and not filed.has_started:  # The run itself gets no slot until its next try.
+            store.hold_stray(run_id, filed)
+        # Only its job knows the tries and the backoff of a run that has begun, so ``Start`` refuses that job later.
+        is_untried = filed is not None and not filed.has_started and (before.started_at is None or position is not None)
+        if is_untried and (ancestor := store.competing_ancestor(after)) is not None:
+            error = huton.InvalidRequest(
+                f"the child now has the same limit as the run {ancestor}, so it could wait forever"
+            )
+            store.finish(run_id, before, after.with_error(error).failed(store.now))
+        elif before.is_in_line or (before.status == "READY" and is_untried):
+            due = min(call.run_after or 0, (store.positions[run_id] - refiling.clock_offset) / 1e9)
+            store.next_turn(run_id, before, after.without_wait().ready(), max(0, due - store.now))
+        else:
+            store.save(run_id, before, after)
+
+
+def _close(refiling: Refiling, *gates: Gate | None) -> None:
+    refiling.closed = sorted({*refiling.closed, *[(gate.queue, gate.limit) for gate in gates if gate]})
+
+
+def _save(store: RunStore, declarations: Mapping[str, Declaration]) -> None:
+    """Store *declarations*, and pass their rules and closures on to the queues."""
+    closed = {limit for each in declarations.values() if each.refiling for limit in each.refiling.closed}
+    rules = {(each.gate.queue, each.gate.limit): each.gate.rules for each in declarations.values() if each.gate}
+    for name, declaration in declarations.items():
+        store.bucket.set(declaration_key(name), msgspec.json.encode(declaration))
+    for limit in sorted({*closed, *rules}):
+        store.change_limit(limit[0], Declare(limit[1], rules.get(limit), to_ns(CLOSED_S) if limit in closed else 0))

@@ -1,0 +1,1 @@
+"""Save and replay the steps, waits and timeouts of workflows."""

@@ -1,0 +1,305 @@
+"""The blocks of ``Context.timeout``.
+
+A block has a timer in the run's state, which is stored like the timeout of an event. Once it has fired, the *expiry*
+has a place in the ``Order`` of outcomes. It interrupts the first wait in the block whose outcome comes later, or the
+first step that has not begun. In an async workflow it does so by cancelling the block, as a native timeout would.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from math import inf
+from types import TracebackType
+from typing import Final, NoReturn
+
+import attrs
+import trio
+
+from huton._runtime.runs.records import Step, timeout_name
+from huton._runtime.runs.store import Waits
+from huton.tasks._calls.attempt import Attempt, leaves
+from huton.tasks._calls.journal import Journal, wait_name
+from huton.tasks._calls.runtimes import TRIO, current_runtime
+from huton.tasks._calls.unwinding import Suspended
+from huton.tasks._workflows.endings import mismatch
+from huton.tasks._workflows.frontiers import Frontier
+from huton.tasks._workflows.history import LAST, History, Order
+
+__all__ = [
+    "Block",
+    "Blocks",
+    "Expired",
+    "Timeout",
+    "calling",
+    "enclosing",
+    "first_due",
+    "stepping",
+    "time_left",
+    "timers_of",
+]
+
+IN_TIME: Final = "in time"
+
+CALLS_MAX: Final = 10
+"""How many interrupted calls the journal lists for a block."""
+
+
+class Expired(BaseException):
+    """Unwinds a plain workflow to the block that has expired. It bypasses ``except Exception`` within that block."""
+
+    def __str__(self) -> str:
+        return f"the timeout {self.args[0].name!r} has interrupted this call"
+
+
+@attrs.define(eq=False)
+class Block:
+    """A block in one replay.
+
+    Attributes:
+        is_active: whether it can still interrupt the workflow.
+        landmarks: if it has expired in an earlier replay, the calls that it interrupted then, and the last one that it
+            let finish. It waits for one of them, so that a step that was added does not make it expire sooner.
+        calls: the calls of the context that are in progress within it.
+        last_call: the latest one that has ended.
+        steps: how many steps are running within it. They delay its expiry.
+        scope: what its expiry cancels in an async workflow.
+    """
+
+    name: str
+    deadline: float
+    is_active: bool
+    landmarks: tuple[list[str], str] | None
+    frontier: Frontier
+    expiry: tuple[Order, Step] | None = None
+    has_expired: bool = False
+    calls: dict[str, None] = attrs.Factory(dict)
+    last_call: str | None = None
+    steps: int = 0
+    scope: trio.CancelScope | asyncio.Task[object] | None = None
+
+    @property
+    def turn(self) -> Order:
+        """When the block expires, or ``LAST``."""
+        return self.expiry[0] if self.expiry and self.is_active and self.landmarks is None else LAST
+
+
+enclosing: Final[ContextVar[tuple[Block, ...]]] = ContextVar("enclosing", default=())
+"""The blocks around the calling code, the outermost first."""
+
+
+def first_due(blocks: Iterable[Block], order: Order | None = None) -> Block | None:
+    """Return the one of *blocks* that expires first, if that happens before *order*."""
+    return min((each for each in blocks if each.turn < (order or LAST)), key=lambda each: each.turn, default=None)
+
+
+def timers_of(blocks: Iterable[Block]) -> Waits:
+    """Return the timers of *blocks* that have yet to fire."""
+    return {("event", timeout_name(each.name)): each.deadline for each in blocks if each.is_active and not each.expiry}
+
+
+def time_left(blocks: Iterable[Block]) -> float:
+    """Return the seconds until one of *blocks* lets no step begin."""
+    binding = (each for each in blocks if each.is_active and each.landmarks is None)
+    return min((0 if each.expiry else each.deadline - time.time() for each in binding), default=inf)
+
+
+@contextmanager
+def calling(attempt: Attempt, blocks: tuple[Block, ...], call: str) -> Iterator[None]:
+    """Surround a *call* of the context within *blocks*."""
+    for block in blocks:
+        block.calls[call] = None
+        if block.is_active:
+            block.frontier.begin(call)
+        if block.landmarks and call in block.landmarks[0]:
+            block.landmarks = None
+    failure = None
+    try:
+        yield
+    except BaseException as error:
+        failure = error
+        raise
+    finally:
+        for block in blocks:
+            if block.is_active:
+                block.frontier.end(call, Suspended() if failure and attempt.is_over else failure)
+            block.calls.pop(call, None)
+            block.last_call = call
+            if block.landmarks and call == block.landmarks[1]:
+                block.landmarks = None
+
+
+@contextmanager
+def stepping(blocks: tuple[Block, ...]) -> Iterator[None]:
+    """Surround a step that has begun, so that *blocks* let it finish."""
+    for block in blocks:
+        block.steps += 1
+    try:
+        yield
+    finally:
+        for block in blocks:
+            block.steps -= 1
+
+
+class Blocks:
+    """The blocks of one replay. *timers* has the stored deadlines by name.
+
+    Attributes:
+        held_up: the names of ended waits before which a block was suspended. Its expiry there would stop the run.
+    """
+
+    def __init__(self, attempt: Attempt, history: History, journal: Journal, timers: Mapping[str, float]) -> None:
+        self.held_up: Final[list[str]] = []
+        self._attempt: Final = attempt
+        self._history: Final = history
+        self._journal: Final = journal
+        self._timers: Final = timers
+        self._open: Final[dict[Block, None]] = {}
+        self._fired: Final[dict[Block, None]] = {}  # Those with an expiry.
+
+    def timers(self) -> Waits:
+        return timers_of(self._open)
+
+    def next_to_cancel(self) -> Block | None:
+        return first_due(each for each in self._fired if each.scope and not each.steps) if self._fired else None
+
+    def check_wait(self, order: Order | None, blocks: Iterable[Block] | None = None) -> bool:
+        """Return whether the waits in *blocks*, by default in all, may last until *order*. Otherwise stop the run.
+
+        A block that has yet to reach its landmarks cannot expire, so a new wait in it would have no limit.
+        """
+        for block in self._fired if blocks is None else blocks:
+            is_overdue = block.expiry is not None and block.expiry[0] < (order or LAST)
+            if is_overdue and block.is_active and block.landmarks and block.calls:
+                difference = f"the timeout {block.name!r} has expired, but its block would now wait elsewhere"
+                self._attempt.refuse(mismatch(difference))
+                return False
+        return True
+
+    def update(self) -> None:
+        """Look for expiries, because the history has changed."""
+        for block in list(self._open):
+            self._find_expiry(block)
+
+    def expire(self, block: Block) -> Step:
+        """Cancel *block*, whose turn has come, and return its expiry."""
+        assert block.expiry is not None
+        if wait := block.frontier.held_up_wait():
+            difference = f"the timeout {block.name!r} would now expire before the wait {wait_name(wait)!r}"
+            self._attempt.refuse(mismatch(f"{difference}, which has already ended"))
+        block.is_active, block.has_expired = False, True
+        self._journal.latest = step = block.expiry[1]
+        if self._journal.get(key := f"block/{block.name}") is None:
+            self._journal.put(key, [list(block.calls)[:CALLS_MAX], block.last_call], step)
+        self._journal.repeated.add(key)
+        self._attempt.raised.append((TimeoutError(), step))  # Unless it is handled, ``Run.retry`` forgets it.
+        if block.scope is not None:
+            block.scope.cancel()
+        return step
+
+    def unwind(self, block: Block) -> NoReturn:
+        """Like ``expire``, from a call within *block* that no event loop can cancel."""
+        block.scope = None
+        self.expire(block)
+        raise Expired(block)
+
+    @contextmanager
+    def enter(self, name: str, deadline: float, is_async: bool) -> Iterator[None]:
+        attempt, journal, key, timer = self._attempt, self._journal, f"block/{name}", timeout_name(name)
+        earlier = journal.get(key)
+        landmarks = (earlier[0], earlier[1]) if isinstance(earlier, list) and earlier[1] else None
+        frontier = Frontier(name, self._history, journal, attempt.raised)
+        block = Block(name, self._timers.get(timer, deadline), earlier != IN_TIME, landmarks, frontier)
+        self._open[block] = None
+        self._find_expiry(block)
+        if (is_running := bool(timers_of([block]))) and timer not in self._timers:
+            journal.set_timer(timer, deadline)
+        outer = enclosing.set((*enclosing.get(), block))
+        try:
+            with _catching(block, is_async) as caught:
+                yield
+        except Exception as error:
+            if block.is_active:
+                attempt.deadlines += [(each, block.deadline) for each in leaves(error)]
+            raise
+        finally:
+            if wait := frontier.held_up_wait():
+                self.held_up.append(wait_name(wait))
+            block.is_active = False
+            del self._open[block]
+            self._fired.pop(block, None)
+            with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in any context.
+                enclosing.reset(outer)
+        if caught and block.expiry:
+            attempt.raised.append((timed_out := TimeoutError(f"the timeout {name!r} has expired"), block.expiry[1]))
+            raise attempt.final(timed_out)
+        if not block.has_expired and not attempt.is_over:
+            if isinstance(earlier, list):
+                attempt.refuse(mismatch(f"the timeout {name!r} has expired, but its block would now end in time"))
+                raise Suspended
+            journal.put(key, IN_TIME)
+            journal.repeated.add(key)
+            if is_running:
+                journal.set_timer(timer, None)
+
+    def _find_expiry(self, block: Block) -> None:
+        block.expiry = self._history.find("event", timeout_name(block.name))
+        if block.expiry is not None:
+            self._fired[block] = None
+
+
+@contextmanager
+def _catching(block: Block, is_async: bool) -> Iterator[list[Block]]:
+    """Catch the exception with which *block* expires. The provided list then contains *block*."""
+    caught: list[Block] = []
+    try:
+        if not is_async:
+            yield caught
+        elif current_runtime() is TRIO:
+            with trio.CancelScope() as scope:
+                block.scope = scope
+                yield caught
+            caught += [block] * scope.cancelled_caught
+        else:
+            block.scope = task = asyncio.current_task()
+            assert task is not None
+            cancellations = task.cancelling()
+            try:
+                yield caught
+            except asyncio.CancelledError:
+                if not block.has_expired or task.cancelling() > cancellations + 1:
+                    raise
+                caught.append(block)
+            finally:
+                if block.has_expired and block.scope:
+                    task.uncancel()
+    except (Expired, BaseExceptionGroup) as error:
+        if not all(isinstance(each, Expired) and each.args[0] is block for each in leaves(error)):
+            raise
+        caught.append(block)
+
+
+class Timeout:
+    """The result of ``AsyncContext.timeout``, for ``with`` or ``async with``."""
+
+    def __init__(self, blocks: Blocks, name: str, deadline: float, is_async: bool) -> None:
+        self._block: Final = blocks.enter(name, deadline, is_async)
+
+    def __enter__(self) -> None:
+        self._block.__enter__()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self._block.__exit__(kind, error, traceback)
+
+    async def __aenter__(self) -> None:
+        self.__enter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.__exit__(kind, error, traceback)

@@ -1,0 +1,78 @@
+"""``Ending``: check that a wait ends as it did in earlier replays, and otherwise stop the run."""
+
+from __future__ import annotations
+
+from typing import Final, NoReturn
+
+from huton._runtime.runs.records import TIMEOUT_NAME, Step, is_timeout
+from huton.tasks._calls.attempt import Attempt
+from huton.tasks._calls.journal import INTERRUPTED, Journal
+from huton.tasks._calls.unwinding import Suspended
+from huton.tasks.errors import ReplayMismatch
+
+__all__ = ["Ending", "mismatch"]
+
+ADVICE: Final = (
+    "Restore the earlier code to resume the run, or cancel it. "
+    "A block of context.timeout survives other edits as long as it keeps its name"
+)
+
+
+def mismatch(difference: str) -> ReplayMismatch:
+    return ReplayMismatch(f"{difference}. {ADVICE}")
+
+
+class Ending:
+    """The end of the call *number* of the context's *method* with *name*.
+
+    Attributes:
+        was_interrupted: whether a timeout or a cancellation has ended it before, so that it must return nothing.
+    """
+
+    def __init__(self, attempt: Attempt, journal: Journal, method: str, name: str, number: int) -> None:
+        self.key: Final = f"wait/{method}/{name}/{number}"
+        self.name: Final = name
+        self._attempt: Final = attempt
+        self._journal: Final = journal
+        self._earlier: Final[str | None] = journal.get(self.key)
+        self.was_interrupted: Final = self._earlier == INTERRUPTED
+
+    def expect(self, step: Step | None) -> None:
+        """Stop unless the wait may end with the saved *step*, or without one, may continue."""
+        if self._earlier is not None and self._earlier != (step and _describe(step)):
+            self._stop("continue" if step is None else f"end with {_describe(step)}")
+
+    def returned(self, step: Step, *, has_rivals: bool) -> None:
+        """Note that the wait has ended with *step*, if it *has_rivals*: saved outcomes that could take its place."""
+        self._journal.repeated.add(self.key)
+        if has_rivals:
+            self._journal.put(self.key, _describe(step), step)
+
+    def interrupted(self) -> None:
+        """Note that the workflow has stopped waiting, in reaction to the latest outcome."""
+        cause = self._journal.latest
+        self._journal.repeated.add(self.key)
+        if self._earlier is None:
+            self._journal.put(self.key, INTERRUPTED, cause)
+        elif not self.was_interrupted:
+            self._stop("be interrupted")
+        elif cause is not None and cause.name != (earlier := self._journal.cause(self.key)):
+            # Two native timeouts can expire at the same moment, so either may be the cause.
+            names = cause.name, earlier
+            if all(map(is_timeout, names)) and not all(map(TIMEOUT_NAME.fullmatch, names)):
+                self._stop(f"be interrupted by {cause.name}")
+
+    def mismatch(self, now: str = "continue") -> ReplayMismatch:
+        before = f"ended with {self._earlier}"
+        if self.was_interrupted:
+            cause = self._journal.cause(self.key)
+            before = f"was interrupted by {cause}" if is_timeout(cause) else "was cancelled"
+        return mismatch(f"the wait {self.name!r} {before}, but would now {now}")
+
+    def _stop(self, now: str) -> NoReturn:
+        self._attempt.refuse(self.mismatch(now))
+        raise Suspended from None
+
+
+def _describe(step: Step) -> str:
+    return f"the {step.kind} '{step.name}'"

@@ -1,0 +1,201 @@
+"""``Enqueues``: recognize the calls of ``Task.enqueue`` in a workflow's body, which have no name of their own.
+
+Such a call is saved under a digest of its arguments. That changes if their classes gain or lose a field. So a call
+without a saved digest is compared with what the saved arguments are today.
+
+A timeout or another branch can interrupt a call before it is saved. The journal lists such calls, because a replay
+makes them again, and they would look like saved ones whose arguments have changed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+import trio
+
+from huton._runtime.runs.records import Call, Step, derive_id, evolve, is_timeout
+from huton.errors import InvalidRequest
+from huton.tasks._calls.attempt import Attempt
+from huton.tasks._calls.journal import Journal
+from huton.tasks._workflows.blocks import Blocks, Expired, enclosing, first_due
+from huton.tasks._workflows.branches import Branches
+from huton.tasks._workflows.endings import Ending
+from huton.tasks._workflows.history import History, Order
+from huton.tasks.task import Task
+
+__all__ = ["Enqueues", "arguments_to_keep"]
+
+KEPT_CHARACTERS_MAX: Final = 64 << 10
+"""Larger arguments are not copied to the step. They can be compared only until the enqueued run expires."""
+
+LISTED_CHARACTERS_MAX: Final = 4 << 10
+"""Larger arguments are not copied to the journal, whose entries share a record."""
+
+SKIPPED_MAX: Final = 10
+"""With how many skipped calls a new one is compared, in case they were moved and not removed."""
+
+# Any, throughout this module: the arguments and results of tasks.
+
+
+class Enqueues:
+    """The calls of one replay."""
+
+    def __init__(self, attempt: Attempt, history: History, journal: Journal, blocks: Blocks) -> None:
+        self._attempt: Final = attempt
+        self._history: Final = history
+        self._journal: Final = journal
+        self._blocks: Final = blocks
+        self._interrupted: Final[dict[str, dict[str, Any]]] = {}  # The arguments of unrepeated calls, by task and name.
+        self._listed: Final[dict[str, int]] = {}  # The numbers of the journal's entries, by name.
+        while entry := journal.get(f"enqueue/{len(self._listed)}"):
+            task, name, arguments = entry
+            self._listed[name] = len(self._listed)
+            if ("transact", name) not in history.records:
+                self._interrupted.setdefault(task, {})[name] = arguments
+        self._expected: Final[dict[str, list[str]]] = {}  # For a new call, the saved ones that it may stand for.
+        self._rejected: Final[list[str]] = []  # The repeated calls whose error is saved.
+        self._counts: Final = Counter[str]()
+        self._unrepeated: Final = {task: names.copy() for task, names in history.enqueued.items()}
+        self._passed = 0  # The latest revision at which a wait of this replay has ended.
+
+    @property
+    def repeated(self) -> list[str]:
+        """The names of the saved calls that this replay has made again."""
+        saved = self._history.enqueued
+        added = [name for task, left in self._unrepeated.items() for name in saved[task] if name not in left]
+        return added + self._rejected
+
+    def pass_wait(self, outcome: Step) -> None:
+        """Note that a wait has ended with *outcome*. The replay has skipped older calls that it has not repeated."""
+        if (record := self._history.records.get((outcome.kind, outcome.name))) is not None:
+            self._passed = max(self._passed, record[0])
+
+    async def name(self, task: Task[..., Any], call: Call, read: Callable[[str], Awaitable[Call | None]]) -> str:
+        """Return the name of the step for *call*. *read* returns the call of the run with an id."""
+        self._counts[stem := f"enqueue {task.name} {_digest_of(call)[:16]}"] += 1
+        name = f"{stem} {self._counts[stem]}"
+        unrepeated, interrupted = self._unrepeated.get(task.name, {}), self._interrupted.get(task.name, {})
+        if ("rejected", name) in self._history.records:
+            self._rejected.append(name)
+        elif name not in unrepeated and name not in interrupted:
+            oldest_first = sorted(unrepeated, key=unrepeated.__getitem__)
+            skipped = [each for each in oldest_first if unrepeated[each] < self._passed]
+            expected = oldest_first[len(skipped) :]
+            for other in (*expected, *interrupted, *skipped[:SKIPPED_MAX]):
+                if found := self._history.find("transact", other):
+                    earlier = evolve(call, **found[1].exact) if found[1].exact else await read(found[1].value)
+                else:
+                    earlier = evolve(call, **interrupted[other]) if interrupted.get(other) else None
+                is_free = other in unrepeated or other in interrupted  # Another branch can take it during a read.
+                if earlier is not None and is_free and _is_repeated(task, earlier, call):
+                    name = _first_equal(other, interrupted)
+                    break
+            else:
+                self._expected[name] = expected
+        unrepeated.pop(name, None)
+        interrupted.pop(name, None)
+        return name
+
+    async def check(self, task: str, name: str, branches: Branches | None) -> None:
+        """Return if the call *name* may continue. One that a timeout has interrupted must be interrupted again.
+
+        Raises:
+            InvalidRequest: the call is new, although the replay has yet to repeat or skip an earlier one of *task*.
+        """
+        ending, blocks = self._ending(name), enclosing.get()
+        if ending.was_interrupted:
+            if branches is not None:
+                await branches.wait(ending, None, {}, blocks)
+            elif block := first_due(blocks):
+                self._blocks.unwind(block)
+            ending.expect(None)
+        for saved in sorted(self._expected.pop(name, ()), key=self._order_of):
+            if branches is not None and saved in self._unrepeated[task]:
+                # Until that turn, another branch can repeat the saved call, or cancel this one.
+                await branches.turn(self._order_of(saved), within=blocks, is_step=True)
+            if saved in self._unrepeated[task]:
+                problem = f"the workflow has enqueued {task} before, with other arguments than in this replay"
+                advice = "use context.start, or compute the arguments in a step"
+                raise self._attempt.final(InvalidRequest(f"{problem}: {advice}"))
+
+    @contextmanager
+    def recording(self, task: Task[..., Any], call: Call, name: str) -> Iterator[None]:
+        """Surround the call *name*, and note in the journal if it is interrupted."""
+        journal, before = self._journal, self._journal.latest
+        try:
+            yield
+        except (asyncio.CancelledError, trio.Cancelled, Expired):
+            if not self._attempt.is_over and ("transact", name) not in self._history.records:
+                number = self._listed.setdefault(name, len(self._listed))
+                journal.put(
+                    f"enqueue/{number}", [task.name, name, arguments_to_keep(task, call, LISTED_CHARACTERS_MAX)]
+                )
+                if (cause := journal.latest) is not None and cause is not before and is_timeout(cause.name):
+                    self._ending(name).interrupted()
+            raise
+
+    def _ending(self, name: str) -> Ending:
+        return Ending(self._attempt, self._journal, "enqueue", name, 1)
+
+    def _order_of(self, saved: str) -> Order:
+        found = self._history.find("transact", saved)
+        assert found is not None
+        return found[0]
+
+
+def arguments_to_keep(task: Task[..., Any], call: Call, limit: int = KEPT_CHARACTERS_MAX) -> dict[str, Any] | None:
+    """Return the arguments of *call* for ``Step.exact``, unless they have no fields, or are too large."""
+    kept = {"args": call.args, "kwargs": call.kwargs, "exact": call.exact}
+    is_nested = any(isinstance(each, list | tuple | dict) for each in (*call.args, *call.kwargs.values()))
+    has_fields = is_nested or task.options.codec == "pickle"
+    return kept if has_fields and len(json.dumps(kept)) <= limit else None
+
+
+def _first_equal(name: str, others: Collection[str]) -> str:
+    """Return the earliest call among *name* and those of *others* that have the same digest."""
+    equal = [each for each in (name, *others) if each.rpartition(" ")[0] == name.rpartition(" ")[0]]
+    return min(equal, key=lambda each: int(each.rpartition(" ")[2]))
+
+
+def _is_repeated(task: Task[..., Any], earlier: Call, call: Call) -> bool:
+    with suppress(Exception):  # Loading and comparing run the application's code.
+        loaded = [task._parameters.load(each.args, each.kwargs) for each in (earlier.join(), call.join())]
+        today = task._to_call(*loaded[0])
+        # The default of a new field can differ each time, as a timestamp does.
+        added = {*_paths(_arguments(today))} - {*_paths(_arguments(earlier))}
+        return _digest_of(today, added) == _digest_of(call, added) or loaded[0] == loaded[1]
+    return False
+
+
+def _arguments(call: Call) -> object:
+    return [list(enumerate(call.args)), call.kwargs]
+
+
+def _paths(data: object, path: str = "") -> Iterator[str]:
+    """Yield the path of each key in JSON *data*, without the indexes of lists."""
+    if isinstance(data, dict):
+        for key, value in data.items():
+            yield f"{path}/{key}"
+            yield from _paths(value, f"{path}/{key}")
+    elif isinstance(data, list | tuple):
+        for each in data:
+            yield from _paths(each, path)
+
+
+def _digest_of(call: Call, ignored: Collection[str] = ()) -> str:
+    """Return a digest of the arguments that ignores the order of items, because that of a set differs by process."""
+
+    def digest(data: object, path: str) -> str:
+        if isinstance(data, dict):
+            items = [(item, f"{path}/{item[0]}") for item in data.items()]
+            return derive_id(sorted(digest(item, inner) for item, inner in items if inner not in ignored))
+        if isinstance(data, list | tuple):
+            return derive_id(sorted(digest(each, path) for each in data))
+        return derive_id(data)
+
+    return digest(_arguments(call), "")

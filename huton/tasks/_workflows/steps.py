@@ -1,0 +1,648 @@
+"""How the steps and waits of a workflow are saved and replayed.
+
+After a crash or a wait, the function runs again from its beginning, and each saved step returns its saved result.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext, suppress
+from datetime import datetime
+from functools import partial
+from itertools import repeat
+from typing import Any, Final, Generic, NoReturn, TypeVar, cast
+
+import attrs
+import trio
+
+import huton
+import huton.sync
+from huton._runtime.backend.simulation_hook import report_try
+from huton._runtime.runs.records import Call, Exact, State, Step, StepKind, describe_error, keys_of
+from huton._runtime.runs.store import CANCELLED_ERROR, RunStore, Waits
+from huton.tasks._calls.attempt import Attempt, report_error, running_step
+from huton.tasks._calls.journal import Journal
+from huton.tasks._calls.retries import DeadlinePassed, StepTries, requested_retry
+from huton.tasks._calls.runtimes import BLOCKING, TRIO, Runtime, complete, current_runtime
+from huton.tasks._calls.unwinding import Suspended, unwind
+from huton.tasks._calls.values import dump_result, load, loader, result_type
+from huton.tasks._workflows.blocks import (
+    Block,
+    Blocks,
+    Timeout,
+    calling,
+    enclosing,
+    first_due,
+    stepping,
+    time_left,
+    timers_of,
+)
+from huton.tasks._workflows.branches import Branches
+from huton.tasks._workflows.endings import Ending
+from huton.tasks._workflows.enqueues import Enqueues, arguments_to_keep
+from huton.tasks._workflows.history import LAST, History, Order, order_of
+from huton.tasks.errors import (
+    EventTimeout,
+    StepFailed,
+    TaskCancelled,
+    TaskFailed,
+    describe_rejection,
+    replayed_failure,
+    replayed_rejection,
+)
+from huton.tasks.options import DURATION_MAX_S, Seconds, check_name, to_seconds
+from huton.tasks.task import Task, derive_id
+
+__all__ = ["BaseContext", "Child", "to_deadline"]
+
+T = TypeVar("T")
+R_co = TypeVar("R_co", covariant=True)
+
+STEPS_MAX: Final = 5_000
+"""The most steps in one run. The transaction that finishes a run sets the TTL of all its steps."""
+
+STEP_CANCELLED: Final = ("asyncio.exceptions.CancelledError", "the workflow has cancelled the step")
+
+# Any, throughout this module: the arguments and results of steps.
+
+
+@attrs.frozen
+class Child(Generic[R_co]):
+    """A run that a workflow has started. Pass it to ``Context.result``.
+
+    Attributes:
+        id: the id of the child's run.
+        name: the name of the step that started it.
+    """
+
+    id: str
+    name: str
+    _task: Task[..., R_co] = attrs.field(repr=False)
+
+
+class BaseContext:
+    """The implementation of both contexts."""
+
+    def __init__(self, attempt: Attempt, state: State, history: History, codec: str) -> None:
+        self._attempt: Final = attempt
+        self._enqueued_at: Final = state.enqueued_at
+        self._timers: Final = {name: deadline for _, name, deadline in (history.state() or state).timers or ()}
+        self._history: Final = history
+        self._codec: Final = codec
+        self._used: Final[set[str]] = set()
+        self._awaited: Final[set[str]] = set()
+        self._children: Final[dict[str, str]] = {}
+        self._repeats: Final = Counter[str]()  # The calls of ``result`` after the first, by child.
+        self._journal: Final = Journal(attempt.id, history.find)
+        self._blocks: Final = Blocks(attempt, history, self._journal, self._timers)
+        self._enqueues: Final = Enqueues(attempt, history, self._journal, self._blocks)
+        self._block_names: Final[set[str]] = set()
+        self._began: Final[dict[str, float]] = {}
+        self._operations: Final[list[None]] = []
+        self._branches: dict[threading.Thread, Branches] = {}
+        attempt.deliveries = history.deliveries
+        attempt.journal = self._journal
+        attempt.enqueue_once = self._enqueue
+
+    @property
+    def id(self) -> str:
+        """The id of this run."""
+        return self._attempt.id
+
+    def key(self, name: str) -> str:
+        """Return an idempotency key for the step *name*: the same in every try, and different in every other run."""
+        return derive_id(self.id, self._enqueued_at, check_name("name", name))
+
+    def _final(self, error: Exception, step: Step | None = None) -> Exception:
+        """Return *error*, which every try would raise. If a saved *step* causes it, ``Run.retry`` repeats that."""
+        if step is not None:
+            self._attempt.raised.append((error, step))
+        return self._attempt.final(error)
+
+    def _begin(self, name: str, *, is_new: bool = True, advice: str = "in a loop, add a number") -> None:
+        """Check that the step *name* may begin."""
+        if self._attempt.is_over:
+            if sys.exception() is None and (branches := self._branches.get(threading.current_thread())):
+                branches.note_straggler()
+            unwind()
+        if (outer := running_step.get()) is not None:
+            raise huton.InvalidRequest(f"the step {name!r} is inside the step {outer!r}: steps cannot be nested")
+        if is_new:
+            if check_name("the step's name", name) in self._used:
+                raise self._final(huton.InvalidRequest(f"the step name {name!r} is used twice: {advice}"))
+            self._used.add(name)
+            self._check_room()
+
+    def _check_room(self) -> None:
+        if len(self._used) + len(self._block_names) > STEPS_MAX:
+            raise self._final(huton.InvalidRequest(f"a run has at most {STEPS_MAX:,} steps: use child workflows"))
+
+    def _shortcut(self, kind: StepKind, name: str) -> Callable[[], Any] | None:
+        """If an earlier replay has passed this step, begin it, and return a function that gives its result.
+
+        A workflow calls this for each of its steps after each of its waits, so every operation counts. In any unusual
+        case it returns None, and leaves the step to ``_begin`` and ``_once``.
+        """
+        attempt, passed = self._attempt, self._awaited if kind == "result" else self._used
+        if type(name) is not str or (saved := self._history.shortcuts.get((kind, name))) is None:
+            return None
+        if name in passed or attempt.is_over or running_step.get() is not None:
+            return None
+        passed.add(name)
+        if kind != "result":
+            attempt.handled = len(attempt.raised)
+        if kind == "start":
+            attempt.has_children, self._children[name] = True, saved().id
+        return saved
+
+    def _add_shortcut(self, step: Step, prepare: Callable[[], Callable[[], Any]]) -> None:
+        """Let later replays get the result of *step*, which has just had its turn, from what *prepare* returns."""
+        history, key = self._history, (step.kind, step.name)
+        is_plain = history.is_kept and not enclosing.get()  # A block must see each call within it.
+        if is_plain and key in history.records and all(each.was_alone for each in self._branches.values()):
+            history.shortcuts[key] = prepare()
+
+    def _branches_for(self, runtime: Runtime) -> Branches | None:
+        """Return None for a plain call, or if a decorator runs the workflow in another event loop."""
+        return None if runtime is BLOCKING else self._branches.get(threading.current_thread())
+
+    async def _once(
+        self,
+        runtime: Runtime,
+        kind: StepKind,
+        name: str,
+        operation: Callable[[], Awaitable[Step]],
+        may_cancel: Callable[[], bool] = lambda: False,
+        *,
+        check: Callable[[], Awaitable[None]] | None = None,
+    ) -> Step:
+        """After *check*, return the saved step, or the one that *operation* saves. See also ``Branches.step``."""
+        attempt, branches, blocks = self._attempt, self._branches_for(runtime), enclosing.get()
+        is_reaction = name in self._used  # A call of ``enqueue`` leaves a failed step its tries.
+        with calling(attempt, blocks, f"{kind}/{name}") if blocks else nullcontext():
+            if check is not None:
+                await check()
+            found = self._history.outcome(kind, name)
+            has_begun = attempt.overrun is not None and attempt.overrun.step == name
+            if blocks and branches is not None:
+                await self._await_last_try(branches, name, blocks)
+            while found is None:  # After ``DeadlinePassed``, the block expires as if the step had not begun.
+                exempt = tuple(each for each in blocks if has_begun or each.frontier.has_passed(f"{kind}/{name}"))
+                with stepping(exempt):
+                    await self._admit(runtime, kind, name, tuple(each for each in blocks if each not in exempt))
+                with stepping(blocks), suppress(DeadlinePassed):
+                    return await self._perform(runtime, kind, name, operation, may_cancel)
+                has_begun = False
+                if branches is not None:
+                    self._journal.put(f"last_try/{name}", list(branches.next_order()))
+                    await self._await_last_try(branches, name, blocks)
+            (order, step), reacts_to = found, len(attempt.raised) if is_reaction else 0
+            if branches is not None and step.error == list(STEP_CANCELLED):
+                await branches.turn(order, within=blocks)  # ``_step`` lets a timeout expire for that.
+            elif branches is not None:
+                with stepping(blocks) if blocks else nullcontext():
+                    await branches.turn(order, is_step=True)
+                branches.reach(step)
+            attempt.handled = max(attempt.handled, reacts_to)
+            if step.kind == "rejected":
+                raise self._final(replayed_rejection(step), step)
+            return step
+
+    async def _await_last_try(self, branches: Branches, name: str, blocks: tuple[Block, ...]) -> None:
+        """If a deadline has ended the tries of the step *name*, delay the expiry of *blocks* as long as they did."""
+        if (order := self._journal.get(f"last_try/{name}")) is not None:
+            with stepping(blocks):
+                await branches.turn(Order(*order), is_step=True)
+
+    async def _admit(self, runtime: Runtime, kind: StepKind, name: str, blocks: tuple[Block, ...]) -> None:
+        """Return once a new step may begin: after the saved outcomes, and unless one of *blocks* has expired."""
+        attempt, branches = self._attempt, self._branches_for(runtime)
+        while True:
+            if branches is not None:
+                await branches.turn(LAST, within=blocks, is_step=True)
+            elif blocks and (block := first_due(blocks)):
+                self._blocks.unwind(block)
+            if attempt.new_steps is not None:
+                attempt.new_steps.append(name)
+                if branches is not None:
+                    await branches.turn(None, {(kind, name): None})
+                self._suspend({(kind, name): None})
+            if not (due := {timer: at for timer, at in timers_of(blocks).items() if at and at <= time.time()}):
+                return
+            if branches is None:
+                await self._look(runtime, due)
+            else:
+                await branches.step(partial(branches.look, due), lambda: False)
+
+    async def _look(self, runtime: Runtime, waits: Waits) -> None:
+        """Read the history again if one of *waits* has ended."""
+        attempt = self._attempt
+        if attempt.new_steps is None and await attempt.commit_from_task(
+            runtime, lambda it: it.has_ended(self.id, attempt.own(it.state(self.id)), waits), may_guess=False
+        ):
+            self._history.add(await attempt.persist(runtime, partial(attempt.connection.records, runtime, self.id)))
+            attempt.deliveries = self._history.deliveries
+            self._blocks.update()
+
+    async def _perform(
+        self,
+        runtime: Runtime,
+        kind: StepKind,
+        name: str,
+        operation: Callable[[], Awaitable[Step]],
+        may_cancel: Callable[[], bool],
+    ) -> Step:
+        """Run the *operation* of a new step."""
+        attempt, branches, journal = self._attempt, self._branches_for(runtime), self._journal
+        is_reaction = name in self._used
+        failures = list(attempt.failures) if is_reaction else []
+        if is_reaction:
+            attempt.handled = len(attempt.raised)
+
+        def save_path(store: RunStore) -> None:
+            """Save what has led the workflow here, such as errors that it has caught. A replay must do the same."""
+            journal.save(store, attempt.own(store.state(self.id)))
+            for step in failures:
+                store.save_step(self.id, step)
+
+        async def run() -> tuple[Step, Exception | None]:
+            self._operations.append(None)
+            try:
+                needed = journal.changes
+                if branches is not None:
+                    await branches.await_journal(needed)
+                if needed > journal.saved_changes or failures:
+                    changes = journal.changes
+                    with nullcontext() if branches is None else branches.saving_journal():
+                        await attempt.commit_from_task(runtime, save_path)
+                    journal.saved_changes = max(journal.saved_changes, changes)
+                    attempt.failures = [step for step in attempt.failures if step not in failures]
+                self._began[name] = time.monotonic()
+                return await operation(), None
+            except StepFailed as error:
+                is_polling = (retry := requested_retry(error)) is not None and not retry.use_try
+                if is_polling and branches is not None and (refusal := branches.check_polling(name)):
+                    attempt.refuse(refusal)
+                    raise Suspended from None
+                return self._failure(runtime, kind, name, [error.error_type, error.traceback]), error
+            except huton.InvalidRequest as error:  # Version 0.5 ignores this kind of record.
+                rejection = self._failure(runtime, "rejected", name, describe_error(error))
+                return attrs.evolve(rejection, value=describe_rejection(error), duration=None), error
+            finally:
+                self._operations.pop()
+
+        step, error = await (run() if branches is None else branches.step(run, may_cancel))
+        if branches is not None:
+            await branches.turn(order_of(step, self._history.revision), is_step=True)
+            branches.reach(step)
+        if error is not None:
+            attempt.failures.append(step)
+            attempt.raised.append((error, step))
+            raise error
+        return step
+
+    def _failure(self, runtime: Runtime, kind: StepKind, name: str, error: list[str]) -> Step:
+        branches = self._branches_for(runtime)
+        order = None if branches is None else branches.next_order()
+        return attrs.evolve(
+            _new_step(kind, name, time.time(), None, order), error=error, duration=self._duration(kind, name)
+        )
+
+    def _duration(self, kind: StepKind, name: str) -> float | None:
+        began = None if kind == "start" else self._began.get(name)
+        return None if began is None else round(time.monotonic() - began, 3)
+
+    async def _save(
+        self, runtime: Runtime, kind: StepKind, name: str, produce: Callable[[RunStore], object], may_guess: bool = True
+    ) -> Step:
+        """Save the result of *produce* together with its writes, unless an unconfirmed commit has done so."""
+        attempt, branches = self._attempt, self._branches_for(runtime)
+
+        def change(store: RunStore) -> Step:
+            stored, step = store.state_and_step(self.id, kind, name)
+            state = attempt.own(stored)
+            if step is None:
+                step = _new_step(kind, name, store.now, produce(store), order, duration=self._duration(kind, name))
+                store.save_step(self.id, step)
+                if attempt.tries_left < state.tries - 1 and not state.has_progressed and self._is_progress(name):
+                    store.save(self.id, state, attrs.evolve(state, has_progressed=True))
+            return step
+
+        with nullcontext() if branches is None else branches.saving() as order:
+            return await attempt.commit_from_task(runtime, change, may_guess=may_guess)
+
+    def _is_progress(self, name: str) -> bool:
+        """Return whether the step *name* follows all saved ones. If names change in each try, none does."""
+        saved = [each for kind, each in self._history.records if kind == "step"]
+        return name in self._used and self._used.issuperset(saved)
+
+    async def _save_result(self, runtime: Runtime, name: str, data: object) -> Step:
+        """Save what the function of a step has returned, even after the try's time limit or a cancellation."""
+        attempt = self._attempt
+        try:
+            return await self._save(runtime, "step", name, lambda _: data)
+        except Suspended:
+            late, fence = _new_step("step", name, time.time(), data), attempt.token.fence
+            with suppress(huton.RequestError):
+                await attempt.connection.transact(runtime, lambda it: it.save_late_step(self.id, late, fence))
+            raise
+
+    def _dump(self, name: str, function: object, value: object, kind: Any) -> Any:
+        if inspect.iscoroutine(value):
+            value.close()  # Avoids the "never awaited" warning.
+            raise huton.InvalidRequest(f"the step {name!r} needs a plain function, not an async one")
+        return dump_result(function, f"the result of the step {name!r}", value, kind, self._codec)
+
+    def _load(self, step: Step, kind: Any) -> Any:
+        if step.error is not None:
+            raise self._final(replayed_failure(f"the step {step.name!r}", *step.error), step)
+        subject = f"the result of the step {step.name!r}"
+        self._add_shortcut(step, partial(loader, subject, step.value, step.exact, kind, self._codec))
+        return load(subject, Exact.join(step.value, step.exact), kind, self._codec)
+
+    async def _step(
+        self,
+        runtime: Runtime,
+        name: str,
+        target: Callable[..., Any],
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        *,
+        tries: StepTries | None = None,
+    ) -> Any:
+        self._begin(name)
+        if not callable(target):
+            advice = (
+                ": use context.start, or pass its attribute function"
+                if isinstance(cast("object", target), Task)
+                else ""
+            )
+            raise self._final(huton.InvalidRequest(f"the step {name!r} needs a function, got {target!r:.50}{advice}"))
+        function = partial(target, *args, **kwargs)
+        attempt, kind, is_awaiting = self._attempt, result_type(function), False
+        returned: list[object] = []
+        if tries is not None:
+            blocks = [each for each in enclosing.get() if not each.frontier.has_passed(f"step/{name}")]
+            tries = attrs.evolve(tries, time_left=partial(time_left, blocks))
+
+        async def save(runtime: Runtime, value: object) -> Step:
+            report_try(attempt.id, name, None)
+            try:
+                return await self._save_result(runtime, name, self._dump(name, function, value, kind))
+            except huton.InvalidRequest as error:
+                raise self._final(error) from None
+
+        def call() -> Any:
+            with attempt.activity:
+                with _Inside(name, reports=True):
+                    value = function() if tries is None else tries.call(function)
+                if not inspect.isawaitable(value):
+                    returned.append(value)
+                    if attempt.is_timed_out or attempt.is_lost:
+                        complete(save(BLOCKING, value))  # An event loop has stopped waiting for this thread.
+                return value
+
+        async def operation() -> Step:
+            nonlocal is_awaiting
+            try:
+                is_inline = runtime is BLOCKING or inspect.iscoroutinefunction(function)
+                value = call() if is_inline else await runtime.offload(call)
+                if runtime is not BLOCKING and inspect.isawaitable(value):
+                    with _Inside(name, reports=True):
+                        is_awaiting = True
+                        returned.append(value := await value)
+                        is_awaiting = False
+                return await save(runtime, value)
+            except (asyncio.CancelledError, trio.Cancelled):
+                if returned and (attempt.is_timed_out or attempt.is_lost):
+                    attempt.finish_in_thread(lambda: complete(save(BLOCKING, returned[0])))
+                raise
+
+        def is_deliberate() -> bool:
+            """A task group cancels a step after a sibling's failure, but the next try would only repeat it."""
+            return attempt.handled == len(attempt.raised)
+
+        try:
+            step = await self._once(runtime, "step", name, operation, lambda: is_awaiting and is_deliberate())
+        except (asyncio.CancelledError, trio.Cancelled):
+            if is_deliberate() and not attempt.is_over and self._history.outcome("step", name) is None:
+                attempt.failures.append(self._failure(runtime, "step", name, list(STEP_CANCELLED)))
+            raise
+        if step.error == list(STEP_CANCELLED) and (branches := self._branches_for(runtime)) is not None:
+            # No outcome that this replay has seen has cancelled the step, so a timeout of the workflow's own did.
+            with branches.working(), suppress(TimeoutError):
+                await current_runtime().time_out()
+            raise self._final(TimeoutError(f"the workflow has stopped waiting for the step {name!r}"), step)
+        return self._load(step, kind)
+
+    async def _transact(
+        self, runtime: Runtime, name: str, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Any:
+        self._begin(name)
+        kind = result_type(function)
+
+        def produce(store: RunStore) -> object:
+            with _Inside(name):
+                data = self._dump(name, function, function(store.transaction, *args, **kwargs), kind)
+            report_try(self._attempt.id, name, None)
+            return data
+
+        async def operation() -> Step:
+            try:
+                return await self._save(runtime, "transact", name, produce, may_guess=False)
+            except Exception as error:
+                raise _step_failed(name, error) from error
+
+        return self._load(await self._once(runtime, "transact", name, operation), kind)
+
+    async def _enqueue(self, runtime: Runtime, task: Task[..., Any], call: Call) -> str:
+        """Enqueue *call* unless an earlier replay has, and return the id of its run."""
+        self._begin("enqueue", is_new=False)
+
+        async def read(run_id: str) -> Call | None:
+            bucket = (await task._connection.node_for(runtime)).bucket(task._connection.bucket)
+            data = await self._attempt.persist(runtime, partial(runtime.call, bucket.get, keys_of(run_id)[0]))
+            return None if data is None else Call.decode(data)
+
+        for _, step in self._attempt.raised:
+            if step.kind == "event":  # An expired timeout also ends a wait.
+                self._enqueues.pass_wait(step)
+        branches = self._branches_for(runtime)
+        with nullcontext() if branches is None else branches.holding():
+            name = await self._enqueues.name(task, call, read)
+        run_id = derive_id(self.id, self._enqueued_at, "enqueue", name)
+
+        async def operation() -> Step:
+            add = partial(task._add, runtime, run_id, task._with_headers(call), may_exist=True)
+            added_id = await self._attempt.persist(runtime, add)
+            value = Exact.join(added_id, arguments_to_keep(task, call))
+            return await self._save(runtime, "transact", name, lambda _: value)
+
+        check = partial(self._enqueues.check, task.name, name, branches)
+        with self._enqueues.recording(task, call, name), nullcontext() if branches is None else branches.watching():
+            saved_id: str = (await self._once(runtime, "transact", name, operation, check=check)).value
+            if runtime is TRIO:  # Otherwise the call could return although an expiry is recorded before it.
+                await trio.lowlevel.checkpoint_if_cancelled()
+        self._attempt.enqueued.add(saved_id)
+        return saved_id
+
+    def _timeout(self, name: str, duration: Seconds | datetime) -> Timeout:
+        self._begin(check_name("the timeout's name", name), is_new=False)
+        if name in self._block_names:
+            raise self._final(huton.InvalidRequest(f"the timeout name {name!r} is used twice: in a loop, add a number"))
+        deadline = to_deadline("duration", duration)
+        self._block_names.add(name)
+        self._check_room()
+        return Timeout(self._blocks, name, deadline, threading.current_thread() in self._branches)
+
+    async def _wait(self, runtime: Runtime, method: str, name: str, waits: Waits, number: int = 1) -> Step:
+        """Return the step among *waits* that was saved first, for the call *number* of *method* with *name*."""
+        ending, blocks = Ending(self._attempt, self._journal, method, name, number), enclosing.get()
+        order, step = self._history.first(waits)
+        if not ending.was_interrupted:
+            ending.expect(step)
+        with calling(self._attempt, blocks, ending.key) if blocks else nullcontext():
+            if (branches := self._branches_for(runtime)) is not None:
+                await branches.wait(ending, order, waits, blocks)
+                if step := step or self._history.first(waits)[1]:
+                    branches.reach(step)
+            elif blocks and (block := first_due(blocks, None if ending.was_interrupted else order)):
+                try:
+                    self._blocks.unwind(block)
+                finally:
+                    ending.interrupted()
+            ending.expect(step)
+            if (blocks and not self._blocks.check_wait(order, blocks)) or step is None:
+                self._suspend({**waits, **self._blocks.timers()})
+        self._enqueues.pass_wait(step)
+        ending.returned(step, has_rivals=method == "first" or self._history.expiries > 0)
+        return step
+
+    def _suspend(self, waits: Waits) -> NoReturn:
+        self._attempt.waits.update(waits)
+        self._attempt.is_over = True
+        raise Suspended
+
+    async def _sleep(self, runtime: Runtime, name: str, deadline: float | None) -> None:
+        self._begin(name)
+        await self._wait(runtime, "sleep", name, {("sleep", name): deadline})
+
+    async def _first(
+        self, runtime: Runtime, name: str, choices: Sequence[str | Child[Any]], timeout: Seconds | datetime | None
+    ) -> str | Child[Any] | None:
+        self._begin(name)
+        if not choices:
+            raise self._final(huton.InvalidRequest("expected the name of the step, and then events or children"))
+        subjects: dict[tuple[StepKind, str], str | Child[Any]] = {}
+        for each in choices:
+            is_event = isinstance(each, str)
+            subjects[("event", check_name("event", each)) if is_event else ("result", self._name_of(each))] = each
+        waits: dict[tuple[StepKind, str], float | None] = dict.fromkeys(subjects)
+        if timeout is not None:
+            waits["sleep", name] = to_deadline("timeout", timeout)
+        step = await self._wait(runtime, "first", name, waits)
+        return subjects.get((step.kind, step.name))
+
+    async def _event(self, runtime: Runtime, name: str, kind: Any, timeout: Seconds | datetime | None) -> Any:
+        self._begin(name, advice="each event needs its own name. To wait for one repeatedly, use context.first")
+        step = await self._wait(
+            runtime, "event", name, {("event", name): None if timeout is None else to_deadline("timeout", timeout)}
+        )
+        if step.error is not None:
+            raise self._final(EventTimeout(f"the event {name!r} did not arrive in time"), step)
+        try:
+            return load(f"the event {name!r}", Exact.join(step.value, step.exact), kind, sent_at=step.at)
+        except huton.InvalidRequest as error:
+            raise self._final(error, step) from None
+
+    async def _start(
+        self, runtime: Runtime, name: str, task: Task[..., T], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Child[T]:
+        if getattr(task, "_connection", None) is not self._attempt.connection:
+            raise self._final(huton.InvalidRequest(f"expected a task of the workflow's Tasks object, got {task!r}"))
+        if task._key is not None or task._transaction is not None:
+            raise self._final(huton.InvalidRequest("a child takes no key or transaction: its step starts it once"))
+
+        def create(call: Call, store: RunStore) -> str:
+            task._create(self.key(name), call, [self.id, name], store)
+            return self.key(name)
+
+        async def operation() -> Step:
+            call = task._with_headers(task._to_call(args, kwargs))
+            return await self._save(runtime, "start", name, partial(create, call))
+
+        self._begin(name)
+        self._attempt.has_children = True
+        step = await self._once(runtime, "start", name, operation)
+        self._children[name] = step.value
+        child = Child(step.value, name, task)
+        self._add_shortcut(step, lambda: repeat(child).__next__)
+        return child
+
+    def _name_of(self, child: object) -> str:
+        if type(child) is not Child or child.id != self._children.get(child.name):
+            raise self._final(huton.InvalidRequest(f"expected a child that this run has started, got {child!r}"))
+        return child.name
+
+    async def _result(self, runtime: Runtime, child: Child[T]) -> T:
+        self._begin(name := child.name, is_new=False)
+        is_first = name not in self._awaited
+        self._awaited.add(name)
+        self._repeats[name] += not is_first
+        step = await self._wait(runtime, "result", name, {("result", name): None}, 1 + self._repeats[name])
+        subject = f"{child._task.name}[{child.id}]"
+        if step.error is None:
+            if is_first:  # A shortcut serves the first call of each replay.
+                self._add_shortcut(step, partial(child._task._result_loader, step.value, step.exact))
+            result: T = child._task._load_result(step.value, step.exact)
+            return result
+        if step.error[0] == CANCELLED_ERROR:
+            raise self._final(TaskCancelled(f"{subject} was cancelled"), step)
+        raise self._final(TaskFailed(subject, *step.error), step)
+
+
+class _Inside:
+    """Surrounds the function of the step *name*. If it *reports*, it turns an exception into ``StepFailed``."""
+
+    def __init__(self, name: str, *, reports: bool = False) -> None:
+        self._name: Final = name
+        self._reports: Final = reports
+
+    def __enter__(self) -> None:
+        self._outer = running_step.set(self._name)
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, DeadlinePassed):
+            error = None  # The step has not failed.
+        if error is not None:
+            report_error(error)
+        with suppress(ValueError):  # The garbage collector closes an abandoned coroutine in any context.
+            running_step.reset(self._outer)
+        if self._reports and isinstance(error, Exception):
+            raise _step_failed(self._name, error) from error
+
+
+def _step_failed(name: str, error: Exception) -> StepFailed:
+    return StepFailed(f"the step {name!r}", *describe_error(error))
+
+
+def _new_step(
+    kind: StepKind, name: str, at: float, value: object, order: Order | None = None, *, duration: float | None = None
+) -> Step:
+    data, patch = Exact.split(value)
+    return Step(kind=kind, name=name, at=at, value=data, exact=patch, order=order and order.stored(), duration=duration)
+
+
+def to_deadline(name: str, value: object) -> float:
+    """Return the time that *value*, a ``datetime`` or a duration from now, stands for."""
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:
+            raise huton.InvalidRequest(f"{name} is {value!r}: expected a datetime with a time zone")
+        value = max(0, value.timestamp() - time.time())
+    return time.time() + max(0, to_seconds(name, value, -DURATION_MAX_S))
