@@ -1,9 +1,9 @@
 """The retry policy of ``transact``, which trio, asyncio and threads all use.
 
 A conflict normally leads to a random backoff. After a second conflict, the caller instead queues with the other callers
-that contend for the changed key, and retries when its *turn* comes (``huton._runtime.backend.transactions.turns``). An attempt
-that is about to overwrite a key on which other callers are taking turns is *deferred*: it does not commit, and its
-caller joins the queue.
+that contend for the changed key, and retries when its *turn* comes (``huton._runtime.backend.transactions.turns``). An
+attempt that is about to overwrite a key on which other callers are taking turns is *deferred*: it does not commit, and
+its caller joins the queue.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Serve the HTTP routes on a node's Unix sockets and its peer port; see ``huton._runtime.backend.remote.local_clients``."""
+"""Serve the HTTP routes on a node's Unix sockets and its peer port.
+
+See ``huton._runtime.backend.remote.local_clients``.
+"""
 
 from __future__ import annotations
 

@@ -54,7 +54,10 @@ class CertificateFiles:
         return load_tls(self.cert, self.key, self.ca, self.revoked), load_server_tls(self.cert, self.key)
 
     def read_expiry(self) -> str | None:
-        """Return the certificate's expiry date, or None if it cannot be read; see ``huton._util.security.tls.read_expiry``."""
+        """Return the certificate's expiry date, or None if it cannot be read.
+
+        See ``huton._util.security.tls.read_expiry``.
+        """
         try:
             return read_expiry(self.cert, self.key)
         except (ConfigError, OSError):

@@ -156,7 +156,10 @@ def _is_excluded(world: BaseWorld, member: SimMember) -> bool:
 
 
 class ProcessSleeper:
-    """The clock and timer of a client in one process of *member*; see ``huton._runtime.backend.leases.lock_lease.Sleeper``."""
+    """The clock and timer of a client in one process of *member*.
+
+    See ``huton._runtime.backend.leases.lock_lease.Sleeper``.
+    """
 
     def __init__(self, world: BaseWorld, member: SimMember) -> None:
         self.now: Final = member.now

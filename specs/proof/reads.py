@@ -1,8 +1,8 @@
 """Reads are linearizable: a read's index is at least every index that any server had committed when the read started.
 
-This adds ``huton/core/raft/reads.py``, ``follower_commit.py`` and ``Raft.may_read_alone`` to the protocol, with its changes
-of voters. Reads do not affect each other, so the proof follows one read. ``start_read`` can choose any read at any
-time. The read may be retried with any number of leaders.
+This adds ``huton/core/raft/reads.py``, ``follower_commit.py`` and ``Raft.may_read_alone`` to the protocol, with its
+changes of voters. Reads do not affect each other, so the proof follows one read. ``start_read`` can choose any read at
+any time. The read may be retried with any number of leaders.
 
 No action changes Raft's state except by an action of ``protocol.py``, so Raft's invariant and theorems hold throughout.
 """

@@ -456,7 +456,7 @@ def test_no_link_is_broken(page: str) -> None:
 
 @pytest.mark.parametrize("page", LINKED)
 def test_every_file_that_a_page_names_is_there(page: str) -> None:
-    """A page may name a file as `huton/core/raft/reads.py`, or a definition as `huton/core/raft/reads.py::start_read_round`."""
+    """A page may name a file as `huton/config.py`, or a definition as `huton/config.py::Config`."""
     text = (ROOT / page).read_text()
     for path, name in re.findall(r"`((?:huton|docs|tests|examples|sim)/[\w./-]*)(?:::(\w+))?`", text):
         file = ROOT / path

@@ -81,7 +81,7 @@ def offences(tree: ast.AST) -> list[str]:
 
 @pytest.mark.slow
 def test_only_one_package_depends_on_the_system() -> None:
-    """Move a reported call to ``huton/_util/system/``. If it behaves the same everywhere, add it to ``PORTABLE_NAMES``."""
+    """Move a reported call to ``huton/_util/system/``. If it is portable, add it to ``PORTABLE_NAMES``."""
     checked = [path for path in MODULES if not any(path.is_relative_to(PACKAGE / place) for place in EXEMPT)]
 
     assert offences_in([path for path in checked if WORTH_PARSING.search(path.read_text())], offences) == []

@@ -1,7 +1,8 @@
 """``Guess``: a transaction of ``huton.tasks`` that guesses what it reads, and lets its commit check that.
 
-It needs no request before the commit, which it shares with other guesses (``huton._runtime.backend.transactions.groups``).
-A wrong guess writes nothing. The caller then uses an ordinary transaction, as it does in any unusual case.
+It needs no request before the commit, which it shares with other guesses
+(``huton._runtime.backend.transactions.groups``). A wrong guess writes nothing. The caller then uses an ordinary
+transaction, as it does in any unusual case.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Gives Django's cache values in parts (``huton._runtime.backend.parts``) and local hits, through a bucket of ``huton.sync``."""
+"""Give Django's cache local hits, and values in parts, through a bucket of ``huton.sync``.
+
+See ``huton._runtime.backend.parts``.
+"""
 
 from __future__ import annotations
 

@@ -57,7 +57,10 @@ SINGLE_COMMAND_METHODS: Final[dict[object, Callable[[Any, Any], object]]] = {
 
 
 def run_in_caller(loop: Loop, timeout: float | None, method: Any, args: Any, kwargs: Any) -> Any:
-    """Run the bound *method*, which is one of the ``SINGLE_COMMAND_METHODS``; see ``huton._api.bridge.threads.call``."""
+    """Run the bound *method*, which is one of the ``SINGLE_COMMAND_METHODS``.
+
+    See ``huton._api.bridge.threads.call``.
+    """
     waiter = loop.new_waiter()  # In a forked child, this also connects.
     owner, function = method.__self__, method.__func__
     backend: Any = owner.backend if type(owner) is AsyncAccess else owner._backend

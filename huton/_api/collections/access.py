@@ -1,6 +1,7 @@
 """How a handle's commands reach its key: on an event loop, from a thread, in a view or in a transaction.
 
-The four classes have the same methods, except that a view only reads. Replies are those of ``huton.core.kv.redis.replies``.
+The four classes have the same methods, except that a view only reads. Replies are those of
+``huton.core.kv.redis.replies``.
 
     read(command)           the reply to a read-only command
     write(*commands)        run the commands atomically, and return their replies

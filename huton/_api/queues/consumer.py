@@ -1,7 +1,8 @@
 """The background tasks that take the jobs of one queue for one process, and renew and settle their leases.
 
-``huton._runtime.backend.leases.job_ledger`` makes the decisions. One task sends its commands, one waits in the node for a ready
-job, and one runs its timer. No caller's cancellation can interrupt a command, so the result of every take is seen.
+``huton._runtime.backend.leases.job_ledger`` makes the decisions. One task sends its commands, one waits in the node for
+a ready job, and one runs its timer. No caller's cancellation can interrupt a command, so the result of every take is
+seen.
 """
 
 from __future__ import annotations

@@ -51,7 +51,8 @@ META_BYTES: Final = 256
 
 CACHED_BUCKETS_MAX: Final = 1024
 
-# See ``huton._lmdb.directory``, ``huton._runtime.shared.directory`` and ``huton.core.kv.keyspace``, which are slow to import.
+# See ``huton._lmdb.directory``, ``huton._runtime.shared.directory`` and ``huton.core.kv.keyspace``, which are slow to
+# import.
 LOG_FILE: Final = "log/data.mdb"
 NEEDS_NODE: Final = ("successor", "shared.agent")
 BUCKET_COUNT_BYTES: Final = 8

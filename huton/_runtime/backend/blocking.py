@@ -1,8 +1,8 @@
 """Blocking pops for the Python API, on every backend. A call that is cancelled or times out loses no element.
 
-The caller waits for its turn in the node's queue (``huton._runtime.backend.waiting.waiters``), and then submits the pop itself.
-The pop runs in a background task, which puts the element back if the caller has stopped waiting by the time the result
-arrives.
+The caller waits for its turn in the node's queue (``huton._runtime.backend.waiting.waiters``), and then submits the pop
+itself. The pop runs in a background task, which puts the element back if the caller has stopped waiting by the time the
+result arrives.
 """
 
 from __future__ import annotations

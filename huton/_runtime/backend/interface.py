@@ -1,7 +1,7 @@
 """``Backend``: the interface below ``Node``, ``Bucket``, ``View``, ``Watch``, ``Lock`` and ``Transaction``.
 
-Those classes validate their arguments, build a command (``huton.core.kv.commands``) or a query (``huton.core.kv.queries``), and
-pass it to a backend. They do not know where the data is.
+Those classes validate their arguments, build a command (``huton.core.kv.commands``) or a query
+(``huton.core.kv.queries``), and pass it to a backend. They do not know where the data is.
 
     protocol            implementation                              runs against
     NodeBackend         local.LocalBackend                          a node in this process

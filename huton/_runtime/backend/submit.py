@@ -1,8 +1,9 @@
 """Direct access to a replica: functions that execute commands and wait for reads, and the protocols that they need.
 
-The Redis and HTTP servers use this module directly. The Python API uses it through ``huton._runtime.backend.interface.Backend``.
-Callers validate their own arguments, build commands (``huton.core.kv.commands``) and read the state (``huton.core.kv.keyspace``).
-The node (``huton._runtime.node.backend``) and the simulator (``huton.sim.tcp.redis_server``) implement the protocols.
+The Redis and HTTP servers use this module directly. The Python API uses it through
+``huton._runtime.backend.interface.Backend``. Callers validate their own arguments, build commands
+(``huton.core.kv.commands``) and read the state (``huton.core.kv.keyspace``). The node (``huton._runtime.node.backend``)
+and the simulator (``huton.sim.tcp.redis_server``) implement the protocols.
 """
 
 from __future__ import annotations

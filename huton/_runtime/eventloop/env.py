@@ -1,8 +1,8 @@
 """The runtime's only access to the outside world: clock, randomness, network, storage and threads.
 
 The node and its Redis and HTTP servers get all of these from one frozen ``Env`` that is passed down.
-``huton._runtime.node.system.system_env`` builds the production ``Env``. The simulator builds its own ``Env``, and runs the same
-server code on virtual time.
+``huton._runtime.node.system.system_env`` builds the production ``Env``. The simulator builds its own ``Env``, and runs
+the same server code on virtual time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A stream wrapper for the coroutines that the reactor (the node's I/O loop) runs; see ``huton._runtime.eventloop.reactor``."""
+"""A stream wrapper for the coroutines that the reactor (the node's I/O loop) runs.
+
+See ``huton._runtime.eventloop.reactor``.
+"""
 
 from __future__ import annotations
 

@@ -4,8 +4,8 @@
                     ─► send peer messages ─► send client replies ─► sync the log, if the loop may block
 
 Connection handlers are coroutines that the reactor resumes directly, without a trio task: see
-``huton._runtime.eventloop.coroutines``. No connection can starve the others, because each iteration reads a bounded amount per
-connection, and limits how many times in a row callbacks can schedule further callbacks.
+``huton._runtime.eventloop.coroutines``. No connection can starve the others, because each iteration reads a bounded
+amount per connection, and limits how many times in a row callbacks can schedule further callbacks.
 """
 
 from __future__ import annotations

@@ -131,7 +131,10 @@ class BlockingClient:
         )
 
     def open_link(self) -> Connection | None:
-        """Try once to open a separate connection to the current node; see ``huton._runtime.rpc.thread_writes``. Thread-safe."""
+        """Try once to open a separate connection to the current node. Thread-safe.
+
+        See ``huton._runtime.rpc.thread_writes``.
+        """
         sock = self._connect()
         return None if sock is None else self._shake_hands(sock, steady_clock_s() + LINK_TIMEOUT_S)
 

@@ -119,8 +119,9 @@ class _PendingRequest:
 
 @attr.s(auto_attribs=True)
 class Loan:
-    """A session that another connection of the client uses, for one write at a time; see ``huton._runtime.rpc.thread_writes``.
+    """A session that another connection of the client uses, for one write at a time.
 
+    See ``huton._runtime.rpc.thread_writes``.
     Attributes:
         session: the borrower updates only its ``last_sequence`` and ``used_at``.
         revision: the highest revision that the borrower has seen.

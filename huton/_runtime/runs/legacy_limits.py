@@ -1,6 +1,7 @@
 """The *old line*: the limits of version 0.5, made of client transactions.
 
-It is in use until all members and workers know ``huton._runtime.runs.gates``, and can go with the support for data version 10.
+It is in use until all members and workers know ``huton._runtime.runs.gates``, and can go with the support for data
+version 10.
 
     key                     value
     limit/LIMIT             JSON: the number of slots, of those in use and of waiting runs, the latest ticket, and the

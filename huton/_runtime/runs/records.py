@@ -5,16 +5,16 @@
     ID/state                ``State``
     ID/KIND/STEP            ``Step``
     index/STATUS/TIME/ID    empty: an index of the runs with this status, by the time of enqueueing
-    pending/ID              empty: the run's latest change has yet to reach its children; see ``huton._runtime.runs.trees``
+    pending/ID              empty: the run's latest change has yet to reach its children; see ``trees``
     busy/ID                 the fence of a try that has ended, although its function may still be running
     debounce/DIGEST         the id of the latest run of a task with a key of ``Task.using(debounce=...)``
     paused/QUEUE            empty: no run starts in the queue with this full name
     schedule/NAME           a schedule's latest run, queues and finished slots; see ``huton.tasks._worker.schedules``
 
 A run gets a new job after each wait. The job's value is ``ID/TURN``, or ``ID`` for a run of Django's backend.
-If the run has yet to ask for a slot of its limit (``huton._runtime.runs.legacy_limits``), it is ``@ID/TURN``. Version 0.4 takes that
-for an unknown schedule, and postpones it. Version 0.5 does the same with ``@@ID/TURN``, which passes a limit of the
-queue (``huton._runtime.runs.gates``).
+If the run has yet to ask for a slot of its limit (``huton._runtime.runs.legacy_limits``), it is ``@ID/TURN``. Version
+0.4 takes that for an unknown schedule, and postpones it. Version 0.5 does the same with ``@@ID/TURN``, which passes a
+limit of the queue (``huton._runtime.runs.gates``).
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ def is_timeout(name: str) -> bool:
 
 
 def journal_name(number: int) -> str:
-    """Return the name of a page of ``huton.tasks._calls.journal``. It is stored as a sleep, which every version can read."""
+    """Return the name of a page of a workflow's journal. It is stored as a sleep, which every version can read."""
     return f"<journal {number}>"
 
 

@@ -3,7 +3,7 @@
     DIR/shared.socket   the socket of the owner: the process that runs the node
     DIR/shared.release  the socket on which a client that has closed asks the owner to exit if no client is left
     DIR/shared.stopping with restore on start, the socket to which a program connects when it gets SIGTERM
-    DIR/shared.handover the socket through which the node moves to other code or settings: see ``huton._runtime.shared.handover``
+    DIR/shared.handover the socket through which the node moves to other code or settings: see ``handover``
     DIR/shared.new      locked by a successor, the process that takes over in a handover, while it starts
     DIR/shared.owner    locked while the owner is alive; contains its process id
     DIR/shared.next     locked by the standby: the process that will be the next owner

@@ -1,4 +1,4 @@
-"""Serve the commands of ``huton.core.kv.redis.command_table``: writes through the log, and reads on this node's own copy."""
+"""Serve the commands of the command table: writes through the log, and reads on this node's own copy."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """Track popped elements until their reply is sent, and put back the elements that do not reach their client.
 
-A broker also gives each pop a receipt (``huton.core.kv.receipts``), so that the elements return even if this node fails.
-It holds the receipt for most of its TTL, because Celery records a popped job with a further write, and drops the job if
-that write fails.
+A broker also gives each pop a receipt (``huton.core.kv.receipts``), so that the elements return even if this node
+fails. It holds the receipt for most of its TTL, because Celery records a popped job with a further write, and drops the
+job if that write fails.
 """
 
 from __future__ import annotations

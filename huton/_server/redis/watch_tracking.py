@@ -6,8 +6,8 @@ miss changes that cancel out. Two more checks detect such changes:
 1. From WATCH on, this node follows the changes that it applies (``KeyWatches``). EXEC makes a linearizable read, and
    then checks whether a watched key was written.
 2. Before that read, EXEC stores a mark in the replicated state for each watched key that does not exist
-   (``huton.core.kv.absence_marks``). The transaction commits only if the marked keys have stayed absent. This check covers
-   the time from the read until the transaction is applied, and needs data version 8.
+   (``huton.core.kv.absence_marks``). The transaction commits only if the marked keys have stayed absent. This check
+   covers the time from the read until the transaction is applied, and needs data version 8.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Cluster keys and client keys: their text form, their sources, and the TLS context of a client.
 
-A *cluster key* is 32 random bytes, from which ``huton._util.security.key_certificates`` derives a certificate authority (CA). A
-*client key* holds a private key, a client certificate from that CA, and the CA's certificate. Both are written as a
-prefix followed by URL-safe base64, whose last 4 bytes are a checksum. This module does not need ``cryptography``.
+A *cluster key* is 32 random bytes, from which ``huton._util.security.key_certificates`` derives a certificate authority
+(CA). A *client key* holds a private key, a client certificate from that CA, and the CA's certificate. Both are written
+as a prefix followed by URL-safe base64, whose last 4 bytes are a checksum. This module does not need ``cryptography``.
 
 Debug pages and error trackers print the local variables of a traceback. A function that can raise therefore holds keys
 only as ``Keys``.

@@ -1,7 +1,7 @@
 """Lock files whose lock can pass to another process. It lasts until the last copy of its descriptor is closed.
 
-On Windows, the locks of ``huton._util.system.locks`` belong to one process. A lock file is instead opened in a sharing mode
-that admits no second writer.
+On Windows, the locks of ``huton._util.system.locks`` belong to one process. A lock file is instead opened in a sharing
+mode that admits no second writer.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
     state key       state value
     "B"             a ``ScheduleRecord``, as a MessagePack array
 
-``huton._runtime.backups.scheduler`` submits these commands. The record has a bounded size, so the cluster accepts them on
-a full disk, and backups continue when other writes have stopped.
+``huton._runtime.backups.scheduler`` submits these commands. The record has a bounded size, so the cluster accepts them
+on a full disk, and backups continue when other writes have stopped.
 
 A claim expires on the cluster's replicated clock. That clock is unrelated to the calendar, so the time of a backup
 is a wall-clock time, in nanoseconds since 1970. The commands only store that time.

@@ -274,7 +274,8 @@ class BucketWriter:
         """Store a mark stating that *key* does not exist. Creating the key removes the mark.
 
         A transaction can later check the mark, with a ``StayedAbsent`` condition, to prove that the key was not created
-        meanwhile. Unless the key is created, the mark lasts at least until *expiry*. See ``huton.core.kv.absence_marks``.
+        meanwhile. Unless the key is created, the mark lasts at least until *expiry*. See
+        ``huton.core.kv.absence_marks``.
         """
         state, state_key = self._state, mark_key(self.name, key)
         revision, old_expiry = get_mark(state, state_key)

@@ -1,10 +1,10 @@
 """The set of all log commands, their encoding and their version checks, derived from the commands' declarations.
 
-``huton/core/kv/declarations.py`` explains how a command is declared. This module also re-exports the released commands, and
-the results and limits that callers use with them.
+``huton/core/kv/declarations.py`` explains how a command is declared. This module also re-exports the released commands,
+and the results and limits that callers use with them.
 
-Callers validate a command before proposing it, with the checks in ``huton/core/kv/limits.py``. ``decode_command`` enforces
-the same limits again, because the state machine must tolerate any bytes in the log.
+Callers validate a command before proposing it, with the checks in ``huton/core/kv/limits.py``. ``decode_command``
+enforces the same limits again, because the state machine must tolerate any bytes in the log.
 """
 
 from __future__ import annotations

@@ -9,7 +9,8 @@
     "f"                                             empty; present while there are "g" records
     "g" prefix                                      the first unswept record with this prefix (see ``discard_prefix``)
 
-The header names the value's type. The value of a collection is a ``SUMMARY``, then its root: see ``huton.core.kv.trees``.
+The header names the value's type. The value of a collection is a ``SUMMARY``, then its root: see
+``huton.core.kv.trees``.
 
 Data version 1 has no bucket numbers. Its bucket records contain only the count, and its keys are stored as
 

@@ -1,4 +1,7 @@
-"""Repair the buckets of a salvaged state, and the records that schedule sweeps. See ``huton.core.kv.record_families``."""
+"""Repair the buckets of a salvaged state, and the records that schedule sweeps.
+
+See ``huton.core.kv.record_families``.
+"""
 
 from __future__ import annotations
 

@@ -451,8 +451,8 @@ class TurnsQuery(Query[list[bytes]], frozen=True, tag=10):
     """Query which keys the transactions of other processes are competing for.
 
     Transactions that conflict on a key queue on a lock for that key, so that they run one at a time (see
-    ``huton.core.kv.coordination.turns``). The result lists the names of the locks of this kind that another client holds or
-    waits for. *token* identifies the client that asks.
+    ``huton.core.kv.coordination.turns``). The result lists the names of the locks of this kind that another client
+    holds or waits for. *token* identifies the client that asks.
 
     Members too old to support this query reply with ``InvalidRequest``.
     """

@@ -103,8 +103,8 @@ class SumResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 class FoundKey(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A key as the ``Get`` command returns it. Unlike ``KeyValue``, it has an expiry time, not a remaining TTL.
 
-    *expiry* is a time on the cluster's replicated clock, encoded as in ``huton.core.kv.ttl``, or 0 if the key never expires.
-    *value* is None if the command requested only metadata.
+    *expiry* is a time on the cluster's replicated clock, encoded as in ``huton.core.kv.ttl``, or 0 if the key never
+    expires. *value* is None if the command requested only metadata.
     """
 
     value: bytes | None

@@ -1,4 +1,7 @@
-"""Compile expressions to Python closures, each of which takes a frame. ``huton.core.lua.compiler`` adds the statements."""
+"""Compile expressions to Python closures, each of which takes a frame.
+
+``huton.core.lua.compiler`` adds the statements.
+"""
 
 from __future__ import annotations
 

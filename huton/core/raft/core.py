@@ -209,8 +209,8 @@ class Raft:
         frees_space: returns whether a command frees disk space, and so must be accepted when the disk is full.
 
     Attributes:
-        state: private to ``huton.core.raft``; drivers use the read-only properties instead. Only tests and the simulator's
-            white-box checks and recorder may access it.
+        state: private to ``huton.core.raft``; drivers use the read-only properties instead. Only tests and the
+            simulator's white-box checks and recorder may access it.
         clock: relates cluster time to this member's clock. The driver restores it before the first step.
     """
 
@@ -446,7 +446,7 @@ class Raft:
         return self._collect_effects(now)
 
     def may_commit_alone(self, now: int) -> bool:
-        """Return whether the next entry may be committed as in ``huton.core.raft.sole_member``. If so, advance the clock."""
+        """Return whether the next entry may be committed as in the module ``sole_member``. If so, advance the clock."""
         state = self.state
         # Only ``step`` compacts the log, by up to ``compact_entries``. It must do so faster than the log grows.
         if not (is_idle_sole_member(state) and state.applied % ((state.config.compact_entries + 3) // 2)):

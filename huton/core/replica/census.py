@@ -2,8 +2,8 @@
 
 Subscriptions are not replicated, so a count is complete only if each member has replied or is *absent*. A member is
 absent if the leader has had no connection to it, direct or relayed, for twice the contact timeout. It has then stopped,
-or it has lost contact (``huton.core.replica.contact``) and disconnected its Redis subscribers. A member that is connected
-but silent may still have subscribers, so the count stays incomplete.
+or it has lost contact (``huton.core.replica.contact``) and disconnected its Redis subscribers. A member that is
+connected but silent may still have subscribers, so the count stays incomplete.
 
 The count for ``PUBLISH`` is an *estimate*: it waits only briefly, and only for connected members.
 """

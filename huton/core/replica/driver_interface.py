@@ -90,8 +90,8 @@ class ReplicaConfig:
         follower_commit: whether a follower asks to commit its callers' writes itself; see
             ``huton.core.raft.follower_commit``.
         autopilot: None disables autopilot.
-        compare_interval_ns: how often members compare their states; see ``huton.core.replica.comparison``. Must be equal on
-            all members. With 0, hashes are neither sent nor stored.
+        compare_interval_ns: how often members compare their states; see ``huton.core.replica.comparison``. Must be
+            equal on all members. With 0, hashes are neither sent nor stored.
         scan_interval_ns: how often members compare their whole states, if they compare states at all.
     """
 

@@ -3,9 +3,9 @@
 A client's session can only expire while an entry is being applied. So the leader writes an entry when a session is due
 to expire, even if no client is writing.
 
-The state machine reports when it needs a maintenance command (``huton.core.statemachine.Maintenance``), but not how many
-commands it needs. If a command leaves a backlog, for example because keys expire faster than they are removed, the next
-entry holds several commands.
+The state machine reports when it needs a maintenance command (``huton.core.statemachine.Maintenance``), but not how
+many commands it needs. If a command leaves a backlog, for example because keys expire faster than they are removed, the
+next entry holds several commands.
 
 A budget limits the number of commands. The leader may write one command per ``INTERVAL_NS_MIN`` for free. Further
 commands cost *credit*, which the leader earns for each record that callers' writes change. Maintenance thus keeps pace

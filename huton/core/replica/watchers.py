@@ -1,8 +1,8 @@
 """Find the watchers that each state change concerns, and wake them.
 
-Commands record their changes (``huton.core.statemachine.ChangeRecord``) in the ``ChangeHistory``, which numbers them. Each
-watcher subscribes to a key prefix in a namespace. A namespace is a bucket name, or for internal uses any bytes that are
-not a valid bucket name.
+Commands record their changes (``huton.core.statemachine.ChangeRecord``) in the ``ChangeHistory``, which numbers them.
+Each watcher subscribes to a key prefix in a namespace. A namespace is a bucket name, or for internal uses any bytes
+that are not a valid bucket name.
 
 After the replica has processed some events, its driver calls ``Watchers.dispatch`` to match the new changes to
 watchers. Matching a change takes one lookup per distinct prefix length, regardless of the number of watchers. A watcher

@@ -1,7 +1,7 @@
 """Simple reference models of a semaphore and of a token bucket, against which the state machine is checked.
 
-The models step through time, whereas ``huton.core.kv.coordination.semaphores`` and ``huton.core.kv.coordination.rate_limits``
-compute deadlines.
+The models step through time, whereas ``huton.core.kv.coordination.semaphores`` and
+``huton.core.kv.coordination.rate_limits`` compute deadlines.
 """
 
 from __future__ import annotations

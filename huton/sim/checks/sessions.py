@@ -1,7 +1,7 @@
 """Check each member's table of client sessions against a reference model that is derived from the log.
 
-The model deliberately duplicates the rules in ``huton/core/replica/sessions/table.py``, because comparing members with each
-other would miss a bug that they all share.
+The model deliberately duplicates the rules in ``huton/core/replica/sessions/table.py``, because comparing members with
+each other would miss a bug that they all share.
 """
 
 from __future__ import annotations

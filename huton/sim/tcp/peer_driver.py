@@ -1,7 +1,7 @@
 """The sockets that connect one simulated process to its peers.
 
-``huton.core.peers`` does no I/O itself, but returns effects that describe the I/O. This module executes those effects, as
-``huton._runtime.node.transport.connections`` does in production.
+``huton.core.peers`` does no I/O itself, but returns effects that describe the I/O. This module executes those effects,
+as ``huton._runtime.node.transport.connections`` does in production.
 """
 
 from __future__ import annotations

@@ -223,7 +223,10 @@ class _SimTransport:
 
 
 class SimBackend:
-    """The backend that Redis connection handlers use, for one process of a member; see ``huton._runtime.backend.submit``."""
+    """The backend that Redis connection handlers use, for one process of a member.
+
+    See ``huton._runtime.backend.submit``.
+    """
 
     value_bytes_max: Final = VALUE_BYTES_MAX
 

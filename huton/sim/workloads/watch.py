@@ -1,7 +1,7 @@
 """The watch workload: watchers resume on other members, read slowly, and must eventually see the final state.
 
-The watchers use the production ``huton._runtime.backend.waiting.watch_cursor``. ``huton/sim/checks/watching.py`` compares each
-batch of changes that a watcher receives with the changes that the committed commands made.
+The watchers use the production ``huton._runtime.backend.waiting.watch_cursor``. ``huton/sim/checks/watching.py``
+compares each batch of changes that a watcher receives with the changes that the committed commands made.
 """
 
 from __future__ import annotations

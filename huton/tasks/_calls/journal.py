@@ -4,17 +4,16 @@ A saved event does not say whether its wait had timed out by then. That follows 
 change. So a replay notes such facts, and they are saved before its next step begins.
 
     key                  value
-    wait/KIND/NAME/N     the step that ended the N-th such wait, or "interrupted"; see ``huton.tasks._workflows.endings``
-    block/NAME           how a block of ``Context.timeout`` ended; see ``huton.tasks._workflows.blocks``
-    frontier/NAME/N      the N-th call or caught error in that block, and its state; see ``huton.tasks._workflows.frontiers``
-    frontier/NAME/last   the one of those that has ended last
-    last_try/STEP        the ``Order`` at which the deadline of a block ended the tries of a step
-    enqueue/N            the task, name and arguments of an interrupted call; see ``huton.tasks._workflows.enqueues``
-    point/PLACE          the native timeouts that were running at a point; see ``huton.tasks._workflows.timeouts``
-    expiry/NAME          what the expiry of one of those did
-    polling/STEP         the deadline of a native timeout around a step that polls; see ``huton.tasks._workflows.unfollowed``
-    suspend_delay        for how many seconds to wait for futures of unknown origin; see ``huton.tasks._workflows.branches``
-    idle                 how many of those futures have never ended
+    wait/KIND/NAME/N     the step that ended the N-th such wait, or "interrupted"; see
+    ``huton.tasks._workflows.endings`` block/NAME           how a block of ``Context.timeout`` ended; see
+    ``huton.tasks._workflows.blocks`` frontier/NAME/N      the N-th call or caught error in that block, and its state;
+    see ``huton.tasks._workflows.frontiers`` frontier/NAME/last   the one of those that has ended last last_try/STEP the
+    ``Order`` at which the deadline of a block ended the tries of a step enqueue/N            the task, name and
+    arguments of an interrupted call; see ``huton.tasks._workflows.enqueues`` point/PLACE          the native timeouts
+    that were running at a point; see ``huton.tasks._workflows.timeouts`` expiry/NAME          what the expiry of one of
+    those did polling/STEP         the deadline of a native timeout around a step that polls; see
+    ``huton.tasks._workflows.unfollowed`` suspend_delay        for how many seconds to wait for futures of unknown
+    origin; see ``huton.tasks._workflows.branches`` idle                 how many of those futures have never ended
 
 An entry can have a *cause*, which is a saved step. It is void once ``Run.retry`` has deleted that step.
 """

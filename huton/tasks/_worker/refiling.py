@@ -1,9 +1,9 @@
 """Make the current declaration of each task's limit govern its stored runs.
 
-A starting worker stores its declarations (``huton._runtime.runs.gates``). If only numbers have changed, the queue applies them.
-Any other change needs the application's code, and so does the upgrade from the old line. The worker then *refiles* the
-runs: it closes the limits, moves each run with its slots or its position, and opens them again. Any worker with the
-same declaration can resume that. ``check_filing`` catches the runs that outdated producers add later.
+A starting worker stores its declarations (``huton._runtime.runs.gates``). If only numbers have changed, the queue
+applies them. Any other change needs the application's code, and so does the upgrade from the old line. The worker then
+*refiles* the runs: it closes the limits, moves each run with its slots or its position, and opens them again. Any
+worker with the same declaration can resume that. ``check_filing`` catches the runs that outdated producers add later.
 
 A running worker that disagrees with a declaration challenges it, and replaces it if no other worker defends it.
 """

@@ -8,8 +8,8 @@ replay makes the timeout expire in the timer's turn.
 While another branch runs a step, a timeout around a wait can also expire by itself. That leaves the same record.
 
 The journal describes each point, so that a replay of changed code can tell where it is, and which timeout is which; see
-``huton.tasks._workflows.points``. Version 0.5 stored only the names. Do not extend the search of frames to further kinds of
-timeouts: ``huton.tasks._workflows.unfollowed`` refuses those.
+``huton.tasks._workflows.points``. Version 0.5 stored only the names. Do not extend the search of frames to further
+kinds of timeouts: ``huton.tasks._workflows.unfollowed`` refuses those.
 
 A replay restarts each timeout, so the deadline on the event loop's clock is later than the timer's. That keeps it
 from expiring at the wrong point, but the workflow may compute a new deadline from it. So after each outcome, and until

@@ -1,4 +1,4 @@
-"""Refuse the native timeouts that ``huton.tasks._workflows.timeouts`` cannot keep running, such as one in an async generator.
+"""Refuse the native timeouts that the module ``timeouts`` cannot keep running, such as one in an async generator.
 
 They show as a timer of the event loop, or as trio's effective deadline, that no followed timeout explains. The worker
 warns at once. It fails the run only when such a timeout is due, so a run whose waits end in time still succeeds.

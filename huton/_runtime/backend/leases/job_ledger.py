@@ -659,8 +659,8 @@ class Ledger:
 class Isolation:
     """Decides which suspects the workers of one process may take, across all its queues.
 
-    A *suspect* is a job that was running when its worker died or was blocked (see ``huton.core.kv.queues.state``). A process
-    runs one suspect at a time. If another crash could make the suspect dead, it runs no other job meanwhile.
+    A *suspect* is a job that was running when its worker died or was blocked (see ``huton.core.kv.queues.state``). A
+    process runs one suspect at a time. If another crash could make the suspect dead, it runs no other job meanwhile.
 
     Attributes:
         ledgers: the process's ledgers. Each adds itself, and its driver removes it.

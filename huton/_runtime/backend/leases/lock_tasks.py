@@ -43,11 +43,12 @@ class HeldLeases:
     """The locks, turns and jobs that are held or awaited through one node. Closing the node releases them.
 
     Attributes:
-        turns: the queues in which conflicting transactions wait (``huton._runtime.backend.transactions.turns.Turns``). These
-            queues use locks, which are registered here too. None until ``transact`` first needs the queues.
+        turns: the queues in which conflicting transactions wait (``huton._runtime.backend.transactions.turns.Turns``).
+            These queues use locks, which are registered here too. None until ``transact`` first needs the queues.
         lanes: the objects that merge small transactions (``huton._runtime.backend.transactions.groups``).
         consumers: the objects that hold the leases of jobs (``huton._api.queues.consumer``), by the name of the queue.
-        release_counts: see ``huton._runtime.backend.leases.job_ledger.Ledger``. An idle consumer ends, but its counts stay.
+        release_counts: see ``huton._runtime.backend.leases.job_ledger.Ledger``. An idle consumer ends, but its counts
+            stay.
         write_behind: the cache writes that must finish before the locks are released.
         is_cache_down: whether memoized functions with ``fail_open`` skip the cache, because the cluster has no quorum.
         revoked: the fencing tokens that this process held before a rollback. The cluster may issue them again.

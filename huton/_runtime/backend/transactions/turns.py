@@ -3,8 +3,8 @@
 With optimistic retries alone, the caller that is closest to the leader wins every race. So contenders queue instead:
 
 - Within a process, they wait in a FIFO queue for each contended key.
-- The processes compete for one replicated lock per key (``huton.core.kv.coordination.turns``). The process that gets the
-  lock gives one turn to each caller that is in its queue at that moment. So all callers get turns equally often, no
+- The processes compete for one replicated lock per key (``huton.core.kv.coordination.turns``). The process that gets
+  the lock gives one turn to each caller that is in its queue at that moment. So all callers get turns equally often, no
   matter how they are spread over processes.
 - A caller that wins every race never sees a conflict, so it would never queue. Each process therefore polls for the
   locks that other processes have requested, and ``huton._api.retries`` makes local callers queue for those keys too.

@@ -39,7 +39,7 @@ class MessageBackend(WatchBackend, Protocol):
 
 
 class MessageCursor:
-    """Implements ``huton._runtime.backend.interface.MessageSource``. The RPC server also uses it, on behalf of a remote client.
+    """Implements the backend's ``MessageSource``. The RPC server also uses it, on behalf of a remote client.
 
     Args:
         channels, patterns: the subscriptions, already validated.

@@ -190,7 +190,10 @@ class _KeyQueue:
             waiter.wake()
 
     def give_early_turn(self) -> bool:
-        """Wake a waiter for a pending write, and return whether one was idle. See ``huton._runtime.node.jobs.handoff``."""
+        """Wake a waiter for a pending write, and return whether one was idle.
+
+        See ``huton._runtime.node.jobs.handoff``.
+        """
         for each in self._waiters:
             if each.is_idle and not each.has_early_turn:
                 each.has_early_turn = True

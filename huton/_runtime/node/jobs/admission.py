@@ -1,8 +1,8 @@
 """Refuse new jobs while there is still space for the writes that finish the stored ones.
 
 A full store refuses those writes, so a backlog that had filled it could never drain. This applies to the puts of work
-queues, and to pushes (``huton.core.kv.pushes``). The node that receives the write decides by its own free space, because
-every member stores the same data. It also refuses any large write that does not fit.
+queues, and to pushes (``huton.core.kv.pushes``). The node that receives the write decides by its own free space,
+because every member stores the same data. It also refuses any large write that does not fit.
 """
 
 from __future__ import annotations

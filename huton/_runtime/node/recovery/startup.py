@@ -23,8 +23,8 @@ log = logging.getLogger("huton.node.recovery.startup")
 VERIFY_BUDGET_NS: Final = 300_000_000
 """The time that startup spends checking the on-disk state for corruption.
 
-That is enough for a few thousand database pages. The B-tree's branch pages are checked first, and ``huton._runtime.node.scrub``
-checks the remaining pages later.
+That is enough for a few thousand database pages. The B-tree's branch pages are checked first, and
+``huton._runtime.node.scrub`` checks the remaining pages later.
 """
 
 SILENCE_HEARTBEATS: Final = 2

@@ -1,4 +1,4 @@
-"""Perform the network I/O that the ``huton.core.peers`` state machine requests: dial, accept, read, write and run timers.
+"""Perform the network I/O that ``huton.core.peers`` requests: dial, accept, read, write and run timers.
 
 Each connection has a trio task that opens and closes the socket. While the socket is open, the reactor (the node's I/O
 loop) does the reading and writing.

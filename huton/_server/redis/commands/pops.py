@@ -1,8 +1,9 @@
 """The commands that pop from lists and sorted sets, such as LPOP and BLPOP, outside MULTI.
 
-A blocking pop joins the node's queue for its keys (``huton._runtime.backend.waiting.waiters``). Whenever it has a turn, it
-submits the command's function in ``huton.core.kv.values.pops``, which does not wait. Meanwhile the connection reads from its
-socket, so that it notices a client that hangs up. On a broker, every pop has a receipt (``huton.core.kv.receipts``).
+A blocking pop joins the node's queue for its keys (``huton._runtime.backend.waiting.waiters``). Whenever it has a turn,
+it submits the command's function in ``huton.core.kv.values.pops``, which does not wait. Meanwhile the connection reads
+from its socket, so that it notices a client that hangs up. On a broker, every pop has a receipt
+(``huton.core.kv.receipts``).
 """
 
 from __future__ import annotations

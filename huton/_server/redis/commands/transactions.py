@@ -7,7 +7,8 @@ Commands after MULTI are validated and queued. EXEC then works in three steps:
 3. It resumes each command with the result of its operation, and the command builds its reply.
 
 Commands therefore behave the same inside and outside a transaction. If the cluster supports it, a command of
-``huton.core.kv.redis.command_table`` submits a ``Call``, and a transaction whose calls only read is not written to the log.
+``huton.core.kv.redis.command_table`` submits a ``Call``, and a transaction whose calls only read is not written to the
+log.
 
 A refusal (``huton.core.kv.redis.refusals``) in step 1 or 2 aborts the transaction.
 """

@@ -1,4 +1,7 @@
-"""The parts of the command ``ChangeLimits``. ``huton.core.kv.queues.gate`` explains the terms. Times are nanoseconds."""
+"""The parts of the command ``ChangeLimits``.
+
+``huton.core.kv.queues.gate`` explains the terms. Times are nanoseconds.
+"""
 
 from __future__ import annotations
 

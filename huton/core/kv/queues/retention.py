@@ -1,7 +1,7 @@
 """Delete idle queues, so that a program that uses each name only once does not fill the store.
 
-A queue is *idle* once it has been empty for ``IDLE_NS`` (``huton.core.kv.queues.state``). Its record then holds only its
-totals. Job ids and the marks of schedules are stored elsewhere, so they never repeat. A queue with limits is never
+A queue is *idle* once it has been empty for ``IDLE_NS`` (``huton.core.kv.queues.state``). Its record then holds only
+its totals. Job ids and the marks of schedules are stored elsewhere, so they never repeat. A queue with limits is never
 idle, because it holds their rules and slots.
 """
 

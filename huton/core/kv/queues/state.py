@@ -25,9 +25,9 @@ moving the others. Times are cluster time.
 
 A job with a *holder* is BLOCKED instead of READY until its limit admits it; see ``huton.core.kv.queues.gate``.
 
-A queue with delayed or leased jobs has one entry in ``huton.core.kv.queues.due_index``, so that the leader's ``Sweep`` moves
-the jobs that are due. Consumers therefore need no timers: they watch ``QUEUE_NAMESPACE``, which gets a change for the
-queue's name whenever jobs become ready.
+A queue with delayed or leased jobs has one entry in ``huton.core.kv.queues.due_index``, so that the leader's ``Sweep``
+moves the jobs that are due. Consumers therefore need no timers: they watch ``QUEUE_NAMESPACE``, which gets a change for
+the queue's name whenever jobs become ready.
 
 The cluster cannot tell a dead worker from one that an outage has cut off, so an expired lease uses a try. From data
 version 10, the job remembers its last expiries, and a worker's late settlement undoes its own.

@@ -1,7 +1,7 @@
 """Operations on stored values: one module per value type, and ``keys`` for the operations that accept any type.
 
-A module's operations become valid log commands, and its functions enter ``huton.core.kv.redis.command_table``, when this
-file imports the module.
+A module's operations become valid log commands, and its functions enter ``huton.core.kv.redis.command_table``, when
+this file imports the module.
 """
 
 from huton.core.kv.values import (

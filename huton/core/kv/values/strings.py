@@ -184,7 +184,8 @@ class Overwrite(Operation, frozen=True, tag=13):
 class AddDecimal(Operation, frozen=True, tag=14):
     """Add *amount* to a decimal number, which may have a fraction; a missing key counts as 0.
 
-    Fail with ``NOT_A_NUMBER`` if an operand is invalid or the sum is too large. See ``huton/core/kv/values/decimals.py``.
+    Fail with ``NOT_A_NUMBER`` if an operand is invalid or the sum is too large. See
+    ``huton/core/kv/values/decimals.py``.
     """
 
     key: Key

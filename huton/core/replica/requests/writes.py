@@ -437,7 +437,7 @@ class PendingWrites:
         return None if self._writes or self._disk_full_leader is not None else self.session.get_usable(now)
 
     def adopt(self, now: int, leader: Leadership, data: bytes) -> RequestId:
-        """Record that the entry *data*, which ``huton.core.replica.sole_member`` has committed, holds all pending writes.
+        """Record that the entry *data*, which the module ``sole_member`` has committed, holds all pending writes.
 
         Return the id of this attempt.
         """

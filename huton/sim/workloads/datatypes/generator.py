@@ -1,4 +1,4 @@
-"""Seeded random commands for ``huton.core.kv.redis.command_table``, with every option, invalid arguments and long elements.
+"""Seeded random commands for the command table, with every option, invalid arguments and long elements.
 
 ``SYNTAX`` describes each command in this notation:
 

@@ -242,8 +242,8 @@ class ClientProgressCheck:
 class _FailoverClient:
     """A simulated client that switches between members with the production ``Failover`` class.
 
-    It is the simulator's counterpart of ``huton._runtime.rpc.endpoints``. The client starts with the address of one member, or
-    with the addresses of all members in random order.
+    It is the simulator's counterpart of ``huton._runtime.rpc.endpoints``. The client starts with the address of one
+    member, or with the addresses of all members in random order.
     """
 
     def __init__(self, world: BaseWorld, streams: SimTcp, name: str) -> None:

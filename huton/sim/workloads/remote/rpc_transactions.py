@@ -28,7 +28,7 @@ R = TypeVar("R")
 
 
 class RpcTransactionBackend:
-    """The simulated counterpart of ``huton._runtime.backend.remote.backend``, for one transaction in one client process.
+    """The simulated counterpart of a remote client's backend, for one transaction in one client process.
 
     Attributes:
         command: the most recently submitted command.
