@@ -2,9 +2,7 @@
 
 from typing import Final
 
-__all__ = ["DATA_VERSION", "VERSION"]
-
-VERSION: Final = "0.6.0"
+VERSION: Final = "0.7.0"
 """A test checks that this equals the version in ``pyproject.toml``."""
 
 DATA_VERSION: Final = 11
