@@ -7,8 +7,6 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
-__all__ = ["MOVED", "OldNames"]
-
 MOVED = {
     "huton.access": "huton.core.access",
     "huton.api": "huton._api",

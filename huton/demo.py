@@ -2,7 +2,5 @@
 
 import runpy
 
-__all__: list[str] = []
-
 if __name__ == "__main__":
     runpy.run_module("huton.cli.demo", run_name="__main__", alter_sys=True)

@@ -21,8 +21,6 @@ import attrs
 
 from specs.tlc import SPECS_DIR, TlcResult, run_tlc
 
-__all__ = ["TlcModel", "check_models", "find_models"]
-
 
 @attrs.frozen
 class TlcModel:

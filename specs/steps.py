@@ -29,8 +29,6 @@ from huton.core.raft.types import Configuration, EntryKind, NodeId, Role
 from huton.sim.recorder import CoreState, SoleCommit, StepRecord
 from huton.sim.reference_quorum import voter_sets
 
-__all__ = ["SpecStep", "SpecTrace", "Value", "make_trace"]
-
 Value = int | str | frozenset["Value"] | dict[str, "Value"] | tuple["Value", ...]
 """A value that can be written in TLA+."""
 

@@ -18,8 +18,6 @@ from typing import Any, Final
 
 import attrs
 
-__all__ = ["SPECS_DIR", "ModelError", "TlcResult", "ToolMissingError", "require_tlc", "run_tlc"]
-
 SPECS_DIR: Final = Path(__file__).parent
 
 JVM_FLAGS: Final = ("-Xmx3g", "-Xmn32m", "-XX:+UseSerialGC")

@@ -22,8 +22,6 @@ from huton.sim.schedule import SECOND, Schedule
 from specs.steps import ROLES, SpecTrace, Value, make_trace
 from specs.tlc import SPECS_DIR, TlcResult, run_tlc
 
-__all__ = ["check_traces", "record_trace", "uncovered_lines"]
-
 BATCH_RECORDS_MAX: Final = 30_000
 """Approximate limit of records per TLC run. Larger batches need more memory than a small machine has."""
 

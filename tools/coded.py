@@ -53,8 +53,6 @@ from huton._util.public import public
 if TYPE_CHECKING:
     from huton._api.memoize.decorator import Memoizer
 
-__all__ = ["CodedBucket", "CodedBucketView", "CodedTransactionBucket", "CodedWatch"]
-
 V = TypeVar("V")
 D = TypeVar("D")
 '''

@@ -72,7 +72,7 @@ def blocking_classes() -> Iterator[str]:
 
 def views_and_transactions() -> str:
     """Return the source of ``OUTPUT_PATH``, not yet formatted."""
-    head = f"{HEADER}{_imports()}\n\n__all__ = {sorted(DERIVED_CLASSES)}\n\nV = TypeVar('V')\nD = TypeVar('D')"
+    head = f"{HEADER}{_imports()}\n\nV = TypeVar('V')\nD = TypeVar('D')"
     classes = [source for kind in KINDS for source in (_view_class(kind), _transaction_class(kind))]
     return "\n\n\n".join([head.strip(), *classes]) + "\n"
 

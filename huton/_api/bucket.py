@@ -72,7 +72,6 @@ from huton.errors import CompareFailed, InvalidRequest
 if TYPE_CHECKING:
     from huton._api.memoize.decorator import Memoizer
 
-__all__ = ["Bucket"]
 
 D = TypeVar("D")
 

@@ -18,8 +18,6 @@ from huton.core.kv.machine import KeyValue
 from huton.core.kv.queries import CountQuery, EntriesQuery, EntryQuery, Page, PageQuery, TtlQuery, ValueQuery
 from huton.errors import WrongType
 
-__all__ = ["BucketView"]
-
 D = TypeVar("D")
 
 

@@ -21,8 +21,6 @@ from huton.core.kv.entry import CollectionEntry, KeyValue
 from huton.core.kv.limits import describe_value, to_builtin
 from huton.errors import InvalidRequest
 
-__all__ = ["Codec", "CodecName", "Coder", "Entry", "TypedCodecName", "make_coder"]
-
 V = TypeVar("V")
 
 Codec = tuple[Callable[[V], bytes], Callable[[bytes], V]]

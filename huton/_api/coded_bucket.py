@@ -40,8 +40,6 @@ from huton.core.kv.commands import OnlyIf
 if TYPE_CHECKING:
     from huton._api.memoize.decorator import Memoizer
 
-__all__ = ["CodedBucket", "CodedBucketView", "CodedTransactionBucket", "CodedWatch"]
-
 V = TypeVar("V")
 D = TypeVar("D")
 

@@ -39,8 +39,6 @@ from huton.core.storage.interface import Storage
 from huton.core.wire.bootstrap import MEMBERS_MAX
 from huton.errors import ConfigError, StorageError
 
-__all__ = ["open_embedded"]
-
 PORTS_MODULE: Final = "huton._server.embedded_ports"
 """The module that serves HTTP and Redis clients. It is on a higher layer, and is loaded only if a port is set."""
 

@@ -19,8 +19,6 @@ from weakref import ref
 
 from huton.errors import HutonError
 
-__all__ = ["ExitGuard", "closes_on_interrupt", "current_guard", "guard_exit"]
-
 C = TypeVar("C", bound=type)
 
 _latest_guard: Final[ContextVar[ref[ExitGuard] | None]] = ContextVar("huton_exit_guard", default=None)

@@ -26,8 +26,6 @@ from huton.core.kv.commands import Acquire, TransactionCommand
 from huton.core.kv.coordination.semaphores import AcquirePermit
 from huton.errors import InvalidRequest, LockLost, LockTaken
 
-__all__ = ["Lock", "LockAcquisition", "LockBlock", "as_leadership_term", "leadership_terms"]
-
 L = TypeVar("L", bound="_AsyncLock")
 
 

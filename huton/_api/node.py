@@ -43,8 +43,6 @@ if TYPE_CHECKING:
     from huton._runtime.shared.directory import SharedDirectory
 from huton.config import NO_ADDRESS
 
-__all__ = ["Node", "make_server_context", "serve_shared_directory", "serve_shared_stream"]
-
 V = TypeVar("V")
 Ts = TypeVarTuple("Ts")
 

@@ -6,8 +6,6 @@ import attrs
 
 from huton._util.public import public
 
-__all__ = ["NodeHandle"]
-
 
 @public("huton.api.pickling")  # Version 0.3 loads the class from there.
 @attrs.frozen

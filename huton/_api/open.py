@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from huton._runtime.backend.remote.backend import RpcBackend
     from huton._runtime.node.core import NodeCore
 
-__all__ = ["connect", "make_client_config", "open", "open_node", "open_or_connect"]
 
 log: Final = logging.getLogger("huton.node")
 

@@ -19,21 +19,6 @@ from huton._util.public import public
 from huton.core.kv.commands import OnlyIf
 from huton.core.kv.machine import KeyValue
 
-__all__ = [
-    "BucketProtocol",
-    "FencedBucketProtocol",
-    "LocalReadsProtocol",
-    "LockProtocol",
-    "LocksProtocol",
-    "NodeProtocol",
-    "TransactionBucketProtocol",
-    "TransactionProtocol",
-    "TransactionsProtocol",
-    "WatchProtocol",
-    "WatchedBucketProtocol",
-    "WatchesProtocol",
-]
-
 
 @public("huton")
 class BucketProtocol(Protocol):

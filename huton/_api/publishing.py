@@ -14,8 +14,6 @@ from huton.core.kv.redis.calls import Call
 from huton.core.kv.values.messages import PUBLISH
 from huton.errors import InvalidRequest, OversizedValue
 
-__all__ = ["Patterns", "check_subscription", "encode_message", "publish_command"]
-
 Patterns = str | bytes | Iterable[str | bytes]
 """One glob pattern, or several."""
 

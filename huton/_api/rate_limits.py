@@ -13,8 +13,6 @@ from huton.core.kv.limits import INTEGER_MAX, TTL_NS_MAX, check_integer, check_l
 from huton.core.kv.results import HitResult
 from huton.errors import InvalidRequest
 
-__all__ = ["RateLimitResult", "hit_command", "submit_hit"]
-
 
 @public("huton")
 @attrs.frozen

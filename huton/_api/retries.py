@@ -25,8 +25,6 @@ from huton.core.kv.coordination.turns import Subject, turn_lock_name
 from huton.core.kv.queries import ReadPoint
 from huton.errors import Conflict
 
-__all__ = ["RetryPolicy", "run_with_retries"]
-
 ATTEMPTS_MAX: Final = 50
 """The maximum number of attempts that ``transact`` makes when a transaction conflicts."""
 

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from huton._api.node import Node
     from huton._runtime.backend.local import LocalBackend
 
-__all__ = ["back_up_on_sigterm", "backing_up_on_sigterm", "expect_node", "forget_node"]
 
 log: Final = logging.getLogger("huton.backup")
 

@@ -20,8 +20,6 @@ from huton._util.system.forks import real_pid
 from huton.core.replica.channels import Publication
 from huton.errors import WrongProcess
 
-__all__ = ["Message", "Subscription"]
-
 V = TypeVar("V")
 
 

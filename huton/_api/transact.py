@@ -8,8 +8,6 @@ from typing import Any, Final
 
 from huton.errors import InvalidRequest
 
-__all__ = ["call_async", "call_blocking", "is_in_transact"]
-
 _calls: Final[list[None]] = []
 """An item for each running function of any thread. An interrupt or a fork can leave too many, but never too few."""
 

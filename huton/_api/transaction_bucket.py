@@ -30,8 +30,6 @@ from huton.core.kv.commands import (
 from huton.core.kv.values.strings import add_integer
 from huton.errors import CompareFailed
 
-__all__ = ["TransactionBucket"]
-
 
 @public("huton")
 class TransactionBucket(BucketView):

@@ -28,8 +28,6 @@ from huton._api.values.pydantic_models import SECRET_MASK, dump_model, is_model,
 from huton._api.values.waivers import waiving
 from huton._util.stored_patches import STAMP, append_patch, appended_patch, inserted_patch
 
-__all__ = ["cached_typed_codec", "is_checked_class"]
-
 TYPED_CODECS_MAX: Final = 256
 """How many codecs for the *type* argument of ``Node.bucket`` are cached. The least recently used one is dropped."""
 

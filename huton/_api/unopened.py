@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, NoReturn, ParamSpec
 
 from huton._api.node import Node
 
-__all__ = ["Unopened", "explains_misuse"]
-
 P = ParamSpec("P")
 
 

@@ -15,8 +15,6 @@ from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.public import public
 from huton._util.system.forks import real_pid
 
-__all__ = ["ThreadConsumer", "Watch"]
-
 
 class ThreadConsumer:
     """Represents one call of ``Watch.next`` made from a thread outside the event loop.

@@ -20,16 +20,6 @@ from huton._lmdb.markers import FORMAT_FILE
 from huton._util.system.locks import lock_path, open_lock, try_lock, unlock
 from huton.errors import DirectoryLocked, StorageError
 
-__all__ = [
-    "LOG_DIRECTORY",
-    "adopt_loan",
-    "borrow",
-    "borrow_for_reading",
-    "is_loan_current",
-    "is_wanted",
-    "lock_directory",
-]
-
 LOG_DIRECTORY: Final = "log"
 
 RETURN_TIMEOUT_S: Final = 60.0

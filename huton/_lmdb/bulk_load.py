@@ -12,8 +12,6 @@ from huton._util.system import files
 from huton._util.system.fsync import sync_directory
 from huton.core.raft.types import Snapshot
 
-__all__ = ["build_state"]
-
 BATCH_BYTES: Final = 1 << 22
 """Records are written in batches of this many bytes. A batch's last record may take the batch over this size."""
 

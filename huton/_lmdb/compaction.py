@@ -18,8 +18,6 @@ from huton._util.system.mappings import punch_holes
 from huton.core.storage import layout
 from huton.errors import CorruptRecord
 
-__all__ = ["StateCopy", "release_unused_pages"]
-
 STEP_BYTES: int = 1 << 22
 STEP_RECORDS: Final = 1 << 14
 """A step copies about this much. A checkpoint waits for at most one step."""

@@ -32,8 +32,6 @@ from huton._util.system.fsync import finish_synchronous_writes, sync_file
 from huton._util.system.mappings import MAP_EXTENDS_FILE
 from huton.errors import CorruptRecord, FormatTooNew, NoSpace, StorageError, WrongProcess
 
-__all__ = ["DATA_FILE", "READERS_MAX", "LmdbEnvironment", "create_environment"]
-
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 

@@ -6,8 +6,6 @@ from collections.abc import Iterable
 from typing import Final
 from zlib import crc32
 
-__all__ = ["KeyFilter"]
-
 FILTER_BYTES_PER_KEY: Final = 4
 FILTER_BYTES_MIN: Final = 1 << 20
 FILTER_BYTES_MAX: Final = 32 << 20

@@ -27,8 +27,6 @@ from huton._util.system.fsync import sync_file
 from huton.core.storage import layout
 from huton.errors import CorruptRecord
 
-__all__ = ["JOURNAL_BYTES", "JOURNAL_SINCE", "RANDOM_MARK_SINCE", "Journal", "journal_format"]
-
 JOURNAL_SINCE: Final = 4
 """The first data format version that has a journal (a write-ahead file for new log entries).
 

@@ -24,8 +24,6 @@ from huton.core.storage.interface import LogBounds
 from huton.core.storage.invariants import LogScan, check_batch, entry_configuration
 from huton.errors import CorruptRecord
 
-__all__ = ["LmdbLog", "require_record"]
-
 
 class LmdbLog:
     """The Raft log of a bootstrapped member, stored in LMDB and in the journal (a write-ahead file).

@@ -22,8 +22,6 @@ from huton.core.raft.types import Index, LogSummary, SizeMark, Term, TermRun
 from huton.core.storage.invariants import LogScan, entry_configuration
 from huton.errors import CorruptRecord
 
-__all__ = ["SummarizedLog", "read_summary", "write_summary"]
-
 SUMMARY_FILE: Final = "outline"
 
 READ_BYTES: Final = 1 << 20

@@ -27,8 +27,6 @@ from huton._util.system.files import free_disk_bytes
 from huton._util.system.forks import hold_during_forks, real_pid
 from huton._util.system.mappings import MAP_EXTENDS_FILE, can_map, free_address_space
 
-__all__ = ["GrowingMap", "ReadOnlyMap", "initial_map_bytes", "trim_file"]
-
 SPARE_BYTES: Final = 128 << 20
 """A map grows when its unused part is smaller than this, or than half of its used part."""
 

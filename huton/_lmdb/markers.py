@@ -9,19 +9,6 @@ from typing import Final
 
 from huton._util.system.files import pin_inode
 
-__all__ = [
-    "FORMAT_FILE",
-    "IDENTIFYING_FILE",
-    "REJOINED_FILE",
-    "REPLACEMENT_DIRECTORY",
-    "TEMP_FORMAT_FILE",
-    "DirectoryIdentity",
-    "describe_lost_directory",
-    "is_claimed",
-    "is_data_directory",
-    "read_rejoined",
-]
-
 FORMAT_FILE: Final = "format"
 TEMP_FORMAT_FILE: Final = "format.new"
 REPLACEMENT_DIRECTORY: Final = "successor"

@@ -12,8 +12,6 @@ from huton.core.storage import layout
 from huton.core.storage.interface import ClusterInfo, Identity, LogBounds
 from huton.errors import CorruptRecord, WrongIdentity
 
-__all__ = ["NodeMetadata"]
-
 
 class NodeMetadata:
     """The node metadata that is stored in the log's LMDB environment.

@@ -22,20 +22,6 @@ from huton.errors import CorruptRecord
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = [
-    "BIG_DATA",
-    "BRANCH",
-    "LEAF",
-    "META_PAGES_BYTES_MAX",
-    "NODE",
-    "NO_PAGE",
-    "PAGE_NUMBER",
-    "Page",
-    "PageFile",
-    "Tree",
-    "has_all_pages",
-    "read_format_version",
-]
 
 MAGIC: Final = Struct("=I").pack(0xBEEFC0DE)
 META_PAGES_BYTES_MAX: Final = 2 * (1 << 16)

@@ -13,8 +13,6 @@ from typing import Final
 
 from huton._util.system.permissions import inherit_from_parent
 
-__all__ = ["SHARED_MARKER_FILE", "inherit_access", "inherit_access_recursively"]
-
 SHARED_MARKER_FILE: Final = "shared.owner"
 """The name of the file that marks a data directory as having been opened with ``shared=True``."""
 

@@ -13,15 +13,6 @@ from huton._util.system import files
 from huton._util.system.fsync import sync_directory, sync_file
 from huton.core.raft.types import Index, NodeId
 
-__all__ = [
-    "QUARANTINE_DIRECTORY",
-    "discard_state",
-    "mark_quarantined",
-    "read_dispute",
-    "read_quarantine",
-    "save_dispute",
-]
-
 QUARANTINE_DIRECTORY: Final = "quarantine"
 
 MARKER_PREFIX: Final = "differs-at-"

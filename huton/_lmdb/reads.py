@@ -15,8 +15,6 @@ from zlib import crc32
 from huton._lmdb.pages import BRANCH, LEAF, NO_PAGE, NODE, Page, PageFile
 from huton.errors import CorruptRecord
 
-__all__ = ["STATE_PREFIX", "STATE_STOP", "VALUE_HEAD", "VALUE_VERSION", "CheckedTree"]
-
 CACHED_KEYS_MAX: Final = 1 << 17
 """The maximum number of keys from branch pages that a tree keeps decoded. This covers a few million records."""
 

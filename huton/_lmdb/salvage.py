@@ -36,8 +36,6 @@ from huton.core.storage.invariants import entry_configuration
 from huton.core.storage.long_keys import CHILDREN_START, state_items
 from huton.errors import CorruptRecord, DirectoryLocked, StorageError
 
-__all__ = ["SalvagedDirectory"]
-
 Record = tuple[bytes, bytes]
 
 

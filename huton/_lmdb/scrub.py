@@ -20,8 +20,6 @@ from huton._lmdb.verify import RecordCheck, open_environment_tree
 from huton.core.storage import layout
 from huton.errors import CorruptRecord
 
-__all__ = ["check_at_startup", "has_damage_mark", "make_record_check", "mark_damage", "scrub_from", "scrub_until"]
-
 CORRUPTION_MARKER_FILE: Final = "damaged"
 
 SCRUB_BATCH_PAGES: Final = 64

@@ -25,8 +25,6 @@ from huton._util.system.fsync import sync_directory, sync_file
 from huton.core.raft.types import Snapshot
 from huton.errors import CorruptRecord
 
-__all__ = ["DIGEST_BYTES", "FileSnapshotReader", "FileSnapshotWriter", "PinnedSnapshotReader"]
-
 DIGEST_BYTES: Final = 32
 
 BLOCK_BYTES: int = 1 << 17

@@ -31,8 +31,6 @@ from huton.core.storage.long_keys import (
 from huton.core.storage.records import PAYLOAD_OFFSET, VERSION
 from huton.errors import CorruptRecord, NoSpace
 
-__all__ = ["HEADROOM_DIVISOR", "LmdbState", "LmdbStateReader", "PinnedRecords", "open_state"]
-
 SUMMARY_INTERVAL_ENTRIES: Final = 4096
 """The number of new log entries after which the log summary is saved again.
 

@@ -54,8 +54,6 @@ from huton.core.storage.invariants import (
 )
 from huton.errors import CorruptRecord, NoSpace, StorageError
 
-__all__ = ["LmdbStorage", "open_lmdb_storage"]
-
 
 def open_lmdb_storage(
     path: Path,

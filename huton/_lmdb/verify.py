@@ -25,8 +25,6 @@ from huton._lmdb.pages import BRANCH, LEAF, NO_PAGE, Page, PageFile
 from huton._util.system import files
 from huton.errors import CorruptRecord
 
-__all__ = ["RecordCheck", "TreeVerifier", "open_environment_tree", "open_file_tree"]
-
 RecordCheck = Callable[[bytes, bytes], object]
 """A function that takes a key and its record and raises ``CorruptRecord`` if the record is corrupt."""
 

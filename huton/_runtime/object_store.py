@@ -24,7 +24,6 @@ from huton.errors import ConfigError
 if TYPE_CHECKING:
     import obstore.store
 
-__all__ = ["REQUESTS_MAX", "ObjectStore", "is_temporary", "require_obstore"]
 
 log: Final = logging.getLogger("huton.backup")
 

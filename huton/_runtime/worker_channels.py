@@ -11,8 +11,6 @@ from typing import Final
 
 import attrs
 
-__all__ = ["CHANNELS_PATTERN", "Announcement"]
-
 CHANNELS_PATTERN: Final = b"*/huton-worker *"
 
 NAME_BYTES_MAX: Final = 100

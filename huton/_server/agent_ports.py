@@ -9,8 +9,6 @@ import attrs
 
 from huton.config import Address, Config
 
-__all__ = ["PortExposure", "log_port_exposures", "peer_port_exposure"]
-
 log = logging.getLogger("huton.agent")
 
 

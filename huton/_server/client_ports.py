@@ -18,8 +18,6 @@ from huton._server.redis.server import serve_resp
 from huton.config import Address
 from huton.errors import ConfigError
 
-__all__ = ["ListenAddresses", "start_client_ports", "warn_if_insecure"]
-
 log = logging.getLogger("huton.agent")
 
 

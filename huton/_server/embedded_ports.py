@@ -17,8 +17,6 @@ from huton._server.client_ports import ListenAddresses, start_client_ports, warn
 from huton.config import Config, DirectoryConfig, load_server_tls
 from huton.errors import ConfigError
 
-__all__ = ["EmbeddedPorts"]
-
 SETTINGS_BY_OPTION: Final = {"--password-file": "password", "--token-file": "client_token"}
 """The setting of ``Config`` that corresponds to each of the agent's options for securing a client port."""
 

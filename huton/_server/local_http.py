@@ -16,8 +16,6 @@ from huton._server.http.auth import AccessPolicy
 from huton._server.http.server import serve_stream
 from huton.core.access.policy import DATA_ACCESS
 
-__all__ = ["serve_local_http", "serve_peer_port_http"]
-
 _contexts: Final[dict[NodeCore, ServerContext]] = {}
 """The context of each running node that has had a local HTTP client."""
 

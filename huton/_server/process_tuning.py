@@ -9,8 +9,6 @@ from typing import Final, NoReturn
 
 from huton._util.system.processes import exit_now
 
-__all__ = ["exit_at_once", "tune_interpreter"]
-
 GC_THRESHOLDS: Final = (50_000, 5, 1_000)
 """The garbage collector's thresholds, as passed to ``gc.set_threshold``.
 

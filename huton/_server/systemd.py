@@ -9,8 +9,6 @@ from typing import Final
 from huton._util.system.local_sockets import send_datagram
 from huton._util.text import escape_controls
 
-__all__ = ["notify"]
-
 log: Final = logging.getLogger("huton.systemd")
 
 

@@ -18,8 +18,6 @@ from huton._util.security.tls import read_expiry
 from huton.config import Tls, load_server_tls, load_tls
 from huton.errors import ConfigError
 
-__all__ = ["CertificateFiles", "CertificateReloader"]
-
 log = logging.getLogger("huton.agent")
 
 POLL_INTERVAL_S: Final = 10.0

@@ -16,8 +16,6 @@ import attrs
 from huton._util.public import public
 from huton.errors import ConfigError
 
-__all__ = ["Address", "is_address", "parse_address"]
-
 PORT_MAX: Final = 65_535
 
 NAME_MAX: Final = 253

@@ -13,9 +13,6 @@ import click
 from huton._util.system.files import open_file
 from huton._util.system.terminal import configure_output, is_broken_pipe, overwrite_line
 
-__all__ = ["EXIT_INTERRUPTED", "OutputCheckedGroup", "exit_with_error", "set_status_line"]
-
-
 EXIT_INTERRUPTED: Final = 130
 """The conventional shell exit code after Ctrl-C."""
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
-__all__ = ["DECLINED", "Declined"]
-
 
 class Declined(Enum):
     """The type of the sentinel ``DECLINED``, which tells the caller of an optimized read to use the ordinary read."""

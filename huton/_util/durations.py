@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from datetime import timedelta  # noqa: TID251  # a duration type, not a clock
 
-__all__ = ["Seconds", "to_seconds"]
-
 Seconds = float | timedelta
 """A duration: a number of seconds, or a ``timedelta``."""
 

@@ -19,16 +19,6 @@ from huton._util.system.files import open_file
 from huton._util.system.forks import ProcessLocalInt, process_local_int, register_at_fork
 from huton.errors import WrongProcess
 
-__all__ = [
-    "MULTIPROCESS_HINT",
-    "InheritedResource",
-    "check_fork",
-    "close_in_children",
-    "detect_fork",
-    "release_in_children",
-    "release_inherited",
-]
-
 MULTIPROCESS_HINT: Final = (
     "To share a directory between processes on one machine, open it with open(), or with shared=True "
     "(huton.Config), in all of them, or run huton agent and connect with a Redis or HTTP client. "

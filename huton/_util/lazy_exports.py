@@ -10,8 +10,6 @@ import sys
 from collections.abc import Callable
 from importlib import import_module
 
-__all__ = ["lazy_exports"]
-
 
 def lazy_exports(package: str, *modules: str) -> Callable[[str], object]:
     """Return a ``__getattr__`` function that resolves the names in the ``__all__`` of *package*.

@@ -19,8 +19,6 @@ import attrs
 
 from huton._util.text import escape_controls
 
-__all__ = ["ADDRESSES_MAX", "MINUTE_NS", "WRONG_PASSWORD", "WRONG_TOKEN", "RateLimitedLog"]
-
 MINUTE_NS: Final = 60_000_000_000
 """How long repeated warnings with the same kind and address are suppressed."""
 

@@ -14,17 +14,6 @@ import attrs
 
 from huton._util.text import clean_setting
 
-__all__ = [
-    "ARCHIVE_NAME",
-    "ObjectUrl",
-    "archive_name",
-    "is_backup_folder",
-    "is_url",
-    "parse_object_url",
-    "parse_time",
-    "shorten_archive",
-]
-
 OPTIONS: Final = {"s3": ("endpoint", "region", "before"), "gs": ("before",), "az": ("before",)}
 """The supported schemes, and the query options of each."""
 

@@ -12,8 +12,6 @@ from collections.abc import Callable, Iterable, Iterator
 from threading import local  # noqa: TID251  # starts no thread
 from typing import Final, Protocol, TypeVar
 
-__all__ = ["CURRENT", "Computation", "Interrupted", "Pacer", "pace", "paced"]
-
 T = TypeVar("T")
 
 CHECK_UNITS: Final = 1_000

@@ -8,8 +8,6 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
-__all__ = ["DEFINED_IN", "public"]
-
 C = TypeVar("C", bound=type)
 
 DEFINED_IN: Final[dict[type, str]] = {}

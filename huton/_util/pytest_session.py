@@ -12,7 +12,6 @@ if TYPE_CHECKING:
 
     import pytest
 
-__all__ = ["SUMMARY_PROPERTY", "after_test", "configs", "running_items"]
 
 configs: Final[list[pytest.Config]] = []
 """The configuration of each active pytest session, innermost last."""

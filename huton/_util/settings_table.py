@@ -13,16 +13,6 @@ from typing import Final
 
 import attrs
 
-__all__ = [
-    "BACKUP_INTERVAL_S_MAX",
-    "FINAL_BACKUP_TIMEOUT_S",
-    "MAP_SIZE_BYTES_MIN",
-    "SETTINGS",
-    "Kind",
-    "Setting",
-    "settings_of_kind",
-]
-
 MAP_SIZE_BYTES_MIN: Final = 1 << 20
 """The smallest LMDB map size with which a data directory can be created."""
 

@@ -10,7 +10,6 @@ if sys.version_info >= (3, 13):
 else:
     from typing_extensions import TypeVar
 
-__all__ = ["MIRROR_BYTES_MAX", "MISSING", "K", "KeyT"]
 
 K = TypeVar("K", bound=str | bytes, default=bytes)
 """The type in which a bucket returns its keys."""

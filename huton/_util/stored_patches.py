@@ -7,8 +7,6 @@ import zlib
 from itertools import product
 from typing import Final
 
-__all__ = ["STAMP", "append_patch", "appended_patch", "has_patch", "inserted_patch"]
-
 PLAIN_PATCH_BYTES_MAX: Final = 256
 """After JSON, a longer patch is compressed."""
 

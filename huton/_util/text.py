@@ -20,18 +20,6 @@ from huton._util.system.local_time import LocalTimeFormatter
 if TYPE_CHECKING:
     from importlib.resources.abc import Traversable
 
-__all__ = [
-    "EscapingFormatter",
-    "bytes_to_json_field",
-    "clean_path",
-    "clean_setting",
-    "decode_text",
-    "encoding_from_bom",
-    "escape_controls",
-    "open_chunks",
-    "open_decompressed",
-    "read_text",
-]
 
 BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),

@@ -39,8 +39,6 @@ from huton.bench.watch import measure_watches
 from huton.core.raft import core
 from huton.errors import HutonError
 
-__all__ = ["main"]
-
 CONTEXT_SETTINGS = {"help_option_names": ["-h", "--help"]}
 ETCD_REQUIREMENTS = """
 

@@ -13,8 +13,6 @@ from typing import Final
 import huton.sync
 from huton.bench.facades import stop_shared_node
 
-__all__ = ["format_ageing", "measure_ageing"]
-
 FILLS: Final = 6
 VALUES_PER_FILL: Final = 64
 DELETED_KEYS: Final = 10_000

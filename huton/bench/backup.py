@@ -24,8 +24,6 @@ from huton.cli.client.http_client import KeyValuePair
 from huton.core.kv.backup import BackupKey, BackupReader
 from huton.errors import HutonError
 
-__all__ = ["back_up", "check_point_in_time", "measure_backups_and_scrapes"]
-
 VALUE: Final = b"v" * 100
 BATCH_KEYS_MAX: Final = 5_000
 

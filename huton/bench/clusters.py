@@ -23,18 +23,6 @@ from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, s
 from huton.config import Address, Config
 from huton.errors import HutonError
 
-__all__ = [
-    "BenchCluster",
-    "BenchError",
-    "cpu_seconds",
-    "embedded_member_cluster",
-    "etcd_cluster",
-    "huton_cluster",
-    "parse_agent_command",
-    "redis_cluster",
-    "redis_server",
-]
-
 NAMES = ("a", "b", "c")
 START_TIMEOUT_S = 30.0
 

@@ -20,8 +20,6 @@ from huton.bench.load import Measurement, build_generator, fill, is_serving, mea
 from huton.bench.report import RoundResults, summarize
 from huton.cli.agent_process import wait_for
 
-__all__ = ["CASES", "FAILURE_SIGNALS", "BenchCase", "compare", "compare_with_redis", "measure_interleaved"]
-
 SETTLE_S: Final = 1.0
 """Seconds to let a cluster settle before a measurement or a fault."""
 

@@ -13,8 +13,6 @@ from huton.bench.clusters import START_TIMEOUT_S, BenchError, cpu_seconds, huton
 from huton.bench.load import build_generator, measure
 from huton.cli.agent_process import make_agents, stop_on_exit
 
-__all__ = ["format_data_types", "measure_data_types"]
-
 FEW: Final = 1_000
 """The number of elements in the small collections."""
 

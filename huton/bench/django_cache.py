@@ -13,8 +13,6 @@ from typing import Any, Final
 
 from huton.bench.clusters import BenchError, redis_server
 
-__all__ = ["format_django_cache", "measure_django_cache"]
-
 PEERS: Final = ("diskcache", "Redis")
 
 WRITE_BEHIND: Final = "set with write_behind"

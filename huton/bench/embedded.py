@@ -27,8 +27,6 @@ from huton.bench.clusters import BenchError, embedded_member_cluster, redis_serv
 from huton.bench.embedded_stalls import measure_stalls
 from huton.bench.facades import stop_shared_node
 
-__all__ = ["TARGETS", "Case", "Target", "format_embedded", "measure_embedded"]
-
 KEYS: Final = 10_000
 
 STALL_ROUNDS: Final = 100

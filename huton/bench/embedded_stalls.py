@@ -19,8 +19,6 @@ from typing import Final
 import huton
 from huton.bench.embedded_stores import VALUE, key_name
 
-__all__ = ["delay_percentiles", "measure_stalls"]
-
 TICK_S: Final = 0.001
 
 LOADS: Final = (

@@ -27,21 +27,6 @@ import trio
 import huton
 from huton.bench.clusters import START_TIMEOUT_S, BenchError
 
-__all__ = [
-    "VALUE",
-    "Opener",
-    "Worker",
-    "key_name",
-    "open_asyncio",
-    "open_diskcache",
-    "open_lmdb",
-    "open_redis",
-    "open_sqlite",
-    "open_threads",
-    "open_trio",
-    "start_worker",
-]
-
 VALUE: Final = b"v" * 100
 
 LOAD_BATCH_KEYS: Final = 5_000

@@ -28,8 +28,6 @@ import huton
 from huton._runtime.shared.directory import OWNER_FILE
 from huton.config import Config
 
-__all__ = ["main", "stop_shared_node"]
-
 DurationsNs = list[int]
 """The duration of each call, in nanoseconds."""
 

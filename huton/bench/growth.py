@@ -21,8 +21,6 @@ from huton.bench.load import back_up_etcd, build_generator, fill_many, is_servin
 from huton.bench.soak import memory_mib
 from huton.cli.agent_process import wait_for
 
-__all__ = ["measure_growth"]
-
 CLIENTS: Final = 64
 
 READY_TIMEOUT_S: Final = 1800.0

@@ -15,21 +15,6 @@ import attrs
 
 from huton.bench.clusters import BenchCluster, BenchError
 
-__all__ = [
-    "GENERATOR_SOURCE",
-    "Measurement",
-    "back_up_etcd",
-    "build_generator",
-    "fill",
-    "fill_many",
-    "is_serving",
-    "keep_writing",
-    "make_key",
-    "measure",
-    "measure_intervals",
-    "measure_longest_gap",
-]
-
 GENERATOR_SOURCE: Final = Path("benchmarks/load")
 """The generator's source directory, relative to a checkout of huton."""
 

@@ -17,8 +17,6 @@ from typing import Any, Final
 
 import huton.sync
 
-__all__ = ["LATENCY", "run_producer", "run_worker"]
-
 LATENCY: Final = struct.Struct("q")
 """One record of the workers' file: a job's latency in nanoseconds."""
 

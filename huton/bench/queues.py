@@ -19,8 +19,6 @@ from huton.bench.clusters import START_TIMEOUT_S, BenchError, huton_cluster, red
 from huton.bench.queue_clients import LATENCY, run_producer, run_worker
 from huton.cli.agent_process import make_agents, stop_on_exit, wait_for
 
-__all__ = ["format_queues", "measure_backlog", "measure_idle_workers", "measure_queues"]
-
 PRODUCERS: Final = 4
 WORKERS: Final = 4
 LATENCY_JOBS: Final = 100

@@ -20,8 +20,6 @@ import huton.sync
 from huton.bench.clusters import BenchError, embedded_member_cluster, redis_server
 from huton.bench.facades import stop_shared_node
 
-__all__ = ["format_reads", "measure_reads"]
-
 KEYS: Final = tuple(b"k%05d" % number for number in range(10_000))
 VALUE: Final = bytes(100)
 TTL_S: Final = 3600

@@ -8,8 +8,6 @@ from typing import Any, Final
 
 from huton.bench.load import Measurement
 
-__all__ = ["RoundResults", "format_cases", "format_regressions", "plot_cases", "plot_timeline", "summarize"]
-
 RoundResults = Mapping[str, Mapping[str, Sequence[Measurement]]]
 """The measurement of each round, by case and system."""
 

@@ -17,8 +17,6 @@ from huton.bench.clusters import NAMES, START_TIMEOUT_S, BenchError
 from huton.bench.load import make_key
 from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit
 
-__all__ = ["measure_rpc_clients"]
-
 TASKS: Final = 64
 KEYS: Final = 10_000
 VALUE: Final = b"v" * 100

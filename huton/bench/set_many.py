@@ -19,8 +19,6 @@ from huton.bench.load import Measurement, build_generator, fill, make_key, measu
 from huton.bench.report import summarize
 from huton.cli.agent_process import AgentProcess
 
-__all__ = ["measure_set_many"]
-
 CASES: Final = (
     BenchCase("put-128", 64, "leader"),
     BenchCase("put-128", 64, "follower"),

@@ -18,8 +18,6 @@ import huton
 from huton.bench.soak import memory_mib
 from huton.core.kv.size_limit import KEY_OVERHEAD_BYTES
 
-__all__ = ["format_size_limit", "measure_size_limit"]
-
 CASES: Final = {"set": (1, None), "set with a TTL": (1, 3600), "set_many of 128": (128, None)}
 """The keys per call and their TTL, by the name of the case."""
 

@@ -13,8 +13,6 @@ from huton.bench.clusters import BenchCluster, huton_cluster
 from huton.bench.load import build_generator, measure_intervals
 from huton.cli.agent_process import AgentProcess
 
-__all__ = ["disk_mib", "memory_mib", "run_soak"]
-
 MIB: Final = 1 << 20
 
 KEYS: Final = 100_000

@@ -18,8 +18,6 @@ import attrs
 
 from huton.tasks import Context, Tasks
 
-__all__ = ["STEPS", "SYSTEMS", "Application", "start_huton"]
-
 STEPS: Final = 5
 THREADS: Final = 8
 POLL_S: Final = 0.01

@@ -18,8 +18,6 @@ import attrs
 from huton.bench.clusters import BenchError, huton_cluster
 from huton.bench.task_systems import STEPS, SYSTEMS, start_huton
 
-__all__ = ["format_tasks", "measure_cluster", "measure_sleepers", "measure_tasks"]
-
 PRODUCERS: Final = 4
 WARM_UP_RUNS: Final = 8
 

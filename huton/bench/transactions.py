@@ -17,8 +17,6 @@ from huton.bench.load import build_generator
 from huton.bench.report import summarize
 from huton.cli.agent_process import AgentProcess
 
-__all__ = ["measure_transactions"]
-
 CASES: Final = tuple(
     BenchCase(operation, *clients_and_role)
     for clients_and_role in ((16,), (1, "leader"))

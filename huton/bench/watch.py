@@ -15,8 +15,6 @@ import huton
 from huton.bench.clusters import BenchError
 from huton.config import Config
 
-__all__ = ["measure_watches"]
-
 KEYS: Final = 1_000
 """Number of keys. Each key is written once a second and has its own watcher."""
 

@@ -23,8 +23,6 @@ from huton.cli.client.http_client import HttpClient
 from huton.config import Address
 from huton.errors import HutonError
 
-__all__ = ["AgentFailed", "AgentProcess", "free_addresses", "make_agents", "stop_on_exit", "wait_for"]
-
 PORT_RANGE: Final = range(20_000, 32_000, 10)
 """The range of ports on which agents listen. It lies below the operating system's ephemeral port range.
 

@@ -21,8 +21,6 @@ from huton.cli.output import format_table, print_json
 from huton.cli.setting_options import SOURCE_NAMES, source_of
 from huton.errors import ConfigError
 
-__all__ = ["config_option", "print_settings"]
-
 FILE_BYTES_MAX: Final = 1 << 20
 """A larger file is not a settings file, and is rejected before it is read completely."""
 

@@ -7,8 +7,6 @@ from typing import Final
 
 import click
 
-__all__ = ["TEXT_FLAG", "DashArgumentsCommand"]
-
 TEXT_FLAG: Final = "--text"
 
 _OPTION: Final = re.compile(r"--?[A-Za-z][\w-]*(=.*)?", re.DOTALL)

@@ -7,8 +7,6 @@ from collections.abc import Collection, Iterator, Mapping
 from difflib import get_close_matches
 from typing import Final
 
-__all__ = ["unknown_variable_warnings"]
-
 PREFIX: Final = "HUTON_"
 
 _SERVICE_VARIABLE: Final = re.compile(r"(.+_)?(SERVICE_HOST|SERVICE_PORT(_.+)?|PORT_[0-9]+_(TCP|UDP|SCTP)(_.+)?)")

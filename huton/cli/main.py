@@ -35,8 +35,6 @@ from huton.cli.commands.worker import worker
 from huton.cli.env_vars import unknown_variable_warnings
 from huton.cli.options import EXIT_OUTPUT_FAILED
 
-__all__ = ["main"]
-
 
 @click.group(
     cls=OutputCheckedGroup,

@@ -17,24 +17,6 @@ from huton._util.text import clean_path, clean_setting
 from huton.config import Address, parse_address
 from huton.errors import ConfigError
 
-__all__ = [
-    "EXIT_FAILED",
-    "EXIT_OUTCOME_UNKNOWN",
-    "EXIT_OUTPUT_FAILED",
-    "EXIT_REMOVED",
-    "EXIT_UNAVAILABLE",
-    "EXIT_USAGE",
-    "HTTP_DEFAULT",
-    "AddressListType",
-    "AddressType",
-    "BackupType",
-    "DurationType",
-    "PathType",
-    "env_option",
-    "parse_duration",
-    "parse_size",
-]
-
 HTTP_DEFAULT: Final = "127.0.0.1:7422"
 """The agent's default HTTP address, which the other commands connect to by default."""
 

@@ -13,17 +13,6 @@ from huton._util.cli_output import exit_with_error, set_status_line
 from huton._util.text import escape_controls
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE
 
-__all__ = [
-    "confirm",
-    "format_duration",
-    "format_table",
-    "json_option",
-    "print_json",
-    "print_result",
-    "print_warning",
-    "shorten",
-]
-
 json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")
 
 

@@ -14,8 +14,6 @@ from typing import Final, Self
 from huton._util.cli_output import set_status_line
 from huton._util.text import CHUNK_BYTES, open_chunks
 
-__all__ = ["Progress", "show_file_progress"]
-
 DELAY_S: Final = 0.5
 """A transfer that ends sooner shows nothing. The first estimate is based on this much time."""
 

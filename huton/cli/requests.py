@@ -28,8 +28,6 @@ from huton.cli.options import (
 from huton.config import Address, load_client_tls
 from huton.errors import ConfigError, HutonError, InvalidRequest, OutcomeUnknown, PermissionDenied
 
-__all__ = ["BUCKET_DEFAULT", "bucket_option", "client_options"]
-
 PEER_DEFAULT: Final = Address("127.0.0.1", 7420)
 
 BUCKET_DEFAULT: Final = "0"

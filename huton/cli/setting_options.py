@@ -18,8 +18,6 @@ from huton.cli.options import HTTP_DEFAULT, AddressType, BackupType, PathType, e
 from huton.config import REDIS_REQUEST_TIMEOUT_S, Address, Config, make_directory_config
 from huton.errors import ConfigError
 
-__all__ = ["SOURCE_NAMES", "effective_options", "make_config", "read_settings", "setting_options", "source_of"]
-
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 MIB: Final = 1 << 20

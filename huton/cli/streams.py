@@ -14,8 +14,6 @@ from huton._util.text import encoding_from_bom, open_decompressed
 from huton.cli.options import EXIT_USAGE
 from huton.cli.progress import Progress
 
-__all__ = ["open_binary", "open_text", "read_stdin", "write_stdout"]
-
 
 def read_stdin() -> bytes:
     """Read all of standard input as bytes."""

@@ -47,8 +47,6 @@ from huton.core.peers import AddressBook
 from huton.core.storage.interface import Storage
 from huton.errors import AdminRequestRefused, DirectoryLocked, HutonError, StorageError
 
-__all__ = ["main"]
-
 POLL_INTERVAL_S: Final = 0.02
 
 READY_TIMEOUT_S: Final = 30.0

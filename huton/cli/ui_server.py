@@ -26,8 +26,6 @@ from huton._util.system.tcp import REUSE_ADDRESS
 from huton.cli.client.local_node import LocalNodeClient
 from huton.errors import HutonError
 
-__all__ = ["UiServer"]
-
 CONNECTIONS_MAX: Final = 32
 """Further connections are closed. The node accepts 64 on its socket, and other commands need some of them."""
 

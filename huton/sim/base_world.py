@@ -32,8 +32,6 @@ from huton.sim.trace import Trace
 from huton.sim.triggers import Triggers
 from huton.sim.violation import Violation
 
-__all__ = ["TIEBREAK_MASK", "BaseWorld"]
-
 TIEBREAK_MASK: Final = (1 << 30) - 1
 TIEBREAK_MULTIPLIER: Final = 0x2545F491
 """An odd multiplier that gives simultaneous events a pseudo-random order.

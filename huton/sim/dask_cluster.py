@@ -24,7 +24,6 @@ from huton.sim.runner import RunReport, simulate
 if TYPE_CHECKING:
     from distributed import Client, Future, Worker
 
-__all__ = ["DaskCluster", "DaskClusterError", "connect_to_dask", "is_dask_address"]
 
 CONNECT_TIMEOUT_S: Final = 10
 """The time allowed to connect to the scheduler, or to reconnect to it."""

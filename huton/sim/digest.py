@@ -10,8 +10,6 @@ from typing import Final
 from huton.core.raft.state import RaftState
 from huton.core.replica import Effect, Event, Receive, Send
 
-__all__ = ["TraceDigest"]
-
 STEP_FORMAT: Final = Struct(">qHQQQQ")
 """The hashed fields of a step: time, member number, term, commit index, applied index and last log index."""
 

@@ -12,8 +12,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["EVENTS", "SITUATIONS", "TRIGGER_GAP_MAX"]
-
 SITUATIONS: Final = {
     # ---- damaged data
     "record_damaged": "copies of a member's records were flipped, torn and misdirected",

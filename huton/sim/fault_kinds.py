@@ -12,23 +12,6 @@ import attrs
 
 from huton.sim.events import EVENTS
 
-__all__ = [
-    "ALL_NODES",
-    "CLUSTER_WIDE_FAULTS",
-    "COMPARISON_FAULTS",
-    "FAULTS",
-    "FOLLOWER",
-    "GROUPS_REQUIRED",
-    "LEADER",
-    "NODE",
-    "OTHER",
-    "REST",
-    "TIER_BY_FAULT",
-    "Fault",
-    "Trigger",
-    "validate_fault",
-]
-
 FAULTS: Final = {
     "crash": (
         "the process crashes and restarts after `for`; the oldest fraction `amount` of its unsynced writes survives"

@@ -17,8 +17,6 @@ from typing import Final
 
 import attrs
 
-__all__ = ["CONSTANTS", "LimitOptions", "lowered_limits"]
-
 
 def _limit(constant: str, *modules: str) -> int:
     """Return the option for *constant*. *modules* are the modules of huton that read it, by their own global name."""

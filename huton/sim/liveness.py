@@ -14,13 +14,6 @@ from huton.sim.violation import Violation
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
 
-__all__ = [
-    "LIVENESS_CHECKS",
-    "choose_healthy_quorum",
-    "convergence_violation",
-    "format_pending_work",
-    "isolate_removed_from_leader",
-]
 
 LIVENESS_CHECKS = (
     *("serves-after-healing", "answers", "converges-after-healing", "progress", "swept", "watched-to-the-end"),

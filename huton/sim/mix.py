@@ -12,8 +12,6 @@ from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import SECOND
 from huton.sim.schedule import Schedule
 
-__all__ = ["DEFAULT_PROFILES", "MIX", "ROTATIONS", "fresh_schedule", "fresh_settings"]
-
 DEFAULT_PROFILES: Final = (
     *("contest", "locks", "swarm", "members", "flaky-net", "disk", "churn", "tiny-queues", "comebacks", "long-tails"),
     *("elections", "retries", "apps", "reconfigurations", "mixtures", "moments", "leader-hunt", "catch-ups"),

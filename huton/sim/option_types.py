@@ -7,20 +7,6 @@ from typing import Any, Final
 
 import attrs
 
-__all__ = [
-    "MS",
-    "SECOND",
-    "OptionsError",
-    "coerce_int",
-    "coerce_value",
-    "count_field",
-    "format_duration",
-    "fraction_field",
-    "min_field",
-    "option_key",
-    "parse_duration",
-]
-
 MS: Final = 1_000_000
 SECOND: Final = 1_000_000_000
 

@@ -16,8 +16,6 @@ from huton.sim.events import EVENTS, SITUATIONS
 from huton.sim.fault_kinds import FAULTS
 from huton.sim.options import MS, SECOND, Options
 
-__all__ = ["FACTORS", "FEATURES", "FREQUENT_EVENTS", "RARE_EVENTS", "CampaignCoverage", "PairwiseCoverage"]
-
 FEATURES: Final[Mapping[str, Callable[[Options], bool]]] = {
     "five members": lambda options: options.nodes >= 5,
     "ill members": lambda options: bool(options.core),

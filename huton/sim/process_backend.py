@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["PAUSE_POLL_NS", "ProcessBackend", "ProcessDied", "ProcessSleeper", "SimWriteBackend", "process_has_ended"]
 
 PAUSE_POLL_NS: Final = 50 * MS
 """The interval at which a sleeping client checks whether its paused process has resumed."""

@@ -31,8 +31,6 @@ import attrs
 
 from huton._util.text import read_text
 
-__all__ = ["PROFILE_NAMES", "FaultTemplate", "Feature", "Profile", "load_profile"]
-
 PROFILES_DIR: Final = files("huton.sim") / "profiles"
 
 PROFILE_NAMES: Final = tuple(

@@ -24,8 +24,6 @@ from huton.sim.trace import Trace
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["CoreState", "SoleCommit", "StepRecord", "StepRecorder"]
-
 
 @attrs.frozen(kw_only=True)
 class CoreState:

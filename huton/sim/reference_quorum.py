@@ -7,8 +7,6 @@ from typing import Final
 
 from huton.core.raft.types import Configuration, MemberRole, NodeId
 
-__all__ = ["is_quorum", "voter_sets"]
-
 VOTER_ROLE_SETS: Final = (
     (MemberRole.VOTER, MemberRole.ENTERING),
     (MemberRole.VOTER, MemberRole.RETIRING, MemberRole.LEAVING),

@@ -12,8 +12,6 @@ from huton.core.storage.memory import MemoryState
 from huton.core.storage.overlay import Overlay, OverlayTransaction
 from huton.errors import CommandFailed
 
-__all__ = ["KeyHistory", "ReferenceReplay"]
-
 T = TypeVar("T")
 
 

@@ -12,8 +12,6 @@ from huton.sim.checks import LINEARIZABILITY_UNKNOWN, Violation
 from huton.sim.liveness import LIVENESS_CHECKS
 from huton.sim.options import SECOND
 
-__all__ = ["FailureKind", "RunReport", "describe_failure"]
-
 FailureKind = Literal["safety", "liveness", "inconclusive"]
 
 

@@ -12,8 +12,6 @@ from hashlib import blake2b
 from struct import Struct
 from typing import Final, TypeVar
 
-__all__ = ["UINT32_RANGE", "UINT64_RANGE", "KeyedRandom"]
-
 T = TypeVar("T")
 
 UINT64_RANGE: Final = 1 << 64

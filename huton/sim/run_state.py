@@ -15,8 +15,6 @@ from huton.core.replica import Effect, Event, Send
 from huton.core.storage.memory import MemoryState
 from huton.core.wire import PeerMessage
 
-__all__ = ["UNLIMITED_BYTES", "ObservedRaftState", "RunState"]
-
 T = TypeVar("T")
 
 UNLIMITED_BYTES: Final = 1 << 62

@@ -32,18 +32,6 @@ from huton.sim.trace import message_label
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = [
-    "SCRIPTABLE_CLIENTS",
-    "ClientScript",
-    "Deliveries",
-    "Delivery",
-    "ScriptedCall",
-    "ScriptedClient",
-    "call_from_json",
-    "client_exists",
-    "delivery_from_json",
-    "event_to_json",
-]
 
 MESSAGE_TYPES: Final = tuple(kind.__name__ for kind in get_args(PeerMessage))
 """The names of the peer message types."""

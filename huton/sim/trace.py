@@ -21,8 +21,6 @@ from huton.sim.violation import Violation
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["Trace", "message_label"]
-
 
 class Trace:
     """Writes the events of a run to *out*, or discards them if *out* is None."""

@@ -13,8 +13,6 @@ from huton.sim.fault_kinds import ALL_NODES, Trigger
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["Triggers"]
-
 
 @attr.s(auto_attribs=True, eq=False)
 class ArmedTrigger:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-__all__ = ["BrokenStepRule", "CheckInfo", "Violation", "require"]
-
 
 class CheckInfo:
     """How a check is described in a report.

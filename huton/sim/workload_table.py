@@ -60,8 +60,6 @@ from huton.sim.workloads.tenants import TenantClient
 from huton.sim.workloads.value_types import CollectionClient
 from huton.sim.workloads.watch import WatchClient
 
-__all__ = ["WORKLOADS", "Workload", "applicable_checks"]
-
 
 @attrs.frozen(kw_only=True)
 class Workload:

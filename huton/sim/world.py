@@ -40,8 +40,6 @@ from huton.sim.workloads.long_commands_check import LongCommandsCheck
 from huton.sim.workloads.remote.redis_client import RedisClient
 from huton.sim.workloads.remote.rpc import SimRpcClient
 
-__all__ = ["World", "collect_history"]
-
 SETTLE_NS: Final = 3 * SECOND
 """The time allowed for the members to reach the same state once the faults and client operations have ended."""
 

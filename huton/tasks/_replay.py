@@ -28,8 +28,6 @@ from huton.tasks.context import AsyncContext, Context
 from huton.tasks.errors import Retry
 from huton.tasks.task import Task
 
-__all__ = ["Finding", "Replayer"]
-
 PAGE_RUNS: Final = 500
 
 HUNG_MAX: Final = 3

@@ -26,15 +26,6 @@ from huton.testing.calls import Call
 from huton.testing.clock_faults import CLOCK_SKEW, draw_step, step_clock
 from huton.testing.event_log import ProgramEventLog
 
-__all__ = [
-    "AimedFault",
-    "AimedFaults",
-    "CallSite",
-    "find_call_sites",
-    "generate_aimed_faults",
-    "generate_ordinal_fault",
-]
-
 Moment = Literal["before", "sending", "during", "after"]
 """The point of a call at which a fault starts.
 

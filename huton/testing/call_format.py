@@ -19,8 +19,6 @@ import msgspec
 from huton._api.collections.handle import Handle
 from huton.sim.explain.format_commands import format_binary
 
-__all__ = ["format_call", "format_error", "format_result"]
-
 TEXT_CHARS_MAX: Final = 100
 """The maximum number of characters that are shown of one string."""
 

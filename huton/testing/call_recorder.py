@@ -41,8 +41,6 @@ from huton.testing.event_log import FAULT_ERRORS
 from huton.testing.runtime.cooperative_thread import CooperativeThread, activity, current
 from huton.testing.simulation import UserProcess
 
-__all__ = ["calling_lines", "record_calls", "yield_to_fault"]
-
 import_late(*SYNC_MODULES)  # During a simulation, the modules would get simulated locks.
 
 STACK_LINES_MAX: Final = 3

@@ -15,8 +15,6 @@ import attrs
 
 from huton.sim.explain.recording import RecordedRequest
 
-__all__ = ["Call", "Connection", "SourceLine", "current_call", "is_library_file"]
-
 STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib") + os.sep
 
 

@@ -12,8 +12,6 @@ from huton.sim.options import SECOND, format_duration
 from huton.sim.rng import KeyedRandom
 from huton.sim.world import World
 
-__all__ = ["CLOCK_SKEW", "draw_step", "format_step", "generate_clock_faults", "step_clock"]
-
 CLOCK_SKEW: Final = "clock_skew"
 
 STEPS_S: Final = (0.05, 0.5, 2.0, 15.0, 90.0, 3600.0)

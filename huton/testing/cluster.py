@@ -51,7 +51,6 @@ from huton.testing.web.start import start_app
 if TYPE_CHECKING:
     import httpx
 
-__all__ = ["BaseCluster", "Cluster", "MemberSelector", "SyncCluster", "drive_cluster", "open_cluster"]
 
 MemberSelector = str | Sequence[str]
 """A member's name, a sequence of names, or "*" for all members."""

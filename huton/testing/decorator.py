@@ -22,8 +22,6 @@ from huton.testing.search.rerun import write_outcome
 from huton.testing.search.seed_search import FailedRun, SeedSearch
 from huton.testing.search.under_hypothesis import hypothesis_context, is_searching, set_default_settings, use_context
 
-__all__ = ["simulate"]
-
 SEED_VARIABLE: Final = "HUTON_SEED"
 """The environment variable that selects a single run: ``SEED``, or ``SEED:ID,ID`` to inject only those faults."""
 

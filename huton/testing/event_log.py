@@ -19,7 +19,6 @@ from huton.testing.calls import Call
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["DISTURBANCES", "FAULT_ERRORS", "EventRecord", "ProgramEventLog"]
 
 EventDetail = bytes | str | RequestError | Fault | Call | None
 

@@ -23,16 +23,6 @@ from huton.testing.aimed_faults import AimedFault, AimedFaults, CallSite, genera
 from huton.testing.clock_faults import CLOCK_SKEW, generate_clock_faults, step_clock
 from huton.testing.event_log import ProgramEventLog
 
-__all__ = [
-    "FAULT_KINDS",
-    "WINDOW_DEFAULT_S",
-    "FaultPlan",
-    "generate_faults",
-    "make_schedule",
-    "number_faults",
-    "parse_fault_kinds",
-]
-
 FAULT_KINDS: Final = {
     "crash": "a member and its programs crash, and restart later",
     "pause": "a member and its programs are paused",

@@ -9,8 +9,6 @@ from huton._util.durations import Seconds, to_seconds
 from huton._util.public import public
 from huton.testing.simulation import Simulation, TestFailed, UserProgram
 
-__all__ = ["Programs", "SyncPrograms", "poll_until_ended"]
-
 POLL_INTERVAL_S: Final = 0.1
 """Virtual seconds between checks for whether programs have returned."""
 

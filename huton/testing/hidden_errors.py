@@ -27,8 +27,6 @@ from huton.testing.event_log import FAULT_ERRORS
 from huton.testing.runtime.asyncio_sockets import is_serving
 from huton.testing.runtime.cooperative_thread import current
 
-__all__ = ["FailedAssertionWarning", "HiddenErrors", "ProcessErrors", "watch_logs"]
-
 EXPECTED_ERRORS: Final = (*FAULT_ERRORS, LockLost, LeaseLost, Closed, TimeoutError)
 """One fault raises these in several concurrent calls, of which a correct program may receive only the first."""
 

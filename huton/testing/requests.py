@@ -18,8 +18,6 @@ from huton.testing.calls import current_call
 from huton.testing.event_log import FAULT_ERRORS, ProgramEventLog
 from huton.testing.runtime.cooperative_thread import CooperativeThread
 
-__all__ = ["SimulatedRequests"]
-
 CLIENTS: Final = "clients"
 
 

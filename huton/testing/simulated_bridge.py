@@ -18,8 +18,6 @@ from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
 from huton.errors import InvalidRequest
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, NotSimulated, current
 
-__all__ = ["CooperativeLock", "SimulatedLoop", "running_invariant"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

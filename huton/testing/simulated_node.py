@@ -33,8 +33,6 @@ from huton.testing.requests import SimulatedRequests
 from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated
 from huton.testing.runtime.stdlib_patches import START_UNIX_TIME_S
 
-__all__ = ["LeaderReplica", "SimulatedBackend", "SimulatedNodeCore"]
-
 RETRY_DELAY_S: Final = 0.1
 """Virtual seconds before retrying a request that the test function made itself, outside any simulated program."""
 

@@ -34,8 +34,6 @@ from huton.testing.runtime.stdlib_patches import START_UNIX_TIME_S, patch_stdlib
 from huton.testing.simulation import Simulation, TestFailed
 from huton.testing.web.starlette_client import StarletteClients
 
-__all__ = ["SimulatedTasks", "open_tasks"]
-
 LIMIT_S: Final = 20 * 365 * 86_400
 """The clock skips no further than this."""
 

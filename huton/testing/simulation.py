@@ -50,8 +50,6 @@ from huton.testing.runtime.stdlib_patches import rng
 from huton.testing.simulated_bridge import SimulatedLoop
 from huton.testing.simulated_node import SimulatedBackend, SimulatedNodeCore
 
-__all__ = ["Simulation", "TestFailed", "UserProcess", "UserProgram"]
-
 T = TypeVar("T")
 
 DEADLOCK_AFTER_NS: Final = 100 * SECOND

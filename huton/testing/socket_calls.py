@@ -23,8 +23,6 @@ from huton.testing.runtime.network import TEST_HOST
 from huton.testing.runtime.sockets import ConnectionObserver, SimulatedSocket
 from huton.testing.simulation import Simulation
 
-__all__ = ["SocketCalls"]
-
 KEPT_BYTES_MAX: Final = 2048
 """A report describes a request or a reply by this many of its first bytes."""
 

@@ -763,8 +763,8 @@ def test_code_in_a_package_is_caught() -> None:
         assert list(package_init_violations(ast.parse(planted)))
 
 
-def module_violations(tree: ast.Module, *, needs_all: bool) -> Iterator[str]:
-    """Yield a message if the module's docstring is missing, or its ``__all__`` is missing or wrong."""
+def module_violations(tree: ast.Module) -> Iterator[str]:
+    """Yield a message if the module's docstring is missing, or its ``__all__`` is wrong."""
     if not ast.get_docstring(tree):
         yield "no docstring"
     listed = None
@@ -774,12 +774,8 @@ def module_violations(tree: ast.Module, *, needs_all: bool) -> Iterator[str]:
                 listed = value
             case ast.AnnAssign(target=ast.Name(id="__all__"), value=value) if value is not None:
                 listed = value
-    if listed is None:
-        if needs_all:
-            yield "no __all__"
-        return
     if not isinstance(listed, (ast.List, ast.Tuple)):
-        return  # Only the top-level package computes ``__all__``, and it has its own test.
+        return  # Private modules need no ``__all__``. The top-level package computes it, and has its own test.
     exported = [ast.literal_eval(element) for element in listed.elts]
     lazy_imports = [child for node in tree.body if isinstance(node, ast.If) for child in node.body]
     defined = {*bound_names(tree), *bound_names(ast.Module(lazy_imports, []))}
@@ -805,27 +801,19 @@ def bound_names(tree: ast.Module) -> Iterator[str]:
 @pytest.mark.slow
 def test_every_module_has_a_docstring_and_exports() -> None:
     """``__all__`` lists only names that exist."""
-    # Scripts and empty packages need no ``__all__``.
-    found = [
-        f"{path.relative_to(ROOT)}: {fault}"
-        for path in MODULES
-        for fault in module_violations(parse(path), needs_all=path.name != "__main__.py" and len(parse(path).body) > 1)
-    ]
-
-    assert found == []
+    assert offences_in(MODULES, module_violations) == []
 
 
-def test_a_module_without_docstring_or_exports_is_caught() -> None:
+def test_a_module_without_docstring_or_with_wrong_exports_is_caught() -> None:
     """The rule also reports undefined and duplicate names in ``__all__``."""
     good = '"""What it is."""\nfrom a import b as c\n__all__ = ["c", "d", "e"]\nd: int = 1\nclass e: ...'
-    assert list(module_violations(ast.parse(good), needs_all=True)) == []
+    assert list(module_violations(ast.parse(good))) == []
     for planted in (
         '__all__ = ["x"]\nx = 1',
-        '"""It."""\nx = 1',
         '"""It."""\n__all__ = ["x"]',
         good + "\n__all__ = ['c', 'c']",
     ):
-        assert list(module_violations(ast.parse(planted), needs_all=True))
+        assert list(module_violations(ast.parse(planted)))
 
 
 def test_no_module_has_a_catch_all_name() -> None:

@@ -14,8 +14,6 @@ from typing import Final, Literal
 
 import psutil
 
-__all__ = ["POLL_S", "Job", "RunningJob", "charge_idle_time"]
-
 POLL_S: Final = 1.0
 
 OVERRUN: Final = 2

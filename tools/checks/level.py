@@ -15,8 +15,6 @@ from typing import Final
 
 from tools.checks.job import Job, RunningJob, charge_idle_time
 
-__all__ = ["run_level", "tree_hash"]
-
 RESULTS: Final = Path("build/checks")
 
 BACKGROUND_JOBS_MAX: Final = os.cpu_count() or 1

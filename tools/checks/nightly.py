@@ -12,8 +12,6 @@ from typing import Final, TypedDict
 
 from tools.checks.job import Job, RunningJob, charge_idle_time
 
-__all__ = ["report", "run_searches"]
-
 STATE: Final = Path("build/nightly/state.json")
 FINDINGS: Final = Path("build/nightly/findings")
 SCHEDULES: Final = Path("sim/schedules")

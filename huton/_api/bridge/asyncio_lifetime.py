@@ -23,8 +23,6 @@ from huton._util.system.imports import import_late
 from huton.config import DirectoryConfig
 from huton.errors import ConfigError, InvalidRequest, WrongProcess
 
-__all__ = ["AsyncClosable", "AsyncNodeContext"]
-
 N = TypeVar("N")
 
 

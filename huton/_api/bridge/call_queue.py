@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-__all__ = ["CallQueue"]
-
 
 class CallQueue:
     """A queue of callbacks that any thread may add to, and that one event loop runs in order.

@@ -21,15 +21,6 @@ if TYPE_CHECKING:
     from huton._api.codecs import Coder
     from huton._api.node import Node
 
-__all__ = [
-    "Closable",
-    "ClosableBucket",
-    "find_closed_state",
-    "launch_early",
-    "lazy_client",
-    "load_coder",
-    "open_closed",
-]
 
 C = TypeVar("C", bound="Closable")
 B = TypeVar("B")

@@ -24,8 +24,6 @@ from huton._util.declined import Declined
 from huton._util.system.forks import register_at_fork
 from huton.config import NO_ADDRESS, Address, make_directory_config
 
-__all__ = ["DeferredAttachment"]
-
 
 class _DeferredBackend(RpcBackend):
     """Reads *state* until its connection is replaced with a real one. Any other use of the connection calls *start*."""

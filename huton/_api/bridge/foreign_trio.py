@@ -22,8 +22,6 @@ from huton._runtime.node.request_waiters import TaskWaiter
 from huton._runtime.rpc.client import RpcClient
 from huton.core.wire.rpc import ClientWelcome
 
-__all__ = ["backend_for_caller"]
-
 _backends: Final[trio.lowlevel.RunVar[dict[RpcBackend, RpcBackend]]] = trio.lowlevel.RunVar("huton backends")
 """The forwarding backends of the current trio run, by the backend that they forward to."""
 

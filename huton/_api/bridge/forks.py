@@ -32,7 +32,6 @@ from huton.errors import WrongProcess
 if TYPE_CHECKING:
     from huton._runtime.backend.remote.backend import RpcBackend
 
-__all__ = ["Attachment", "NodeAttachment", "NodeLoop", "pin_to_process"]
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -19,8 +19,6 @@ from huton.core.kv.queues.limit_changes import LIMITS_SINCE, LimitChange
 from huton.core.kv.queues.limit_reads import HolderInfo, HoldersPage, LimitInfo
 from huton.errors import NotUpgraded
 
-__all__ = ["add_change", "backend_of", "get_holders", "list_holders", "list_limits", "may_use_gates"]
-
 R = TypeVar("R")
 
 # Any, throughout this module: the nodes and transactions of ``huton.sync`` and ``huton.aio``, on a higher layer.

@@ -5,8 +5,6 @@ from __future__ import annotations
 from huton._api.bridge.late_modules import SYNC_MODULES
 from huton._util.system.imports import import_late
 
-__all__: list[str] = []
-
 
 def __getattr__(name: str) -> object:
     if not name.startswith("_"):

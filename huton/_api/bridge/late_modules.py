@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["CLIENT_MODULES", "EMBEDDED_MODULES", "READ_ONLY_MODULES", "SYNC_MODULES"]
-
 CLIENT_MODULES: Final = (
     "huton._api.memoize.decorator",
     "huton._api.typed_codec",

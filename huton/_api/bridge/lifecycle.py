@@ -25,7 +25,6 @@ from huton.errors import NoLeader
 if TYPE_CHECKING:
     from huton._runtime.backend.remote.backend import RpcBackend
 
-__all__ = ["NodeRunner", "enter_loop", "open_runner"]
 
 T = TypeVar("T")
 

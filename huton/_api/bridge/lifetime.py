@@ -36,8 +36,6 @@ from huton._util.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton.config import Config, restores_on_start
 from huton.errors import ConfigError, HutonError, InvalidRequest, WrongProcess
 
-__all__ = ["BaseContext", "NodeContext", "attach_closed", "close_and_release", "release_runner"]
-
 N = TypeVar("N")
 
 COLLECT_TIMEOUT_S: Final = 1.0

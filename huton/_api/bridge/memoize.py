@@ -13,8 +13,6 @@ from huton._api.bridge.trio_thread import Loop
 from huton._api.bridge.write_behind import finish_at_exit
 from huton._api.memoize.decorator import AsyncRunner, BlockingRunner
 
-__all__ = ["runners"]
-
 T = TypeVar("T")
 
 

@@ -16,8 +16,6 @@ from huton._runtime.backend.ttl import ttl_ns
 from huton.core.kv.conditions import AtRevision
 from huton.errors import WrongType
 
-__all__ = ["local_hit", "read_value", "write_parts"]
-
 
 class _SyncBucket(Protocol):
     _inner: Bucket

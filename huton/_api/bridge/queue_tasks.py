@@ -20,8 +20,6 @@ from huton._api.queues.worker import Slot, Worker
 from huton._runtime.eventloop.thread_guard import Closed
 from huton.errors import WrongProcess
 
-__all__ = ["TaskJobBlock", "work_in_tasks"]
-
 
 class _TaskCanceller:
     """Cancels the current asyncio task when a lease is lost, until ``close``."""

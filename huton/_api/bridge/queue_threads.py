@@ -16,8 +16,6 @@ from huton._api.queues.worker import Slot, Worker
 from huton._runtime.eventloop.thread_guard import Closed
 from huton.errors import WrongProcess
 
-__all__ = ["ThreadJobBlock", "work_in_threads"]
-
 STOP_THREAD_EXIT_S: Final = 1.0
 """The thread that waits for the *stop* event of ``work`` ends at most this long after the call has ended."""
 

@@ -8,8 +8,6 @@ from typing import Any
 from huton._api.bridge.trio_thread import Loop
 from huton._api.queues.job import Job, JobBlock
 
-__all__ = ["BridgedBlock", "Handler", "failure_from"]
-
 Handler = Callable[[Job[Any]], object]
 
 

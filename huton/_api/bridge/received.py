@@ -32,8 +32,6 @@ from huton._util.system.forks import register_at_fork
 from huton.config import Config, DirectoryConfig, Tls, load_tls, make_directory_config, parse_addresses
 from huton.errors import ConfigError, WrongCluster
 
-__all__ = ["ReceivedBackend"]
-
 TOKEN_VARIABLE: Final = "HUTON_TOKEN_FILE"  # noqa: S105  # the name of a variable
 TLS_VARIABLES: Final = ("HUTON_TLS_CERT", "HUTON_TLS_KEY", "HUTON_TLS_CA")
 """The environment variables that name the files with the credentials. The ``huton`` command reads the same ones."""

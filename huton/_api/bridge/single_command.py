@@ -28,7 +28,6 @@ from huton.errors import OutcomeUnknown
 if TYPE_CHECKING:
     from huton._runtime.rpc.thread_writes import ThreadWriter
 
-__all__ = ["SINGLE_COMMAND_METHODS", "begin_in_caller", "commit_in_caller", "run_in_caller"]
 
 T = TypeVar("T")
 

@@ -17,7 +17,6 @@ from huton.core.kv.queries import Query
 if TYPE_CHECKING:
     from huton._runtime.backend.remote.backend import RpcBackend
 
-__all__ = ["try_in_caller"]
 
 T = TypeVar("T")
 

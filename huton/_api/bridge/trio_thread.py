@@ -32,20 +32,6 @@ from huton._util.system.hosted_trio import run_trio
 from huton._util.system.polling import MONKEY_PATCHED_MESSAGE, can_run_trio
 from huton.errors import HutonError, WrongProcess
 
-__all__ = [
-    "SIGNAL_POLL_S",
-    "START_TIMEOUT_S",
-    "GeneratorProxy",
-    "Loop",
-    "LoopCall",
-    "ThreadWaiter",
-    "TrioLoop",
-    "enter_block",
-    "run_in_task",
-    "signal_poll_interval",
-    "timeout_error",
-]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

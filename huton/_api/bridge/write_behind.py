@@ -22,8 +22,6 @@ from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.system.forks import register_at_fork
 from huton.errors import WrongProcess
 
-__all__ = ["BackgroundSets", "finish_at_exit"]
-
 
 class _SyncBucket(Protocol):
     _inner: Bucket

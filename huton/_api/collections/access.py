@@ -37,7 +37,6 @@ from huton.errors import InvalidRequest
 if TYPE_CHECKING:
     from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
 
-__all__ = ["AsyncAccess", "BlockingAccess", "TransactionAccess", "ViewAccess"]
 
 T = TypeVar("T")
 

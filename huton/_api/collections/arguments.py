@@ -11,19 +11,6 @@ from huton._api.arguments import Seconds
 from huton.core.kv.limits import INTEGER_MAX, INTEGER_MIN, KEYS_MAX, check_integer, describe_value, to_builtin
 from huton.errors import InvalidRequest
 
-__all__ = [
-    "Command",
-    "ScoreCondition",
-    "batch",
-    "check_timeout_is_no_field",
-    "element_words",
-    "index_word",
-    "pair_list",
-    "range_words",
-    "score_options",
-    "score_word",
-]
-
 T = TypeVar("T")
 
 Command = tuple[bytes, ...]

@@ -19,8 +19,6 @@ from huton.core.kv.limits import check_integer
 from huton.core.kv.redis.replies import INVALID_ARGUMENT
 from huton.errors import CommandFailed
 
-__all__ = ["StoredDeque"]
-
 V = TypeVar("V")
 
 

@@ -16,8 +16,6 @@ from huton._util.public import public
 from huton._util.signatures import MISSING, K
 from huton.core.kv.limits import check_amount
 
-__all__ = ["StoredDict"]
-
 V = TypeVar("V")
 D = TypeVar("D")
 

@@ -11,7 +11,6 @@ if TYPE_CHECKING:
     from huton._api.codecs import Coder
     from huton._api.collections.target import Target
 
-__all__ = ["Handle"]
 
 V = TypeVar("V")
 

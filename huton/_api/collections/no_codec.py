@@ -7,8 +7,6 @@ from typing import Final
 from huton._api.codecs import Coder, make_coder
 from huton.core.kv.limits import VALUE_BYTES_CAP, check_value
 
-__all__ = ["NO_CODEC"]
-
 
 class _NoCodec(Coder[bytes, bytes]):
     """Reports a value of the wrong type as ``Bucket.set`` does, without blaming a codec."""

@@ -17,8 +17,6 @@ from huton._api.collections.arguments import Command, score_word
 from huton.core.kv.work import TOO_MUCH_WORK
 from huton.errors import CommandFailed
 
-__all__ = ["AsyncElementIterator", "ElementIterator", "ListPager", "Pager", "ScanPager", "score_pager"]
-
 T = TypeVar("T")
 
 PAGE_ELEMENTS: int = 1_000

@@ -18,8 +18,6 @@ from huton._runtime.backend.fencing import FencingToken
 from huton._util.public import public
 from huton.core.kv.limits import INTEGER_MAX, check_integer, check_limit
 
-__all__ = ["StoredRanking"]
-
 V = TypeVar("V")
 
 

@@ -13,8 +13,6 @@ from huton._api.collections.pages import ScanPager
 from huton._runtime.backend.fencing import FencingToken
 from huton._util.public import public
 
-__all__ = ["StoredSet"]
-
 V = TypeVar("V")
 
 

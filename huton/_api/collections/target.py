@@ -15,8 +15,6 @@ from huton.core.kv.queries import CallQuery
 from huton.core.kv.redis.calls import Call
 from huton.core.kv.redis.command_table import TABLE, WRITE
 
-__all__ = ["Target", "make_target"]
-
 
 @attrs.frozen
 class Target:

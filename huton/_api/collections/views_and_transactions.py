@@ -29,17 +29,6 @@ from huton.core.kv.limits import INTEGER_MAX, check_amount, check_integer, check
 from huton.core.kv.redis.replies import INVALID_ARGUMENT
 from huton.errors import CommandFailed, InvalidRequest
 
-__all__ = [
-    "DequeView",
-    "DictView",
-    "RankingView",
-    "SetView",
-    "TransactionDeque",
-    "TransactionDict",
-    "TransactionRanking",
-    "TransactionSet",
-]
-
 V = TypeVar("V")
 D = TypeVar("D")
 

@@ -6,8 +6,6 @@ import sys
 from hashlib import sha256
 from typing import Any
 
-__all__ = ["describe_array", "python_number"]
-
 # Any, throughout this module: the libraries and their objects.
 
 

@@ -24,8 +24,6 @@ from huton._util.public import public
 from huton.core.kv.limits import describe_value
 from huton.errors import InvalidRequest
 
-__all__ = ["AsyncMemoized", "AsyncRunner", "BlockingRunner", "Memoized", "Memoizer"]
-
 P = ParamSpec("P")
 Q = ParamSpec("Q")
 T = TypeVar("T")

@@ -23,8 +23,6 @@ from huton._api.memoize.values import PLAIN_TYPES, ExactEncoder, NoStableKey, en
 from huton.core.kv.limits import describe_value
 from huton.errors import InvalidRequest
 
-__all__ = ["CallKeys", "Uncacheable"]
-
 NAME_BYTES_MAX: Final = 200
 
 DIGEST_CHARS: Final = 64

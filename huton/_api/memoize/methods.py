@@ -13,8 +13,6 @@ from typing import Any
 
 import attrs
 
-__all__ = ["MemoizedMethod", "Receiver"]
-
 # Any, throughout this module: the classes forward arbitrary calls and attributes.
 
 

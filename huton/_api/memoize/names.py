@@ -16,16 +16,6 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 from weakref import WeakKeyDictionary, ref
 
-__all__ = [
-    "ANALYZED_MAX",
-    "captured_variables",
-    "has_unique_code",
-    "is_global",
-    "owns_name",
-    "qualified_name",
-    "script_of",
-]
-
 # Any, throughout this module: a class, a function or another callable.
 
 ANALYZED_MAX: Final = 1024

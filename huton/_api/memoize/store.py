@@ -65,8 +65,6 @@ from huton.errors import (
     WrongType,
 )
 
-__all__ = ["Computation", "ResultStore"]
-
 MARKER_SUFFIX: Final = b":computing"
 
 UNLOCKED: Final = b"0"

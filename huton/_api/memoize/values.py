@@ -35,8 +35,6 @@ from huton._api.memoize.names import (
 )
 from huton._api.values.pydantic_models import is_model
 
-__all__ = ["PLAIN_TYPES", "ExactEncoder", "NoStableKey", "encode", "is_plain"]
-
 # Any, throughout this module: the attributes of a value depend on its type.
 
 # While freezegun freezes time, the imported names are its subclasses. The tables must not keep those.

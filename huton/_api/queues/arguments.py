@@ -23,18 +23,6 @@ from huton.core.kv.queues.fields import (
 )
 from huton.errors import InvalidRequest, OversizedValue
 
-__all__ = [
-    "Backoff",
-    "QueueOptions",
-    "check_job_id",
-    "check_name",
-    "check_priority",
-    "check_reason",
-    "decode_name",
-    "delay_ns",
-    "describe_failure",
-]
-
 Backoff = Seconds | tuple[Seconds, Seconds]
 """A constant delay between tries, or the first delay and the limit up to which it doubles."""
 

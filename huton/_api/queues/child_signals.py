@@ -15,8 +15,6 @@ from huton._runtime.backend.leases.job_ledger import Lease
 from huton._util.system.forks import register_at_fork
 from huton._util.system.signals import block_signals, unblock_signals
 
-__all__ = ["current_lease", "running_workers"]
-
 current_lease: Final[ContextVar[Lease | None]] = ContextVar("current_lease", default=None)
 """The lease of the job that the current task or thread runs."""
 

@@ -34,8 +34,6 @@ from huton.core.kv.results import SettleResult, TakeResult
 from huton.core.replica.write_types import RetriedCommand
 from huton.errors import HutonError, NoLeader, RemoteError
 
-__all__ = ["Consumer", "log"]
-
 IDLE_CHECK_NS: Final = 10_000_000_000
 """How often a consumer checks whether it is unused. Its tasks then end."""
 

@@ -13,8 +13,6 @@ import trio
 
 from huton.errors import NoLeader, NotUpgraded, Overloaded, StorageFull
 
-__all__ = ["REFUSALS", "failures_in", "is_caused_by", "is_survivable"]
-
 REFUSALS: Final = (NoLeader, NotUpgraded, Overloaded, StorageFull)
 """The errors that describe the state of the cluster, and say nothing about the job."""
 

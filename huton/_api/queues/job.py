@@ -24,8 +24,6 @@ from huton.core.kv.limits import describe_value
 from huton.core.kv.queues.commands import Settlement
 from huton.errors import InvalidRequest, OutcomeUnknown
 
-__all__ = ["Job", "JobBlock", "ending_after", "unwrap_job"]
-
 V = TypeVar("V")
 
 Action = Literal["ack", "retry", "fail", "release"]

@@ -36,8 +36,6 @@ from huton.core.kv.queues.fields import QUEUE_NAME_BYTES_MAX, QUEUES_SINCE
 from huton.core.kv.results import ChangeResult, PutResult
 from huton.errors import HutonError, InvalidRequest
 
-__all__ = ["CATCH_UP_MAX", "PeriodicJob"]
-
 log: Final = logging.getLogger("huton.queues")
 
 CATCH_UP_MAX: Final = 1_000

@@ -32,8 +32,6 @@ from huton.core.kv.queues.reads import QueueCounts
 from huton.core.kv.results import DeleteResult, JobsResult, PutResult
 from huton.errors import StorageFull
 
-__all__ = ["JobIterator", "Queue", "list_queues"]
-
 V = TypeVar("V")
 T = TypeVar("T")
 

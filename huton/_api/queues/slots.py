@@ -15,8 +15,6 @@ from huton._runtime.backend.ttl import ttl_ns
 from huton.core.kv.limits import describe_value
 from huton.errors import InvalidRequest
 
-__all__ = ["AwareDatetime", "Slots", "TimeZone", "format_slot", "parse_slots"]
-
 TimeZone = str | tzinfo
 
 AwareDatetime = datetime

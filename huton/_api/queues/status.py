@@ -11,8 +11,6 @@ from huton._api.queues.arguments import decode_name
 from huton._util.public import public
 from huton.core.kv.queues.reads import JobInfo
 
-__all__ = ["JobStatus", "job_status"]
-
 V = TypeVar("V")
 
 JobState = Literal["ready", "delayed", "leased", "dead"]

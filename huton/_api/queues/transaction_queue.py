@@ -11,8 +11,6 @@ from huton._runtime.backend.transactions.transaction_buffer import TransactionBu
 from huton._util.public import public
 from huton.core.kv.queues.commands import PutJobs
 
-__all__ = ["TransactionQueue"]
-
 V = TypeVar("V")
 
 

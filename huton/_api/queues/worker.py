@@ -39,8 +39,6 @@ from huton.core.kv.limits import check_integer, describe_value
 from huton.core.kv.queues.commands import Settlement
 from huton.errors import HutonError, InvalidRequest, LeaseLost
 
-__all__ = ["Slot", "StopEvent", "Worker", "work_on_trio"]
-
 CONCURRENCY_MAX: Final = 10_000
 """The most jobs that one call of ``Queue.work`` runs at the same time."""
 

@@ -19,19 +19,6 @@ import msgspec
 from huton._api.values.pydantic_models import is_model
 from huton._api.values.waivers import REJECTIONS, waives_validators
 
-__all__ = [
-    "Classes",
-    "Layout",
-    "UnknownClass",
-    "Unstorable",
-    "class_name",
-    "field_types",
-    "is_record",
-    "is_same_class",
-    "is_url",
-    "layout_of",
-]
-
 T = TypeVar("T")
 
 CLASSES_MAX: Final = 1024

@@ -16,8 +16,6 @@ from huton._api.values.patches import TEXT_TYPES, at, check_container, from_text
 from huton._api.values.pydantic_models import dump_model, is_model, load_model
 from huton._api.values.waivers import current_waiver, lenient_validator, waives_validators
 
-__all__ = ["conform", "from_json", "load_json", "to_json"]
-
 _BINARY: Final = (bytes, bytearray, memoryview)
 _COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
 

@@ -22,8 +22,6 @@ from huton._api.values.declared_types import from_json
 from huton._api.values.patches import TEXT_TYPES, Patcher, from_text
 from huton._api.values.pydantic_models import embed_model
 
-__all__ = ["ABSENT", "Part", "agrees", "apply_to_text", "entries_of", "fields_of", "items_of", "moved_items", "realign"]
-
 SEARCH_STEPS_MAX: Final = 2000
 """How many wrong positions a read tries for the patches of moved list items. It then tries only the likeliest ones."""
 

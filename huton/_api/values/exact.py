@@ -16,8 +16,6 @@ from huton._api.values.pydantic_models import dump_model, is_model
 from huton._api.values.task_edits import apply_to_task_value
 from huton._api.values.waivers import waiving
 
-__all__ = ["Mode", "dump_exact", "dump_plain", "find_patch", "load_accepted", "warn_of_hidden_fields"]
-
 log: Final = logging.getLogger("huton.values")
 
 Mode = Literal["typed", "json", "unchecked"]

@@ -47,18 +47,6 @@ from huton._api.values.classes import (
 )
 from huton._api.values.pydantic_models import dump_model, is_model, load_model
 
-__all__ = [
-    "TEXT_TYPES",
-    "Patcher",
-    "at",
-    "check_container",
-    "essential",
-    "from_text",
-    "quick_diff",
-    "restore_given",
-    "to_scalar",
-]
-
 TEXT_TYPES: Final[Mapping[str, Any]] = {
     kind.__name__: kind
     for kind in (

@@ -13,8 +13,6 @@ import msgspec
 
 from huton._api.values.waivers import current_waiver, lenient_validator
 
-__all__ = ["SECRET_MASK", "dump_model", "embed_model", "is_model", "load_model", "parse_model"]
-
 SECRET_MASK: Final = "*" * 10
 _SCALARS: Final = frozenset([type(None), bool, int, float, str])
 

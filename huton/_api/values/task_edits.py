@@ -20,8 +20,6 @@ from huton._api.values.edits import ABSENT, Part, agrees, entries_of, fields_of,
 from huton._api.values.patches import TEXT_TYPES, Patcher, at, from_text
 from huton._api.values.pydantic_models import is_model
 
-__all__ = ["apply_to_task_value"]
-
 # Any, throughout this module: the application's values, their JSON and patches.
 
 

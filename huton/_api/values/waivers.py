@@ -13,8 +13,6 @@ from datetime import date, datetime, time  # noqa: TID251  # reads no clock
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple
 
-__all__ = ["REJECTIONS", "current_waiver", "lenient_validator", "waives_validators", "waiving"]
-
 REJECTIONS: Final = (ValueError, AssertionError)
 """What a validator raises to reject a value."""
 

@@ -29,8 +29,6 @@ from huton._util.system.mappings import map_for_random_reads
 from huton._util.system.name import IS_WINDOWS
 from huton.errors import CorruptRecord
 
-__all__ = ["CLOSED_FILE", "ClosedState", "Summary", "encode_closed_state", "load_closed_state"]
-
 CLOSED_FILE: Final = "shared.closed"
 
 MAGIC: Final = b"huton-c1"

@@ -18,20 +18,6 @@ from struct import Struct
 from typing import Final, NamedTuple
 from zlib import crc32
 
-__all__ = [
-    "CHANGES_FILE",
-    "DATA_VERSION_MAX",
-    "HEADER_BYTES",
-    "RECORDS_OFFSET",
-    "RECORD_BYTES_MAX",
-    "VALUES_FILE",
-    "Header",
-    "decode_header",
-    "decode_records",
-    "encode_header",
-    "encode_record",
-]
-
 CHANGES_FILE: Final = "shared.changes"
 VALUES_FILE: Final = "shared.values"
 

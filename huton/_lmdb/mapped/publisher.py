@@ -28,8 +28,6 @@ from huton._util.system.locks import take_process_lock
 from huton.core.storage.overlay import Overlay
 from huton.errors import StorageError
 
-__all__ = ["ChangePublisher"]
-
 log = logging.getLogger("huton.disk")
 
 VALUE_BYTES_MAX: Final = 1 << 10

@@ -21,8 +21,6 @@ from huton._util.system.mappings import map_for_random_reads
 from huton.core.storage.long_keys import PLAIN_KEY_BYTES_MAX, get_long
 from huton.errors import CorruptRecord
 
-__all__ = ["MappedTree", "Unreadable"]
-
 VALUE_BYTES_MAX: Final = 64 << 20
 """A record that claims to be larger is not copied. The size may come from a page that the writer has reused."""
 

@@ -12,8 +12,6 @@ from huton.core.kv.backup import backup_blocks
 from huton.core.kv.timeline import TIMELINE_KEY
 from huton.errors import ViewExpired
 
-__all__ = ["stream_backup"]
-
 DUTY_CYCLE_DIVISOR: Final = 10
 """While clients are writing, a backup gets only 1/10 of the event loop's time."""
 

@@ -29,8 +29,6 @@ from huton.core.replica import Overtaken
 from huton.core.replica.write_types import RetriedCommand
 from huton.errors import HutonError, NoLeader, Overloaded, StorageFull
 
-__all__ = ["blocking_pop", "on_discard"]
-
 GRACE_S: Final = 5.0
 """How long a call still waits, after its timeout or a long command, for the outcome of a pop that it has submitted."""
 

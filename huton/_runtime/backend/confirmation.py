@@ -5,8 +5,6 @@ from __future__ import annotations
 from math import inf
 from typing import NamedTuple
 
-__all__ = ["Confirmation"]
-
 
 class Confirmation(NamedTuple):
     """What a linearizable read has shown: a state at *revision* has every write that completed before *started_at*.

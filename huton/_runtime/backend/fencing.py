@@ -13,8 +13,6 @@ from huton.core.kv.limits import check_lock_name, check_revision, describe_value
 from huton.core.kv.queues.fields import QUEUE_NAME_BYTES_MAX
 from huton.errors import InvalidRequest, LeaseLost, LockLost
 
-__all__ = ["Fence", "FencingToken", "JobToken", "fencing_condition", "lock_lost_error"]
-
 Fence = LockHeld | LeaseHeld
 """The condition of a fenced write."""
 

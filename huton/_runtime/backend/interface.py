@@ -35,17 +35,6 @@ if TYPE_CHECKING:
     from huton.core.replica.channels import Publication
     from huton.core.statemachine import StateReader
 
-__all__ = [
-    "Backend",
-    "Cursor",
-    "Membership",
-    "MessageSource",
-    "NodeBackend",
-    "PopWaiter",
-    "Reader",
-    "Snapshot",
-    "TransactionBackend",
-]
 
 R = TypeVar("R")
 

@@ -10,8 +10,6 @@ from huton.core.kv.commands import Increment, IncrementWithTtl, OnlyIf, Transact
 from huton.core.kv.conditions import AtRevision
 from huton.errors import CompareFailed, RemoteError
 
-__all__ = ["check_presence", "submit_if"]
-
 A = TypeVar("A")
 
 

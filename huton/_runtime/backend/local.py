@@ -48,8 +48,6 @@ from huton.core.kv.queries import Query, ReadContext, ReadPoint
 from huton.core.statemachine import StateReader
 from huton.errors import NoLeader, Overloaded
 
-__all__ = ["InProcessBackend", "LocalBackend"]
-
 R = TypeVar("R")
 
 

@@ -31,8 +31,6 @@ from huton.core.kv.queries import CallQuery, UsageQuery, ValueQuery
 from huton.core.kv.redis.calls import Call
 from huton.errors import InvalidRequest, NotUpgraded, OversizedValue, RequestError, ValueTooLarge, WrongType
 
-__all__ = ["check_fits", "read_value", "write_parts"]
-
 PARTS_SINCE: Final = 10
 """The first data version in which every member reports a value in parts as missing to a client of version 0.3."""
 

@@ -18,8 +18,6 @@ from huton.core.replica.change_history import ChangeHistory
 from huton.core.replica.changed_keys import changed_keys
 from huton.core.statemachine import StateReader
 
-__all__ = ["LocalReplica", "ReplicaBackend"]
-
 R = TypeVar("R")
 
 

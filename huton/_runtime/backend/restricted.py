@@ -13,8 +13,6 @@ from huton.core.access.policy import Permissions, Role
 from huton.core.kv.commands import decode_command
 from huton.core.replica import CommandSource
 
-__all__ = ["restrict_backend", "restrict_metrics"]
-
 B = TypeVar("B", bound=ReadWriteBackend)
 
 

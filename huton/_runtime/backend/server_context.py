@@ -23,8 +23,6 @@ from huton.config import Address
 from huton.core.access.credentials import Credentials
 from huton.core.kv.commands import Acquire
 
-__all__ = ["NodeAdmin", "OtherRedisPorts", "ServerContext"]
-
 log: Final = logging.getLogger("huton.frontends")
 
 

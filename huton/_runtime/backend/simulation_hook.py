@@ -10,7 +10,6 @@ if TYPE_CHECKING:
     from huton._runtime.backend.local import InProcessBackend
     from huton.config import Config
 
-__all__ = ["ErrorWatcher", "SimulationHook", "process_local", "report_failure_read", "report_try", "simulated_process"]
 
 T = TypeVar("T")
 

@@ -43,20 +43,6 @@ from huton.core.replica.watchers import Watcher, Watchers
 from huton.core.statemachine import StateReader
 from huton.errors import InvalidRequest, NotUpgraded, RemoteError, command_failed
 
-__all__ = [
-    "ReadWriteBackend",
-    "WatchBackend",
-    "WriteBackend",
-    "linearizable_state",
-    "put",
-    "read_entries",
-    "remaining_ttl_ns",
-    "require_version",
-    "submit",
-    "submit_transaction",
-    "supports_transactions",
-]
-
 A = TypeVar("A", bound=CommandResult)
 
 READ_UNITS: Final = 4

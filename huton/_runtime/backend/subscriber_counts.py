@@ -13,8 +13,6 @@ from huton.core.wire import member_name
 from huton.core.wire.census import CensusKind
 from huton.errors import NoLeader, RequestError
 
-__all__ = ["ReceiverEstimate", "count_subscribers", "has_old_workers"]
-
 
 async def count_subscribers(backend: WatchBackend, kind: CensusKind, names: Sequence[bytes] = ()) -> dict[bytes, int]:
     """Return the cluster's counts that are not 0, by name. *names* that are too long for a channel are ignored.

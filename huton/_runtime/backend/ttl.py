@@ -12,8 +12,6 @@ from huton.core.kv.limits import (
 )
 from huton.errors import InvalidRequest
 
-__all__ = ["ttl_ns"]
-
 
 def ttl_ns(ttl: object, *, allow_zero: bool = False, name: str = "ttl") -> int:
     """Return *ttl* in nanoseconds.

@@ -17,8 +17,6 @@ from huton.core.wire import member_name
 from huton.core.wire.comparison import COMPARISON_SINCE
 from huton.errors import RequestError
 
-__all__ = ["verify_members"]
-
 POLL_INTERVAL_S: Final = 0.05
 
 

@@ -14,8 +14,6 @@ from huton._runtime.eventloop.thread_guard import ThreadGuard
 from huton.core.kv.commands import Delete, DeleteResult
 from huton.errors import HutonError, InvalidRequest, StorageFull, ValueTooLarge
 
-__all__ = ["PENDING_MAX", "VALUE_BYTES_MAX", "PendingSet", "WriteBehind"]
-
 PENDING_MAX: Final = 128
 """How many sets, and how many memoized results, may be pending in a process for one node. Further callers wait."""
 

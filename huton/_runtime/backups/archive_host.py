@@ -19,8 +19,6 @@ from huton._util.system.files import free_disk_bytes
 from huton.config import Config
 from huton.core.storage.interface import SnapshotReader
 
-__all__ = ["NodeShipperHost"]
-
 T = TypeVar("T")
 
 

@@ -19,8 +19,6 @@ from huton._util.system import files
 from huton._util.system.fsync import sync_directory
 from huton.config import Config
 
-__all__ = ["DirectoryStore", "Store", "is_backup_target", "open_store", "open_target"]
-
 
 class DirectoryStore:
     """The methods of ``ObjectStore`` for the files in the existing directory *url*.

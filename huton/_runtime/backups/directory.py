@@ -32,8 +32,6 @@ from huton.core.archive.formats import compression_level
 from huton.core.kv.backup import BackupReader
 from huton.errors import CorruptRecord, StorageError
 
-__all__ = ["BackupDirectory", "BackupFile", "NewFile", "backup_name", "run_on_disk", "staging_directory"]
-
 T = TypeVar("T")
 
 STALL_S: float = 30.0

@@ -48,8 +48,6 @@ from huton.core.kv.backup import empty_backup
 from huton.core.storage.interface import Storage
 from huton.errors import BackupUnavailable, ConfigError, CorruptRecord, FormatTooNew, StorageError
 
-__all__ = ["choose", "claim", "fetch_backup", "fetch_restore", "open_backup_file"]
-
 log: Final = logging.getLogger("huton.backup")
 
 T = TypeVar("T")

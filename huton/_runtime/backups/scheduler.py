@@ -35,8 +35,6 @@ from huton.core.kv.backup_schedule import (
 from huton.core.kv.results import ChangeResult
 from huton.errors import HutonError, NoLeader, NotUpgraded, RequestError, StorageError, ViewExpired
 
-__all__ = ["BackupScheduler", "BackupTarget"]
-
 log: Final = logging.getLogger("huton.backup")
 
 POLL_NS: Final = 1_000_000_000

@@ -27,8 +27,6 @@ from huton.core.kv.backup_schedule import read_schedule
 from huton.core.storage.interface import Storage
 from huton.errors import HutonError
 
-__all__ = ["NodeBackups"]
-
 log: Final = logging.getLogger("huton.backup")
 
 STOPPING_S_MAX: Final = 600.0

@@ -17,8 +17,6 @@ from huton.core.archive.plan import shares_retention
 from huton.core.archive.prefix import ClusterArchive
 from huton.errors import RequestError, StorageError
 
-__all__ = ["StoredBackups", "expired_backups"]
-
 log: Final = logging.getLogger("huton.backup")
 
 

@@ -23,8 +23,6 @@ from huton.core.kv.results import ChangeResult
 from huton.core.kv.timeline import TIMELINES_SINCE, BeginTimeline, read_timeline
 from huton.errors import CommandFailed
 
-__all__ = ["OwnTimeline"]
-
 UPGRADE_HEARTBEATS: Final = 5
 
 

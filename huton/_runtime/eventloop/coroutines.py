@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import Any, Final, Generic, TypeVar
 
-__all__ = ["CallbackFuture", "Coroutine", "InTask", "call_when_done", "gather_in_order", "start_coroutine"]
-
 T = TypeVar("T")
 
 

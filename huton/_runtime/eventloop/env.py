@@ -18,7 +18,6 @@ import trio
 if TYPE_CHECKING:
     from huton.core.storage.interface import Storage
 
-__all__ = ["Clock", "Env", "Network", "Offload", "PausingListener", "PolledSocket", "Poller"]
 
 T = TypeVar("T")
 

@@ -15,8 +15,6 @@ from huton._runtime.eventloop.coroutines import CallbackFuture, InTask
 from huton._runtime.eventloop.env import PolledSocket
 from huton._runtime.eventloop.thread_guard import Closed
 
-__all__ = ["Arrival", "PolledStream"]
-
 Receiver = Callable[[bytes | Exception], None]
 
 Arrival = tuple[Receiver, bytes | Exception]

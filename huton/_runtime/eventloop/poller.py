@@ -18,7 +18,6 @@ from huton._util.system.tcp import receive_nowait, send_nowait
 if TYPE_CHECKING:
     from huton._runtime.eventloop.env import PolledSocket, Poller
 
-__all__ = ["open_poller"]
 
 EVENTS_MAX: Final = 256
 """The maximum number of readable connections that one poll returns. The next poll returns the others first."""

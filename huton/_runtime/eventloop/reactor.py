@@ -22,8 +22,6 @@ from huton._runtime.eventloop.env import Poller
 from huton._runtime.eventloop.polled_stream import Arrival, PolledStream
 from huton._runtime.eventloop.wakeup import Wakeup
 
-__all__ = ["Reactor", "ReactorWakeup"]
-
 T = TypeVar("T")
 
 Action = Callable[[], object]

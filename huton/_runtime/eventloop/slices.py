@@ -26,16 +26,6 @@ if TYPE_CHECKING:
     from huton.core.statemachine import StateReader
     from huton.core.storage.interface import LiveState
 
-__all__ = [
-    "DirectRunner",
-    "ReactorRunner",
-    "TaskRunner",
-    "ThreadPacer",
-    "on_long_work",
-    "read_in_slices",
-    "report_long_work",
-    "try_directly",
-]
 
 T = TypeVar("T")
 

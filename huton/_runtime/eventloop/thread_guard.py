@@ -17,8 +17,6 @@ from huton._util.public import public
 from huton._util.system.forks import ProcessLocalInt, process_local_int
 from huton.errors import HutonError, StorageError, WrongProcess, WrongThread
 
-__all__ = ["Closed", "DirectoryGone", "ThreadGuard", "check_trio"]
-
 NO_THREAD: Final = 0
 """A thread id that matches no thread. In a forked child, ``ThreadGuard`` holds this value as the loop's thread id."""
 

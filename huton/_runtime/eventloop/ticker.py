@@ -8,8 +8,6 @@ import trio
 
 from huton._runtime.eventloop.env import Clock
 
-__all__ = ["IDLE_TICK_NS", "TICK_NS", "Ticker", "next_multiple", "sleep_aligned"]
-
 TICK_NS: Final = 250_000_000
 
 IDLE_TICK_NS: Final = 1_000_000_000

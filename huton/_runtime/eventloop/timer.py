@@ -8,8 +8,6 @@ import trio
 
 from huton._runtime.eventloop.env import Clock
 
-__all__ = ["DeadlineTimer"]
-
 
 class DeadlineTimer:
     """A timer for one waiting task. Its deadline can be changed during the wait. All times come from *clock*."""

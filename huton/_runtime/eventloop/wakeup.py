@@ -6,8 +6,6 @@ import trio
 
 from huton.errors import RequestError
 
-__all__ = ["TaskWaiter", "Wakeup"]
-
 
 class Wakeup:
     """An auto-resetting event for a single waiter. Several ``set`` calls before ``wait`` returns count as one.

@@ -45,8 +45,6 @@ from huton.errors import (
     StorageFull,
 )
 
-__all__ = ["AdminRequests", "MembershipAdmin"]
-
 ATTEMPT_TIMEOUT_S: Final = 1.0
 """How long to wait for a reply before the request is sent again."""
 

@@ -17,8 +17,6 @@ from huton.core.storage.interface import Storage
 from huton.core.wire import member_name
 from huton.errors import ConfigError, WrongCluster, WrongIdentity
 
-__all__ = ["check_cluster_id", "check_stored_cluster", "discard_if_unused", "open_storage"]
-
 log = logging.getLogger("huton.node")
 
 

@@ -23,8 +23,6 @@ from huton.errors import NoLeader, RequestError
 if TYPE_CHECKING:
     from huton._runtime.node.core import NodeCore
 
-__all__ = ["ReactorBackend", "TaskBackend"]
-
 
 class _NodeBackend:
     """The base class of both node backends.

@@ -49,8 +49,6 @@ from huton.core.wire import BootstrapMessage, Hello, member_name
 from huton.core.wire.bootstrap import MEMBERS_MAX
 from huton.errors import StorageError, WrongCluster
 
-__all__ = ["BootstrapDriver", "bootstrap_protocol_for"]
-
 log = logging.getLogger("huton.bootstrap")
 
 INBOX_MAX: Final = 1024

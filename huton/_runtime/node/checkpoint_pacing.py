@@ -12,8 +12,6 @@ from itertools import islice
 from threading import Event, current_thread, main_thread  # noqa: TID251  # starts no thread
 from typing import Final
 
-__all__ = ["PacedChanges", "is_background_thread", "yield_gil"]
-
 BATCH_CHANGES: Final = 512
 """The number of changes written between two pauses: 1 to 2 ms of work."""
 

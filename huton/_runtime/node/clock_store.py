@@ -19,8 +19,6 @@ from huton.core.replica.clock_record import changed_record, restore_clock
 from huton.core.storage.interface import ClockRecord, Storage
 from huton.errors import NoSpace, StorageError
 
-__all__ = ["ClockStore", "StateAt"]
-
 log = logging.getLogger("huton.node")
 
 CHECK_INTERVAL_NS: Final = 1_000_000_000

@@ -19,8 +19,6 @@ from huton.core.peers import AddressBook
 from huton.core.storage.interface import Storage
 from huton.errors import StorageError
 
-__all__ = ["leave_closed_state", "wait_until_settled"]
-
 CHANGES_BYTES_MAX: Final = 64 << 20
 """With more changes since its last checkpoint, a node closes at once, and the next reader starts a node."""
 

@@ -29,7 +29,6 @@ from huton.errors import AdminRequestRefused, NoLeader, NoSpace, NotUpgraded, Ou
 if TYPE_CHECKING:
     from huton._lmdb.storage import LmdbStorage
 
-__all__ = ["Compactor", "compact_at_close"]
 
 log = logging.getLogger("huton.disk")
 

@@ -65,7 +65,6 @@ from huton.errors import (
 if TYPE_CHECKING:
     from huton.core.archive.shipper import Shipper
 
-__all__ = ["NodeCore"]
 
 log = logging.getLogger("huton.node")
 

@@ -13,8 +13,6 @@ from huton.config import Config
 from huton.core.access.credentials import Credential, Credentials, parse_credentials
 from huton.errors import ConfigError
 
-__all__ = ["CredentialsFile", "warn_if_clients_can_join"]
-
 log: Final = logging.getLogger("huton.node")
 
 POLL_INTERVAL_NS: int = 1_000_000_000

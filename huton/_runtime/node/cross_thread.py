@@ -14,8 +14,6 @@ from huton.core.raft.types import Entry, Index
 from huton.core.statemachine import StateReader
 from huton.core.storage.interface import FreeSpace, Storage
 
-__all__ = ["CrossThreadReader", "GuardedStorage"]
-
 
 class CrossThreadReader:
     """A ``StateReader`` for other threads that supports only single-key lookups in *state*."""

@@ -27,7 +27,6 @@ from huton.core.storage.overlay import Overlay
 if TYPE_CHECKING:
     from huton._lmdb.mapped.publisher import ChangePublisher
 
-__all__ = ["DirectReads"]
 
 CACHED_BUCKETS_MAX: Final = 1024
 """The maximum number of key prefixes that are cached for one state."""

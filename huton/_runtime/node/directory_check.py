@@ -9,8 +9,6 @@ from huton._lmdb.markers import is_claimed, is_data_directory
 from huton.config import DirectoryConfig
 from huton.errors import ConfigError, StorageError, WrongCluster
 
-__all__ = ["check_directory"]
-
 IGNORED_PREFIXES: Final = (".", "shared.", "lost+found")
 """A directory counts as empty if all its names start with one of these. ``shared.*`` are huton's own lock files."""
 

@@ -31,8 +31,6 @@ from huton.core.replica.disk_queue import DiskQueue, checkpoint_fits, free_space
 from huton.core.storage.interface import FreeSpace, SnapshotReader, SnapshotWriter, Storage
 from huton.errors import CorruptRecord, NoSpace, StorageError
 
-__all__ = ["DiskDriver"]
-
 T = TypeVar("T")
 
 log = logging.getLogger("huton.disk")

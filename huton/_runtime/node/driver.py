@@ -66,8 +66,6 @@ from huton.core.wire import PeerMessage, downgrade_message
 from huton.core.wire.messages import VERSIONED_MESSAGES
 from huton.errors import AdminRequestRefused, NoLeader, OutcomeUnknown, Overloaded, StorageError
 
-__all__ = ["ReplicaDriver", "wait_for_tick"]
-
 log = logging.getLogger("huton.node")
 
 DRAIN_POLL_NS: Final = 5_000_000

@@ -5,8 +5,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final
 
-__all__ = ["BOUNDS_NS", "LatencyHistogram"]
-
 FIRST_BOUND_NS: Final = 100_000
 """The upper bound of the first histogram bucket. The bound doubles with each further bucket."""
 

@@ -15,8 +15,6 @@ from huton.config import Config
 from huton.core.raft.types import Member, NodeId
 from huton.core.replica import Replica
 
-__all__ = ["Core"]
-
 
 class _Env(Protocol):
     @property

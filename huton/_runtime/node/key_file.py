@@ -16,8 +16,6 @@ from huton._util.security.secret_files import warn_if_readable_by_others
 from huton.config import Config
 from huton.errors import ConfigError
 
-__all__ = ["ClusterKeys", "load_cluster_keys"]
-
 log: Final = logging.getLogger("huton.node")
 
 POLL_INTERVAL_NS: int = 1_000_000_000

@@ -9,8 +9,6 @@ import trio
 
 from huton._runtime.node.interface import Core
 
-__all__ = ["run_in_background"]
-
 
 @asynccontextmanager
 async def run_in_background(core: Core, listeners: list[trio.abc.Listener[trio.abc.Stream]]) -> AsyncIterator[None]:

@@ -23,8 +23,6 @@ from huton.core.statemachine import ApplyContext
 from huton.core.storage.interface import ClockRecord
 from huton.errors import StorageError
 
-__all__ = ["ReadOnlyNode", "load_read_only_node"]
-
 SWEEP_NS_MAX: Final = 50_000_000
 """A sweep leaves the remaining keys to the next one after this time."""
 

@@ -19,8 +19,6 @@ from huton.core.statemachine import StateReader
 from huton.core.storage.interface import LiveState, PinnedState
 from huton.errors import Overloaded, ViewExpired
 
-__all__ = ["VIEWS_MAX", "ReadSnapshot", "ReadSnapshots"]
-
 log = logging.getLogger("huton.node")
 
 VIEWS_MAX: Final = 64

@@ -13,8 +13,6 @@ from huton.config import Config
 from huton.core.raft.types import Member
 from huton.core.wire import member_name
 
-__all__ = ["ReadinessLogger", "not_ready_reason"]
-
 log = logging.getLogger("huton.node")
 
 LOG_INTERVAL_NS: Final = 10_000_000_000

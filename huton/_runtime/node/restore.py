@@ -29,19 +29,6 @@ from huton.core.raft.types import DATA_VERSION
 from huton.core.replica.revisions import revision_record
 from huton.errors import BackupUnavailable, ConfigError, StorageError
 
-__all__ = [
-    "InitialState",
-    "Origin",
-    "check_restore",
-    "make_origin",
-    "observe_restores",
-    "read_header",
-    "read_origin",
-    "restore_error",
-    "restored_state",
-    "save_origin",
-]
-
 log = logging.getLogger("huton.node")
 
 ORIGIN_FILE: Final = "restored"

@@ -8,8 +8,6 @@ from huton._runtime.eventloop.env import Clock
 from huton._runtime.eventloop.ticker import sleep_aligned
 from huton._runtime.node.disk import DiskDriver
 
-__all__ = ["scrub"]
-
 PAUSE_NS: Final = 8_000_000_000
 """The pause between two scrub steps."""
 

@@ -18,8 +18,6 @@ from huton.core.wire import (
 )
 from huton.errors import FrameError
 
-__all__ = ["CHUNK_TIMEOUT_S", "DISK_TIMEOUT_S", "receive_chunk", "receive_message", "receive_verdict", "send_message"]
-
 CHUNK_TIMEOUT_S: Final = 60.0
 """The timeout for transferring one chunk of a snapshot.
 

@@ -46,8 +46,6 @@ from huton.core.wire import (
 from huton.core.wire.snapshots import SNAPSHOT_FORMAT, SNAPSHOT_RESUME_SINCE
 from huton.errors import FrameError, RemoteError, StorageError
 
-__all__ = ["ResumableSnapshots", "SnapshotTransfers"]
-
 # Snapshots of interrupted transfers are kept for a while, so that the next attempt can resume.
 
 RESUME_WINDOW_S: Final = 120.0

@@ -21,8 +21,6 @@ from huton.core.replica.revisions import Revisions, revision_record
 from huton.core.storage.interface import LiveState, Storage
 from huton.errors import CorruptRecord
 
-__all__ = ["StoppedMember", "is_unused"]
-
 READ_BYTES: Final = 1 << 22
 
 

@@ -27,7 +27,6 @@ from huton.config import Config
 if TYPE_CHECKING:
     from huton.core.storage.interface import Storage
 
-__all__ = ["accept_with_retry", "stream_from_socket", "system_clock", "system_env", "system_network"]
 
 T = TypeVar("T")
 

@@ -15,7 +15,6 @@ if TYPE_CHECKING:  # A client of a shared node imports this module too.
     from huton._runtime.node.core import NodeCore
     from huton._runtime.node.request_waiters import Result
 
-__all__ = ["ThreadWrite", "WriteInbox"]
 
 LINGER_S: Final = 0.0002
 """How long the inbox blocks an idle event loop to wait for the next write of a thread that writes in a loop."""

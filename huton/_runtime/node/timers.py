@@ -19,8 +19,6 @@ from huton._runtime.eventloop.timer import DeadlineTimer
 from huton.core.raft.types import Role
 from huton.core.replica import Replica
 
-__all__ = ["STALL_THRESHOLD_NS", "ReplicaTimers"]
-
 STALL_THRESHOLD_NS: Final = 20_000_000
 """If a timer fires more than this long after its deadline, the process or the machine must have stalled."""
 

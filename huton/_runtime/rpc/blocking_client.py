@@ -31,8 +31,6 @@ from huton.core.wire.rpc import (
 )
 from huton.errors import FrameError, HutonError, NoLeader, NotUpgraded, ViewExpired
 
-__all__ = ["LINK_TIMEOUT_S", "RECEIVE_BYTES", "BlockingClient", "Connection"]
-
 RECEIVE_BYTES: Final = 1 << 16
 
 CONNECT_RETRY_S: Final = 0.005

@@ -29,8 +29,6 @@ from huton.core.wire.rpc import (
 )
 from huton.errors import FrameError, HutonError, NoLeader, ReadOnly
 
-__all__ = ["GRACE_S", "RECEIVE_BYTES", "Dial", "RpcClient", "SharedNodeClient"]
-
 RECEIVE_BYTES: Final = 1 << 18
 
 GRACE_S: Final = 0.25

@@ -7,8 +7,6 @@ import attrs
 from huton._util.security.keys import CLIENT_KEY, CLUSTER_KEY, Keys, client_context, find_in_environment, load_keys
 from huton.config import Address, Tls
 
-__all__ = ["ClientConfig", "load_key_tls"]
-
 
 @attrs.frozen
 class ClientConfig:

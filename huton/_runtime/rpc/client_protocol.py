@@ -46,16 +46,6 @@ from huton.errors import (
     StorageFull,
 )
 
-__all__ = [
-    "NOT_UPGRADED_MESSAGE",
-    "ROLLED_BACK_MESSAGE",
-    "SESSION_IDLE_NS",
-    "Loan",
-    "PendingCalls",
-    "Result",
-    "ResultCallback",
-]
-
 SESSION_IDLE_NS: Final = 600_000_000_000
 """How long a client session lasts without a write; see ``ReplicaConfig.clients_idle_ns``."""
 
@@ -122,6 +112,7 @@ class Loan:
     """A session that another connection of the client uses, for one write at a time.
 
     See ``huton._runtime.rpc.thread_writes``.
+
     Attributes:
         session: the borrower updates only its ``last_sequence`` and ``used_at``.
         revision: the highest revision that the borrower has seen.

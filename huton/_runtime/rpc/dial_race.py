@@ -8,8 +8,6 @@ from typing import Final
 
 from huton._runtime.rpc.blocking_client import Connection
 
-__all__ = ["DialRace"]
-
 
 class DialRace:
     """Connects to several addresses concurrently, with one thread per address, and keeps one connection.

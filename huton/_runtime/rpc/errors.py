@@ -10,8 +10,6 @@ from huton.core.replica import Overtaken, SessionOver
 from huton.core.wire.rpc import ClientChallenge, ClientProof, ClientReply, compute_proof
 from huton.errors import CommandFailed, HutonError, OversizedValue, RequestError, command_failed, stable_name
 
-__all__ = ["decode_error", "error_from_name", "error_reply", "solve_challenge"]
-
 _ERRORS_BY_NAME: Final[Mapping[str, type[HutonError]]] = {
     **{name: getattr(errors, name) for name in errors.__all__ if isinstance(getattr(errors, name), type)},
     "Overtaken": Overtaken,

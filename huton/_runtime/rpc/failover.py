@@ -39,8 +39,6 @@ from huton.core.wire.rpc import (
 )
 from huton.errors import HutonError, NotCertified
 
-__all__ = ["Failover", "LinkTransport", "MemberLink"]
-
 PROBE_AFTER_NS: Final = 1_000_000_000
 """While calls are pending, the client sends a test read (probe) if the member has completed no request for this long.
 """

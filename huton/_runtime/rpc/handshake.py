@@ -21,8 +21,6 @@ from huton.core.wire.rpc import (
 )
 from huton.errors import FrameError
 
-__all__ = ["STATUS_ID", "STATUS_REQUEST", "ClientHandshake", "merge_status"]
-
 STATUS_ID: Final = (1 << 63) - 2
 """The request id of ``STATUS_REQUEST``. The ids of calls count up from 1 and never reach it."""
 

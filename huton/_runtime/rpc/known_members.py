@@ -9,8 +9,6 @@ from huton.core.wire.frames import MEMBER_ADDRESSES_MAX
 from huton.core.wire.rpc import ClientWelcome
 from huton.errors import WrongCluster
 
-__all__ = ["KnownMembers"]
-
 
 class KnownMembers:
     """The member addresses that a client knows: those that the user gave, and those that members have reported.

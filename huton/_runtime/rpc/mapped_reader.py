@@ -41,8 +41,6 @@ from huton.core.kv.queries import DIRECT_RECORDS_MAX, Query, ReadContext
 from huton.core.storage.sorted_keys import KeyChange, SortedKeys, merge_changes
 from huton.errors import RequestError, WrongType
 
-__all__ = ["MappedReader"]
-
 A = TypeVar("A")
 B = TypeVar("B")
 R = TypeVar("R")

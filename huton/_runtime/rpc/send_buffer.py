@@ -9,8 +9,6 @@ import trio
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._util.system.tcp import send_nowait
 
-__all__ = ["SendBuffer"]
-
 
 class SendBuffer:
     """Queues bytes to send on *stream*. A background task must call ``run`` to send them."""

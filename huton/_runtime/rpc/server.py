@@ -48,7 +48,6 @@ from huton.errors import FrameError, HutonError, NoLeader, NotCertified, Overloa
 if TYPE_CHECKING:
     from huton._runtime.node.core import NodeCore
 
-__all__ = ["NodeCallHandler", "Reply", "authenticate_client", "serve_connection"]
 
 RECEIVE_BYTES: Final = 1 << 18
 """The maximum number of bytes read from a connection at a time."""

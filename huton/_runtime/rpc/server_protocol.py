@@ -66,8 +66,6 @@ from huton.errors import (
     WrongType,
 )
 
-__all__ = ["RequestTarget", "RpcRequestHandler"]
-
 SESSIONS_MAX: int = 8
 """The maximum number of client sessions tracked per connection.
 

@@ -38,8 +38,6 @@ from huton.core.wire.rpc import (
 )
 from huton.errors import FrameError, HutonError, OutcomeUnknown
 
-__all__ = ["DirectLink", "ThreadWriter"]
-
 OPEN_AFTER_WRITES: int = 16
 """A client opens a link after this many writes from threads, so that a short program does not pay for one."""
 

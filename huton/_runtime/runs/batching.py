@@ -7,8 +7,6 @@ from typing import Any, Final, NamedTuple
 
 from huton._runtime.runs.records import Entry
 
-__all__ = ["BatchingBucket"]
-
 WRITES_MAX: Final = 200
 """This many writes are passed on at once, so that a call stays within the limits of one request."""
 

@@ -18,8 +18,6 @@ from __future__ import annotations
 import json
 from typing import Any, Final, NamedTuple
 
-__all__ = ["Limit", "Slots", "slot_key", "ticket_key"]
-
 
 class Limit(NamedTuple):
     """The limit of a run, as it is stored in its ``Call`` and its ``State``.

@@ -41,8 +41,6 @@ from huton._runtime.runs.records import (
 )
 from huton.errors import OversizedValue
 
-__all__ = ["CANCELLED_ERROR", "EVENT_TIMEOUT", "RunStore", "Waits"]
-
 CANCELLED_ERROR: Final = "huton.tasks.errors.TaskCancelled"
 EVENT_TIMEOUT: Final = ("huton.tasks.errors.EventTimeout", "the event did not arrive in time")
 

@@ -6,8 +6,6 @@ from traceback import TracebackException, walk_tb
 from types import TracebackType
 from typing import Final
 
-__all__ = ["exc_info", "format_error"]
-
 CALLERS: Final = tuple(
     f"{name}." for name in ("huton", "asyncio", "trio", "contextlib", "asgiref", "django.tasks", "django_tasks")
 )

@@ -29,18 +29,6 @@ from huton._runtime.runs.records import (
 from huton._runtime.runs.store import RunStore
 from huton.errors import InvalidRequest, RequestError, StorageFull
 
-__all__ = [
-    "BATCH_RUNS",
-    "Access",
-    "cancel",
-    "delete",
-    "fail_purged",
-    "in_batches",
-    "propagate",
-    "retry",
-    "runs_with_jobs",
-]
-
 T = TypeVar("T")
 R = TypeVar("R")
 

@@ -18,16 +18,6 @@ from huton._util.version import DATA_VERSION
 from huton.config import Address, Config, DirectoryConfig
 from huton.errors import ConfigError
 
-__all__ = [
-    "INSTALLATION",
-    "NO_PORT",
-    "decode_settings",
-    "decode_tls",
-    "describe_deployment",
-    "describe_settings",
-    "encode_settings",
-]
-
 NO_PORT: Final = "no port"
 
 

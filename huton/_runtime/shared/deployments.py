@@ -11,8 +11,6 @@ from typing import Final
 
 import attrs
 
-__all__ = ["RESTART_GRACE_S", "SETTLE_S", "DataVersionHold", "Deployment", "DeploymentChoice"]
-
 SETTLE_S: Final = 3.0
 """How long a deployment must be the best one before the node moves to it. A short script changes nothing."""
 

@@ -47,20 +47,6 @@ from huton._util.system.signals import without_sigpipe
 from huton.config import Config
 from huton.errors import DirectoryLocked, StorageError
 
-__all__ = [
-    "AGENT_FILE",
-    "HANDOVER_FILE",
-    "HTTP_PREFACE",
-    "LOG_FILE",
-    "RELEASE_FILE",
-    "SOCKET_FILE",
-    "STOPPING_FILE",
-    "Role",
-    "SharedDirectory",
-    "inspection_socket_location",
-    "inspection_socket_name",
-]
-
 SOCKET_FILE: Final = "shared.socket"
 RELEASE_FILE: Final = "shared.release"
 STOPPING_FILE: Final = "shared.stopping"

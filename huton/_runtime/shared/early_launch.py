@@ -11,8 +11,6 @@ from huton._runtime.shared.directory import SOCKET_FILE, SharedDirectory
 from huton.config import make_directory_config
 from huton.errors import HutonError
 
-__all__ = ["launch_if_absent"]
-
 
 def launch_if_absent(path: str | os.PathLike[str], settings: Mapping[str, object]) -> None:
     """Launch the process that ``open`` would launch for these arguments. ``open`` itself reports any error."""

@@ -22,8 +22,6 @@ import trio
 
 from huton._runtime.shared.deployments import Deployment
 
-__all__ = ["MessageReader", "Notice", "Offer", "encode_message"]
-
 MESSAGE_BYTES_MAX: Final = 1 << 20
 """A longer message ends its connection."""
 

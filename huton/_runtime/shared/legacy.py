@@ -20,8 +20,6 @@ from huton._util.system.processes import daemon_group
 from huton.config import Config, make_directory_config
 from huton.errors import ConfigError
 
-__all__ = ["REPLACEABLE_RPC_VERSION", "find_legacy_group", "inherit_settings"]
-
 REPLACEABLE_RPC_VERSION: Final = 3
 """The RPC version of huton 0.3. Earlier node processes are left alone."""
 

@@ -13,8 +13,6 @@ import trio
 
 from huton._server.common.tracebacks import clear_tracebacks
 
-__all__ = ["close_gracefully"]
-
 LINGER_TIMEOUT_S: Final = 30.0
 """Maximum time to drain a client's data before closing its connection."""
 LINGER_BYTES_MAX: Final = 1 << 30

@@ -15,7 +15,6 @@ from huton.core.statemachine import StateReader
 if TYPE_CHECKING:
     from huton._server.common.reply_budget import ReplyLimiter
 
-__all__ = ["PAGE_BYTES_MAX", "KeyRange", "ScanPage", "read_page"]
 
 PAGE_BYTES_MAX: Final = 4 << 20
 """A page of scan results ends early once its keys and values reach this total size."""

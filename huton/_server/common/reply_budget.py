@@ -29,7 +29,6 @@ from huton.core.kv.entry import string_size
 if TYPE_CHECKING:
     from huton.core.kv.machine import KeyValue
 
-__all__ = ["REPLY_BYTES_MAX", "SMALL_MESSAGE_BYTES", "ReplyBudget", "ReplyLimiter", "get_reply_budget"]
 
 REPLY_BYTES_MAX: Final = 256 << 20
 """Memory budget for the large replies being sent. While the budget is exhausted, reads with large results wait."""

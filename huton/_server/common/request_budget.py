@@ -24,8 +24,6 @@ import trio
 
 from huton._server.common.reply_budget import SMALL_MESSAGE_BYTES
 
-__all__ = ["IDLE_TIMEOUT_S", "REQUEST_BYTES_MAX", "RequestBudget", "RequestReservation", "get_request_budget"]
-
 REQUEST_BYTES_MAX: Final = 256 << 20
 """The total memory that large requests may use while they are being received or executed.
 

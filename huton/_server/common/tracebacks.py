@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["clear_tracebacks"]
-
 
 def clear_tracebacks(error: BaseException) -> None:
     """Clear the tracebacks of a handled *error* and of all exceptions chained to it.

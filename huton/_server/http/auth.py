@@ -24,8 +24,6 @@ from huton.core.access.credentials import Credentials
 from huton.core.access.policy import DATA_ACCESS, FULL_ACCESS, Permissions, route_rule
 from huton.errors import ConfigError, PermissionDenied
 
-__all__ = ["AccessPolicy", "WrongTokenError", "allowed_hosts", "is_allowed_host"]
-
 _HOST: Final = re.compile(r"(\[[0-9a-f:.]+(?:%[^\]]*)?\]|[^][:/?#@\s]*)(?::[0-9]*)?")
 _IPV4: Final = re.compile(r"[0-9.]+")
 """Matches an IPv4 address, including short forms such as 127.1."""

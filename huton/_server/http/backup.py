@@ -11,8 +11,6 @@ from huton._runtime.backend.server_context import ServerContext, log
 from huton._server.http.messages import Request, Response
 from huton.errors import ViewExpired
 
-__all__ = ["get_backup"]
-
 
 async def get_backup(context: ServerContext, request: Request) -> Response:
     local = request.query.pop_bool("local")

@@ -41,8 +41,6 @@ from huton.core.kv.keyspace import (
 from huton.core.statemachine import StateReader
 from huton.errors import RequestError
 
-__all__ = ["browse"]
-
 PAGE_ENTRIES: Final = 50
 PAGE_BYTES: Final = 4 << 20
 """A page ends after ``PAGE_ENTRIES`` entries, or once values of ``PAGE_BYTES`` bytes have been read for it."""

@@ -20,8 +20,6 @@ from huton.core.kv.results import ChangeResult
 from huton.core.kv.size_limit import account_key, read_account
 from huton.core.statemachine import StateReader
 
-__all__ = ["delete_size_limit", "get_usage", "list_buckets", "put_size_limit"]
-
 PAGE_BUCKETS: Final = 1_000
 """The maximum number of buckets in one response."""
 

@@ -24,17 +24,6 @@ from huton.core.kv.trees.pages import LAST_NUMBER_KEY
 from huton.core.statemachine import StateReader
 from huton.errors import InvalidRequest, OutcomeUnknown, RequestError
 
-__all__ = [
-    "LIMIT_DEFAULT",
-    "LIMIT_MAX",
-    "JsonEntry",
-    "decode_json_lines",
-    "entry_json",
-    "list_keys",
-    "put_keys",
-    "text_or_bytes",
-]
-
 G = TypeVar("G", bound="JsonEntry")
 
 LIMIT_DEFAULT: Final = 1_000

@@ -24,8 +24,6 @@ from huton.core.kv.results import FailureResult
 from huton.core.kv.transactions import evaluate_reads
 from huton.errors import InvalidRequest
 
-__all__ = ["put_commands"]
-
 GROUPS: Final = ("generic", "string", "bitmap", "hash", "list", "set", "sorted-set", "stream")
 """The groups of the commands that this route accepts."""
 

@@ -14,8 +14,6 @@ from huton._runtime.runs.admin.reads import OVERDUE_S, RunCounts
 from huton._runtime.runs.admin.workers import UnservedQueue
 from huton._util.text import quote_bytes
 
-__all__ = ["Diagnosis", "diagnose", "diagnose_jobs", "seconds_since_contact"]
-
 LOG_LAG_MARGIN_S: Final = 10
 """Continuous backup is late once its lag exceeds four of its intervals by this much."""
 

@@ -41,8 +41,6 @@ from huton.core.kv.values.streams import decode_fields, format_id, last_id
 from huton.core.statemachine import StateReader
 from huton.errors import WrongType
 
-__all__ = ["ADD_COMMANDS", "Cursor", "Element", "list_elements", "pop_cursor", "put_elements", "read_elements"]
-
 ADD_COMMANDS: Final = {"hash": b"HSET", "list": b"RPUSH", "set": b"SADD", "zset": b"ZADD", "stream": b"XADD"}
 """The types whose elements this module can read and write, each with the command that adds elements."""
 

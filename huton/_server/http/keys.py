@@ -41,8 +41,6 @@ from huton.core.kv.keyspace import get_entry
 from huton.core.kv.results import DeleteResult, GetResult, TransactionResult
 from huton.errors import InvalidRequest, WrongType
 
-__all__ = ["delete_key", "get_key", "put_key"]
-
 
 async def get_key(context: ServerContext, request: Request) -> Response:
     name, key = request.path_parameters

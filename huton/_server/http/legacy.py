@@ -26,8 +26,6 @@ from huton.core.kv.keyspace import get_entry
 from huton.core.kv.results import ChangeResult
 from huton.errors import CompareFailed, Overloaded
 
-__all__ = ["delete_if", "put_if"]
-
 T = TypeVar("T")
 
 ATTEMPTS_MAX: Final = 8

@@ -24,8 +24,6 @@ from huton.core.kv.results import ChangeResult, LockResult
 from huton.core.statemachine import StateReader
 from huton.errors import InvalidRequest, LockLost
 
-__all__ = ["delete_lock", "describe_lock", "list_locks", "locks_json", "pop_fencing_token", "put_lock"]
-
 TOKEN_PATTERN: Final = re.compile(rb"[\x21-\x7e]{1,64}")
 
 WAIT_MAX_S: Final = 60

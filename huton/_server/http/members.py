@@ -13,18 +13,6 @@ from huton._runtime.backend.server_context import ServerContext
 from huton._server.http.messages import HttpProblem, QueryParameters, Request, Response, json_response
 from huton.errors import OutcomeUnknown, RequestError
 
-__all__ = [
-    "add_member",
-    "autopilot_json",
-    "compact_member",
-    "fetch_member_reports",
-    "get_members",
-    "promote_member",
-    "remove_member",
-    "transfer_leadership",
-    "verify_members",
-]
-
 REPORT_TIMEOUT_S: Final = 1.0
 """How long to wait for the leader's report on replication lag."""
 

@@ -29,19 +29,6 @@ from huton.errors import (
     ValueTooLarge,
 )
 
-__all__ = [
-    "BLANKS_MAX",
-    "RETRY_AFTER",
-    "HeaderWhitespaceCheck",
-    "HttpProblem",
-    "QueryParameters",
-    "Request",
-    "Response",
-    "json_response",
-    "split_target",
-    "to_http_problem",
-]
-
 _ERROR_STATUSES: Final[tuple[tuple[type[RequestError], int, str], ...]] = (
     # 503 means that nothing was written and a retry is safe. 504 means that the outcome is unknown.
     (NoLeader, 503, "no-leader"),

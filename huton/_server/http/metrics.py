@@ -23,8 +23,6 @@ from huton._server.http.tasks import local_run_counts
 from huton.core.kv.queues.reads import QueueCounts
 from huton.core.kv.queues.state import STATE_NAMES
 
-__all__ = ["get_metrics"]
-
 ROLES: Final = ("unborn", "follower", "pre-candidate", "candidate", "leader")
 
 ALWAYS_EXPORTED_ERRORS: Final = {

@@ -25,8 +25,6 @@ from huton.core.access.policy import Permissions, Role
 from huton.core.kv.queues.reads import last_failures
 from huton.errors import NoLeader
 
-__all__ = ["get_overview"]
-
 BENIGN_STATUSES: Final = {"http": ("404", "409", "412")}
 """The HTTP status codes that the status page does not count as errors.
 

@@ -16,17 +16,6 @@ import attrs
 
 from huton._server.http.messages import HttpProblem, Response
 
-__all__ = [
-    "Preconditions",
-    "Revisions",
-    "already_exists_error",
-    "check_if_match",
-    "check_untagged_read",
-    "not_found_error",
-    "parse_preconditions",
-    "refuse_preconditions",
-]
-
 Revisions = frozenset[int] | Literal["*"] | None
 """A parsed ``If-Match`` or ``If-None-Match`` header.
 

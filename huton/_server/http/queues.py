@@ -22,19 +22,6 @@ from huton.core.kv.results import JobsResult
 from huton.core.statemachine import StateReader
 from huton.errors import InvalidRequest
 
-__all__ = [
-    "delete_dead_jobs",
-    "delete_job",
-    "describe_job",
-    "describe_queue",
-    "list_dead_jobs",
-    "list_queues",
-    "purge_queue",
-    "queue_json",
-    "retry_dead_jobs",
-    "retry_job",
-]
-
 
 async def list_queues(context: ServerContext, request: Request) -> Response:
     """List the queues that the client may use, with their counts."""

@@ -71,8 +71,6 @@ from huton._server.http.watch import watch_keys
 from huton._util.log_limiter import WRONG_PASSWORD, WRONG_TOKEN
 from huton.errors import RequestError
 
-__all__ = ["PROBE_PATHS", "ROUTES", "ROUTE_NAMES", "Route", "dispatch", "find_route"]
-
 READY_TIMEOUT_S: Final = 0.5
 """How long ``/ready`` waits before it reports failure. Many load balancers time out after 1 s."""
 

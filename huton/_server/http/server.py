@@ -35,8 +35,6 @@ from huton.config import Address
 from huton.core.access.policy import DATA_ACCESS
 from huton.core.peers.eviction import PendingConnections
 
-__all__ = ["serve_http", "serve_stream"]
-
 PROTOCOL: Final = "http"
 """The name under which the HTTP server appears in the node's connection statistics."""
 

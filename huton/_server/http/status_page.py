@@ -11,8 +11,6 @@ from typing import Final
 
 from huton._server.http.messages import Response
 
-__all__ = ["is_status_page_request", "status_page_response"]
-
 INLINED_FILES: Final = {
     b"style": ("style.css",),
     b"script": ("common.js", "charts.js", "status.js", "browser.js", "tasks.js", "main.js"),

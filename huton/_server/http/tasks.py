@@ -15,20 +15,6 @@ from huton._util.text import quote_bytes
 from huton.core.kv.commands import check_bucket_name
 from huton.errors import InvalidRequest
 
-__all__ = [
-    "cancel_runs",
-    "delete_runs",
-    "describe_run",
-    "get_run_counts",
-    "list_limits",
-    "list_runs",
-    "list_schedules",
-    "list_workers",
-    "local_run_counts",
-    "retry_runs",
-    "send_event",
-]
-
 PAGE_RUNS_MAX: Final = 1_000
 
 COUNT_LIMIT: Final = 10_000

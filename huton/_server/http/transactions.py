@@ -20,8 +20,6 @@ from huton.core.kv.conditions import AtRevision
 from huton.core.kv.transactions import TransactionPart
 from huton.errors import Conflict
 
-__all__ = ["put_transaction"]
-
 
 class TransactionItem(JsonEntry, frozen=True, forbid_unknown_fields=True):
     """One line of a transaction request: a key to compare, write or delete.

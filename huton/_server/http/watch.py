@@ -26,8 +26,6 @@ from huton._util.text import bytes_to_json_field
 from huton.core.kv.commands import check_bucket_name, check_range, check_revision
 from huton.errors import NoLeader, Overloaded
 
-__all__ = ["is_event_source", "retry_later_response", "watch_keys"]
-
 KEEP_ALIVE_INTERVAL_S: Final = KEEP_ALIVE_NS / 1e9
 """An idle stream sends a keep-alive at this interval, so that both sides detect a dead connection."""
 

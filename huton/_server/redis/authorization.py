@@ -8,8 +8,6 @@ from huton._server.redis.session import RedisSession
 from huton.core.access.policy import redis_rule
 from huton.core.kv.values.messages import PUBLISH_COMMANDS
 
-__all__ = ["authorize_command"]
-
 
 def authorize_command(session: RedisSession, command: Command) -> None:
     """Check that the client may run *command*. An unknown command passes, and is rejected later.

@@ -10,8 +10,6 @@ from huton._runtime.eventloop.coroutines import CallbackFuture, Coroutine
 from huton._server.redis.resp import NO_REPLY, ErrorReply, Reply
 from huton._server.redis.session import RedisSession
 
-__all__ = ["BlockedClient"]
-
 
 class Wait(Protocol):
     """The methods that end a command's wait; see ``huton._runtime.backend.waiting.waiters.Waiter``."""

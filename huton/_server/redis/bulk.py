@@ -22,8 +22,6 @@ from huton.core.kv.redis.additions import ADDITIONS
 from huton.core.kv.redis.calls import Call
 from huton.errors import RequestError
 
-__all__ = ["execute_uniform"]
-
 COMMANDS_MIN: int = 4
 """A shorter run does not repay the setup."""
 

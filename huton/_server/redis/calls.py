@@ -20,18 +20,6 @@ from huton.core.kv.work import BYTES_PER_UNIT, WorkMeter
 from huton.core.statemachine import StateReader
 from huton.errors import InvalidRequest, RemoteError, RequestError
 
-__all__ = [
-    "TABLE_WRITE",
-    "decode_call_reply",
-    "execute_read_calls",
-    "find_cursor",
-    "is_callable",
-    "make_call",
-    "needs_call",
-    "register_table",
-    "submit_call",
-]
-
 READ_RUN_WORK: Final = 8_192
 """Pipelined reads are answered together until they have done this much work. Then other clients get a turn."""
 

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from huton._server.common.listener import ClientSlot
     from huton._server.redis.session import RedisSession
 
-__all__ = ["READ_AHEAD_BYTES_MAX", "PipelineBudget", "StreamTransport"]
 
 READ_AHEAD_BYTES_MAX: Final = 64 << 20
 """Maximum number of bytes buffered for one client while it is not reading replies."""

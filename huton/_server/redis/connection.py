@@ -34,8 +34,6 @@ from huton._server.redis.session import RedisSession
 from huton.core.access.policy import Role
 from huton.errors import RequestError
 
-__all__ = ["CommandRun", "RedisConnection"]
-
 RUN_COMMANDS_MAX: int = 256
 """Maximum number of pipelined commands that are executed together as one batch."""
 

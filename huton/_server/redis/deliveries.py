@@ -25,8 +25,6 @@ from huton.core.kv.values.pops import Popped, PutBack, find_popped
 from huton.core.replica.write_types import RetriedCommand
 from huton.errors import NoLeader, Overloaded, RequestError, StorageFull
 
-__all__ = ["CallLater", "Deliveries", "Delivery"]
-
 CONFIRM_DELAY_NS: Final = 20_000_000
 """How long confirmations are collected, so that one write confirms many pops and does not delay a worker's next one."""
 

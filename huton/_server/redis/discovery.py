@@ -21,7 +21,6 @@ from huton.errors import RequestError
 if TYPE_CHECKING:
     from huton._runtime.backend.server_context import ServerContext
 
-__all__ = ["MASTER_NAMES", "Discovery"]
 
 MASTER_NAMES: Final = (b"huton", b"mymaster")
 """The names of the cluster. The second is the default of many clients. redis-py picks its name from a listing."""

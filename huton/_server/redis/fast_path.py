@@ -27,8 +27,6 @@ from huton.core.kv.redis.command_table import TABLE
 from huton.core.kv.results import RevisionResult, encode_result
 from huton.errors import RemoteError, RequestError
 
-__all__ = ["FastPath"]
-
 GET_PREFIX: Final = b"*2\r\n$3\r\nGET\r\n"
 SET_PREFIX: Final = b"*3\r\n$3\r\nSET\r\n"
 LOWER_GET_PREFIX: Final = GET_PREFIX.lower()

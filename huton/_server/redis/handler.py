@@ -16,8 +16,6 @@ from huton._server.redis.resp import OK, Reply
 from huton._server.redis.session import RedisSession
 from huton._server.redis.transport import RedisTransport
 
-__all__ = ["handle_connection"]
-
 
 async def handle_connection(
     session: RedisSession, clock: Clock, transport: RedisTransport, in_order: OrderedRunner

@@ -16,8 +16,6 @@ from huton._runtime.eventloop.env import Clock
 from huton._server.redis.client_io import StreamTransport
 from huton._server.redis.session import RedisSession
 
-__all__ = ["KeepAlives", "keeping_alive"]
-
 KEEP_ALIVE: Final = b">2\r\n+MIGRATED\r\n:0\r\n"
 """The notification that server maintenance has ended.
 

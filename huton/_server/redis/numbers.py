@@ -8,8 +8,6 @@ from typing import Final
 from huton.core.kv.values.decimals import add_decimals
 from huton.errors import CommandFailed, InvalidRequest
 
-__all__ = ["add_float", "parse_integer"]
-
 _INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
 

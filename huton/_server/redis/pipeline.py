@@ -32,8 +32,6 @@ from huton.core.kv.limits import RAISED_LIMITS_SINCE
 from huton.core.kv.values.expiry import TTL_COMMANDS
 from huton.errors import InvalidRequest, RequestError, WrongType
 
-__all__ = ["OrderedRunner", "execute_run"]
-
 YIELD_THRESHOLD_KEYS: Final = 32
 """A command that reads more keys than this first yields to the event loop, so that other clients are not starved."""
 

@@ -30,23 +30,6 @@ from huton.core.kv.redis.replies import (
     format_double,
 )
 
-__all__ = [
-    "ARGUMENTS_MAX",
-    "COMMAND_BYTES_MAX",
-    "DISCONNECT",
-    "INLINE_BYTES_MAX",
-    "NO_REPLY",
-    "OK",
-    "Command",
-    "CommandParser",
-    "EncodedReply",
-    "ErrorReply",
-    "Reply",
-    "encode",
-    "parse_single_command",
-    "split_inline",
-]
-
 ARGUMENTS_MAX: Final = 500_016
 """Maximum number of arguments per command: 250,000 pairs, as in MSET or ZADD, with a name, a key and options."""
 

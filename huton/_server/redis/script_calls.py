@@ -17,8 +17,6 @@ from huton.core.kv.scripts.redis_api import NEEDS_SPACE
 from huton.core.replica import Overtaken
 from huton.errors import CommandFailed, InvalidRequest, StorageFull
 
-__all__ = ["SCRIPTS_SINCE", "evaluate_script", "make_script_call", "script_reply", "submit_script"]
-
 SCRIPTS_SINCE: Final = ScriptCall.since
 
 

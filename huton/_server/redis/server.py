@@ -36,8 +36,6 @@ from huton._server.redis.session import RedisSession
 from huton._util.system.process_usage import read_process_usage
 from huton.config import Address
 
-__all__ = ["serve_resp"]
-
 CONNECTIONS_MAX: Final = 1_024
 """Maximum number of client connections. Further clients get an error and are disconnected."""
 

@@ -37,7 +37,6 @@ from huton.errors import (
 if TYPE_CHECKING:
     from huton._server.common.reply_budget import ReplyLimiter
 
-__all__ = ["ScanCursors", "ScanPosition", "ServerState"]
 
 CURSORS_MAX: Final = 4_096
 """Maximum number of SCAN cursors per server. The least recently used one is evicted."""

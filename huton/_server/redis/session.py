@@ -20,7 +20,6 @@ from huton.core.kv.commands import check_bucket_name
 if TYPE_CHECKING:
     from huton._server.redis.resp import Command
 
-__all__ = ["RedisSession"]
 
 MESSAGES_BYTES_MAX: Final = 32 << 20
 """Maximum size of a client's pending push messages. A client that exceeds this size is disconnected, as in Redis."""

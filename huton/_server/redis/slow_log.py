@@ -9,8 +9,6 @@ from huton._server.redis.resp import Reply
 from huton.core.kv.redis.arguments import to_integer
 from huton.errors import InvalidRequest
 
-__all__ = ["SlowLog"]
-
 ENTRIES_MAX: Final = 1_024
 """The highest value of ``slowlog-max-len``. A full log drops its oldest entry."""
 

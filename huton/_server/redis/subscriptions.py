@@ -11,8 +11,6 @@ from huton._server.redis.resp import Reply, encode
 from huton.core.kv.redis.patterns import compile_pattern
 from huton.core.replica.subscribers import Subscriber
 
-__all__ = ["Subscriptions", "push_frame"]
-
 
 def push_frame(items: Sequence[Reply], protocol: int) -> list[bytes]:
     """Encode *items* as a push frame in RESP3, or as an array in RESP2."""

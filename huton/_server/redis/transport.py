@@ -7,8 +7,6 @@ from typing import Protocol
 
 from huton._runtime.eventloop.coroutines import CallbackFuture
 
-__all__ = ["RedisTransport"]
-
 
 class RedisTransport(Protocol):
     """Sends and receives the bytes of one Redis connection."""

@@ -26,8 +26,6 @@ from huton.core.kv.keyspace import get_entry, get_expiry
 from huton.core.replica.watchers import Watcher
 from huton.errors import NoLeader, OutcomeUnknown, StorageFull
 
-__all__ = ["KeyWatch", "KeyWatches"]
-
 MARK_TTL_NS: Final = 60_000_000_000
 """How long the cluster tracks that a watched key has stayed absent. An EXEC that takes longer is aborted."""
 

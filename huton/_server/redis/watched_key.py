@@ -13,8 +13,6 @@ from huton.core.kv.conditions import AtRevision, Condition, ExpiryIs
 from huton.core.kv.keyspace import KeyValue, get_entry, get_expiry, remaining_ns, string_value
 from huton.core.statemachine import StateReader
 
-__all__ = ["ATTEMPTS_MAX", "WatchedKey", "read_entry", "read_watched_key", "unchanged_conditions"]
-
 ATTEMPTS_MAX: Final = 1_000
 """Maximum number of attempts under contention before a command raises ``Overloaded``.
 

@@ -16,16 +16,6 @@ from huton.core.kv.keyspace import get_record, record_kind, record_length
 from huton.core.kv.size_limit import account_key, all_fit
 from huton.errors import InvalidRequest, NoLeader, RequestError
 
-__all__ = [
-    "BATCH_KEYS_MAX",
-    "WriteBatch",
-    "batch_pipeline",
-    "batch_writes",
-    "has_size_limit",
-    "submit_one",
-    "writes_in_turn",
-]
-
 
 async def submit_one(session: RedisSession, action: SetCommand | WriteCommand, command: Command) -> Reply:
     """Execute a single write command and return its reply. The write is submitted before this coroutine suspends."""

@@ -17,8 +17,6 @@ from huton._runtime.shared.directory import HANDOVER_FILE, LOG_FILE, SharedDirec
 from huton._runtime.shared.handover import MessageReader, Notice, Offer, encode_message
 from huton._util.system.lock_files import receive_locks, send_locks
 
-__all__ = ["AttachedPrograms", "Predecessor", "Successor", "wait_for_handover"]
-
 ASK_INTERVAL_S: Final = 15.0
 """How long the owner waits for a successor before it asks the programs again."""
 

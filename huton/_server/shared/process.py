@@ -64,8 +64,6 @@ from huton.errors import (
     stable_name,
 )
 
-__all__ = ["main"]
-
 log = logging.getLogger("huton.owner")
 
 IDLE_TIMEOUT_S: Final = 5.0

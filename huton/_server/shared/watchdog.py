@@ -28,8 +28,6 @@ from huton._util.system.process_usage import Activity, read_activity, read_lock_
 from huton._util.system.processes import kill_process, read_available, wait_readable
 from huton._util.system.signals import exit_after
 
-__all__ = ["HANG_TIMEOUT_S", "Heartbeat", "Silence", "Watchdog", "load_timeout"]
-
 log = logging.getLogger("huton.owner")
 
 HANG_TIMEOUT_S: Final = 30.0

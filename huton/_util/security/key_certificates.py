@@ -38,7 +38,6 @@ try:
 except ImportError as error:
     raise ConfigError("cluster_key: the package cryptography is missing: install huton[tls]") from error
 
-__all__ = ["Authority", "authorities_of", "issue_client_keys", "member_tls"]
 
 LABEL: Final = b"huton cluster key 1: certificate authority"
 

@@ -23,28 +23,6 @@ from huton._util.system.files import private_file
 from huton._util.text import MARKDOWN_FENCE, clean_path, clean_setting, decode_text
 from huton.errors import ConfigError
 
-__all__ = [
-    "CLIENT_KEY",
-    "CLUSTER_KEY",
-    "HTTP_PROTOCOL",
-    "SECRET_BYTES",
-    "KeyContext",
-    "Keys",
-    "check_key_path",
-    "check_keys",
-    "client_context",
-    "decode_keys",
-    "encode_key",
-    "explain_key_failure",
-    "find_in_environment",
-    "hide_keys",
-    "hide_keys_in",
-    "load_identity",
-    "load_keys",
-    "mutual_context",
-    "variable_of",
-]
-
 CLUSTER_KEY: Final = "cluster_key"
 CLIENT_KEY: Final = "client_key"
 """The two kinds of keys, by the names of their settings."""

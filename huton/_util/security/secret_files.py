@@ -10,8 +10,6 @@ from huton._util.system.permissions import other_readers
 from huton._util.text import decode_text
 from huton.errors import ConfigError
 
-__all__ = ["read_regular_file", "read_secret", "warn_if_readable_by_others"]
-
 log: Final = logging.getLogger("huton.secrets")
 
 

@@ -12,8 +12,6 @@ import attrs
 from huton._util.public import public
 from huton.errors import ConfigError
 
-__all__ = ["Tls", "load_client_tls", "load_server_tls", "load_tls", "read_expiry"]
-
 NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not define."""
 

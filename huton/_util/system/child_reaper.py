@@ -19,8 +19,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-__all__ = ["peer_pid", "reap_group", "reap_launched", "reap_peer"]
-
 CREDENTIALS: Final = struct.Struct("iII")  # pid, uid, gid
 
 _groups: Final[set[int]] = set()

@@ -9,8 +9,6 @@ import atexit
 from collections.abc import Callable
 from typing import Final
 
-__all__ = ["FINALIZING_MESSAGE", "exit_handlers"]
-
 FINALIZING_MESSAGE: Final = "Python is exiting, and has stopped all threads: use an atexit handler, not a destructor"
 
 exit_handlers: Final[list[Callable[[], None]]] = []

@@ -21,30 +21,6 @@ from io import BufferedReader
 from pathlib import Path
 from typing import Final
 
-__all__ = [
-    "STDIN_PATH",
-    "allocated_bytes",
-    "disable_readahead",
-    "discard_tree",
-    "drop_cached_pages",
-    "fill_holes",
-    "free_disk_bytes",
-    "is_same_file",
-    "is_stream",
-    "link_unnamed",
-    "native_error",
-    "open_file",
-    "open_from_start",
-    "open_unnamed",
-    "pin_inode",
-    "pread",
-    "private_file",
-    "pwrite",
-    "remove_file",
-    "remove_tree",
-    "replace",
-]
-
 STDIN_PATH: Final = Path("/dev/stdin")
 """Windows has no such file, but ``is_stream`` and ``open_from_start`` accept the name there too."""
 

@@ -11,8 +11,6 @@ from functools import partial
 from threading import RLock
 from typing import Final, Protocol
 
-__all__ = ["ProcessLocalInt", "hold_during_forks", "process_local_int", "real_pid", "register_at_fork"]
-
 MADV_WIPEONFORK: Final = 18
 """The ``madvise`` flag that zeroes a page in forked children (Linux 4.14+). Python does not define it."""
 

@@ -8,8 +8,6 @@ import sys
 from pathlib import Path
 from typing import Final
 
-__all__ = ["finish_synchronous_writes", "sync_directory", "sync_file"]
-
 if sys.platform == "win32":
     import _winapi
     from ctypes.wintypes import HANDLE

@@ -13,8 +13,6 @@ import trio
 from huton._util.system.boot_clock import steady_clock_s
 from huton._util.system.signals import PIPE_SIGNALS, block_signals
 
-__all__ = ["run_trio"]
-
 
 def run_trio(main: Callable[[], Awaitable[None]]) -> None:
     """Like ``trio.run``, for a thread that does nothing else."""

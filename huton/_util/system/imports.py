@@ -17,8 +17,6 @@ from huton._util.system.forks import register_at_fork
 from huton._util.system.signals import block_signals, unblock_signals
 from huton.errors import HutonError
 
-__all__ = ["import_late", "import_soon"]
-
 QUIET_S: Final = 1.3
 """``import_soon`` begins once the program has imported nothing for this long.
 

@@ -29,7 +29,6 @@ else:
     import fcntl
     from multiprocessing.connection import Connection
 
-__all__ = ["ChildProcess", "describe_exit", "end_with_parent", "inherit_connection"]
 
 VARIABLE: Final = "_HUTON_LIFELINE"
 """The environment variable with the handle of the pipe's read end."""

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 if TYPE_CHECKING:
     import trio
 
-__all__ = ["Listener", "connect", "count_hung_up", "for_trio", "listen", "send_datagram"]
 
 Listener: TypeAlias = "socket.socket | trio.socket.SocketType"
 

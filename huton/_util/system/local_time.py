@@ -5,8 +5,6 @@ from __future__ import annotations
 import logging
 from datetime import UTC, datetime
 
-__all__ = ["LocalTimeFormatter"]
-
 
 class LocalTimeFormatter(logging.Formatter):
     """Appends the offset to the usual form of ``%(asctime)s``."""

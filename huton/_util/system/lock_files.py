@@ -27,7 +27,6 @@ if sys.platform == "win32":
 else:
     import fcntl
 
-__all__ = ["open_locked", "receive_locks", "send_locks"]
 
 POLL_INTERVAL_S: Final = 0.02
 """How often a process on Windows tries a lock for which it waits."""

@@ -16,17 +16,6 @@ from pathlib import Path
 from struct import pack
 from typing import Final
 
-__all__ = [
-    "HAS_PROCESS_LOCKS",
-    "lock",
-    "lock_path",
-    "open_lock",
-    "process_lock_probe",
-    "take_process_lock",
-    "try_lock",
-    "unlock",
-]
-
 HAS_PROCESS_LOCKS: Final = sys.platform != "win32"
 
 if sys.platform == "win32":

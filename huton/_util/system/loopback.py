@@ -27,8 +27,6 @@ from typing import Final, Self
 
 import trio
 
-__all__ = ["LoopbackListener", "connect"]
-
 HOST: Final = "127.0.0.1"
 
 SECRET_BYTES: Final = 32

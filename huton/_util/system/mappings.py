@@ -13,7 +13,6 @@ from typing import Final
 if sys.platform != "win32":
     import resource
 
-__all__ = ["MAP_EXTENDS_FILE", "can_map", "free_address_space", "map_for_random_reads", "punch_holes"]
 
 MAP_EXTENDS_FILE: Final = sys.platform == "win32"
 """Whether a file becomes as long as its map. Other systems can map beyond the end of a file."""

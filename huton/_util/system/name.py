@@ -3,6 +3,4 @@
 import sys
 from typing import Final
 
-__all__ = ["IS_WINDOWS"]
-
 IS_WINDOWS: Final = sys.platform == "win32"

@@ -13,8 +13,6 @@ from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any, Final, TypeVar, TypeVarTuple
 
-__all__ = ["ObservedLoop", "Scheduled", "new_event_loop", "observer"]
-
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 

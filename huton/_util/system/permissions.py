@@ -13,8 +13,6 @@ from pathlib import Path
 
 from huton.errors import StorageError
 
-__all__ = ["inherit_from_parent", "is_write_protected", "other_readers", "private_runtime_directory", "set_mode"]
-
 
 def is_write_protected(path: Path) -> bool:
     """Return whether this process can enter the directory *path*, but its permissions or its mount forbid writes."""

@@ -7,8 +7,6 @@ import sys
 from socket import socket
 from typing import Any, Final
 
-__all__ = ["EPOLLIN", "MONKEY_PATCHED_MESSAGE", "SocketWaiter", "can_run_trio", "open_epoll"]
-
 EPOLLIN: Final[int] = getattr(select, "EPOLLIN", 0)
 
 MONKEY_PATCHED_MESSAGE: Final = (

@@ -10,8 +10,6 @@ from multiprocessing import get_context, parent_process
 from threading import Thread
 from typing import Final
 
-__all__ = ["spawn_pool"]
-
 WORKERS_MAX: Final = 61 if sys.platform == "win32" else sys.maxsize
 """The limit of ``ProcessPoolExecutor``."""
 

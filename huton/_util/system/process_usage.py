@@ -12,8 +12,6 @@ from typing import Literal
 
 import attrs
 
-__all__ = ["Activity", "ProcessUsage", "read_activity", "read_lock_wait", "read_process_usage"]
-
 
 @attrs.frozen
 class ProcessUsage:

@@ -23,29 +23,6 @@ if sys.platform == "win32":
 else:
     import resource
 
-__all__ = [
-    "DAEMONIZE_CODE",
-    "ForkedProcess",
-    "Process",
-    "can_fork_safely",
-    "daemon_group",
-    "descriptor_of",
-    "exit_now",
-    "find_python",
-    "fork",
-    "handle_of",
-    "is_pipe_closed",
-    "kill_group",
-    "kill_process",
-    "open_files_limit",
-    "open_log",
-    "raise_open_files_limit",
-    "read_available",
-    "set_inheritable",
-    "wait_pipe_closed",
-    "wait_readable",
-    "without_debugger",
-]
 
 DAEMONIZE_CODE: Final = "" if sys.platform == "win32" else "import os; os.fork() and os._exit(0)\n"
 """Python code that detaches a new process from its parent, so that the parent need not wait for it."""

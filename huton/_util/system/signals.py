@@ -10,20 +10,6 @@ from collections.abc import Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Final
 
-__all__ = [
-    "CPU_LIMIT_EXIT_CODE",
-    "HANGUP_SIGNALS",
-    "PIPE_SIGNALS",
-    "STOP_SIGNALS",
-    "TERMINATION_SIGNALS",
-    "block_signals",
-    "exit_after",
-    "limit_cpu_time",
-    "request_own_stop",
-    "unblock_signals",
-    "without_sigpipe",
-]
-
 STOP_SIGNALS: tuple[signal.Signals, ...]
 """The signals that ask a server for a clean shutdown."""
 

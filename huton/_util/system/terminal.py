@@ -9,17 +9,6 @@ import select
 import sys
 from contextlib import suppress
 
-__all__ = [
-    "command_with_variable",
-    "configure_output",
-    "decode_argument",
-    "encode_argument",
-    "has_terminal",
-    "is_broken_pipe",
-    "is_reader_gone",
-    "overwrite_line",
-]
-
 
 def encode_argument(text: str) -> bytes:
     """Return the bytes of a command-line argument. This reverses ``decode_argument``."""

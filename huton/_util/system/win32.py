@@ -10,7 +10,6 @@ from typing import Final
 
 assert sys.platform == "win32"
 
-__all__ = ["INVALID_HANDLE", "at_offset", "check", "handle_of", "kernel32", "winsock"]
 
 kernel32: Final = ctypes.WinDLL("kernel32", use_last_error=True)
 winsock: Final = ctypes.WinDLL("ws2_32", use_last_error=True)

@@ -33,8 +33,6 @@ from huton.cli.client.local_node import LocalNodeClient, NotRunning, connect_ins
 from huton.core.kv.limits import BUCKET_NAME_BYTES_MAX, KEY_BYTES_MAX
 from huton.errors import StorageError
 
-__all__ = ["READ_ONLY", "SOCKET_SUFFIX", "WRITABLE", "DirectoryClient"]
-
 SOCKET_SUFFIX: Final = "-closed"
 """Distinguishes a temporary node's socket from the inspection socket, which shows that a program is running."""
 

@@ -11,8 +11,6 @@ import attrs
 from huton.cli.client.http_client import HttpClient, NodeClient, NotSent, Response, Unreachable
 from huton.errors import HutonError, NoLeader, Overloaded
 
-__all__ = ["FailoverClient"]
-
 T = TypeVar("T")
 
 PROBE_TIMEOUT_S: Final = 2.0

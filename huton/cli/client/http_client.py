@@ -42,17 +42,6 @@ from huton.errors import (
     WrongType,
 )
 
-__all__ = [
-    "CollectionPair",
-    "HttpClient",
-    "KeyValuePair",
-    "NodeClient",
-    "NotSent",
-    "Response",
-    "Unreachable",
-    "decode_bytes_field",
-]
-
 PAGE_KEYS: Final = 1_000
 """Number of keys that ``scan`` requests per page."""
 

@@ -17,8 +17,6 @@ from huton.cli.client.http_client import PAGE_KEYS, KeyValuePair
 from huton.core.kv.queries import ScanQuery, ValueQuery, encode_query
 from huton.errors import InvalidRequest
 
-__all__ = ["OldNodeClient"]
-
 
 @attrs.frozen
 class OldNodeClient:

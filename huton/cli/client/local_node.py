@@ -36,8 +36,6 @@ from huton.errors import NotUpgraded, ReadOnly, StorageError
 if TYPE_CHECKING:
     from huton.cli.client.legacy import OldNodeClient
 
-__all__ = ["LocalNodeClient", "NotRunning", "connect_inspection", "connect_through_proc"]
-
 
 class NotRunning(NotSent):
     """The data directory exists, but no node listens for it."""

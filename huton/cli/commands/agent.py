@@ -30,8 +30,6 @@ from huton.errors import (
     StorageError,
 )
 
-__all__ = ["agent"]
-
 LOG_FORMAT: Final = "%(asctime)s %(levelname)-7s %(name)s: %(message)s"
 
 

@@ -32,8 +32,6 @@ from huton.cli.requests import client_options
 from huton.cli.streams import open_binary, write_stdout
 from huton.errors import ConfigError, FormatTooNew, HutonError, StorageError
 
-__all__ = ["backup"]
-
 
 @click.command(
     short_help="Back up the cluster's data to a file or object storage.",

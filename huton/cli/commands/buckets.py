@@ -14,8 +14,6 @@ from huton.cli.output import format_table, json_option, print_json
 from huton.cli.progress import Progress
 from huton.cli.requests import client_options
 
-__all__ = ["buckets"]
-
 
 @click.command(
     short_help="List the buckets with their sizes.",

@@ -15,8 +15,6 @@ from huton.cli.output import json_option, print_json
 from huton.cli.requests import client_options
 from huton.errors import AdminRequestRefused, OutcomeUnknown
 
-__all__ = ["compact"]
-
 
 @click.command(
     short_help="Return the space of deleted data to the file system.",

@@ -33,8 +33,6 @@ from huton.cli.tables.table_records import BadRow, Columns, Dialect, ImportRepor
 from huton.cli.tables.table_writer import COLLECTIONS_HEADER, HEADER, OutputFormat, csv_lines, json_lines
 from huton.errors import HutonError, InvalidRequest, NotUpgraded, WrongType
 
-__all__ = ["export", "import_"]
-
 CHUNK_BYTES: Final = 1 << 16
 """``huton export`` flushes its output buffer to standard output when the buffer reaches this size."""
 

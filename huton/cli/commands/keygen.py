@@ -14,8 +14,6 @@ from huton.cli.options import EXIT_USAGE, PathType, env_option
 from huton.cli.output import json_option, print_json
 from huton.errors import ConfigError
 
-__all__ = ["keygen"]
-
 
 @click.command(
     short_help="Print a new cluster key or client key.",

@@ -22,8 +22,6 @@ from huton.cli.tables.element_rows import ELEMENT_TYPES, read_element_rows
 from huton.cli.tables.table_writer import to_record
 from huton.errors import WrongType
 
-__all__ = ["delete", "describe_collection", "get", "scan", "set_", "stat"]
-
 
 @click.command(
     cls=DashArgumentsCommand,

@@ -13,8 +13,6 @@ from huton.cli.commands.members import LIST_COMMAND, DefaultListGroup
 from huton.cli.output import json_option, print_json, print_result
 from huton.cli.requests import client_options
 
-__all__ = ["locks"]
-
 
 @click.group(
     cls=DefaultListGroup,

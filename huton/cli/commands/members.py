@@ -13,8 +13,6 @@ from huton.cli.output import format_table, json_option, print_json, print_result
 from huton.cli.requests import client_options
 from huton.config import Address
 
-__all__ = ["LIST_COMMAND", "DefaultListGroup", "members", "transfer"]
-
 LIST_COMMAND: Final = "list"
 
 SILENCE_THRESHOLD_S: Final = 2.0

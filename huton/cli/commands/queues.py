@@ -27,8 +27,6 @@ from huton.cli.progress import Progress
 from huton.cli.requests import client_options
 from huton.errors import HutonError
 
-__all__ = ["queues"]
-
 STATES: Final = ("ready", "delayed", "leased", "dead")
 
 DEAD_ROWS: Final = 100

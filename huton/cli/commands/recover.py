@@ -21,7 +21,6 @@ from huton.errors import ConfigError, StorageError
 if TYPE_CHECKING:
     from huton._lmdb.salvage import SalvagedDirectory
 
-__all__ = ["recover"]
 
 NODE_SETTINGS: Final = ("cluster_key_file", "peer_secret", "map_size_bytes")
 """The agent's settings that a recovery needs too."""

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from huton.tasks import Tasks
     from huton.tasks._replay import Finding, Replayer
 
-__all__ = ["replay"]
 
 GROUPS_MAX: Final = 100
 """Beyond this many groups, runs are grouped only by their task and verdict."""

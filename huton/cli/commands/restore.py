@@ -27,8 +27,6 @@ from huton.cli.setting_options import read_settings, setting_options
 from huton.config import Config, make_directory_config
 from huton.errors import BackupUnavailable, ConfigError, HutonError
 
-__all__ = ["restore"]
-
 NODE_SETTINGS: Final = ("map_size_bytes",)
 """The agent's settings that a restore needs too."""
 

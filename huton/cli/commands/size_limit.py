@@ -11,8 +11,6 @@ from huton.cli.options import parse_size
 from huton.cli.output import json_option, print_result
 from huton.cli.requests import bucket_option, client_options
 
-__all__ = ["size_limit"]
-
 
 @click.command(
     name="size-limit",

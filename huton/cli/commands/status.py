@@ -16,8 +16,6 @@ from huton.cli.output import json_option, print_json
 from huton.cli.requests import BUCKET_DEFAULT, client_options
 from huton.errors import HutonError, InvalidRequest, NoLeader, PermissionDenied
 
-__all__ = ["status"]
-
 POLL_INTERVAL_S: Final = 0.1
 """Seconds between the polls of ``huton status --wait``."""
 

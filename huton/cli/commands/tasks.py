@@ -36,8 +36,6 @@ from huton.cli.progress import Progress
 from huton.cli.requests import client_options
 from huton.errors import HutonError, InvalidRequest
 
-__all__ = ["tasks"]
-
 FINISHED: Final = ("successful", "failed", "cancelled")
 
 ROWS: Final = 20

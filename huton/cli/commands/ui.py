@@ -11,8 +11,6 @@ from huton._util.cli_output import exit_with_error
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, PathType
 from huton.errors import HutonError
 
-__all__ = ["ui"]
-
 
 @click.command(
     short_help="Serve the status page of a local node.",

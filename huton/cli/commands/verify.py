@@ -13,8 +13,6 @@ from huton.cli.options import EXIT_FAILED, EXIT_UNAVAILABLE, DurationType
 from huton.cli.output import json_option, print_json
 from huton.cli.requests import client_options
 
-__all__ = ["verify"]
-
 PROBLEMS = (
     ("no-majority", EXIT_FAILED, "the states of {} differ, and no majority of the voters agrees; nothing was changed"),
     ("differs", EXIT_FAILED, "the state of {} differs from the majority's, and is being replaced with a snapshot"),

@@ -25,8 +25,6 @@ from huton.cli.requests import bucket_option, client_options
 from huton.config import Address
 from huton.errors import NoLeader, Overloaded
 
-__all__ = ["watch"]
-
 RECONNECT_DELAY_S: Final = 0.5
 """Seconds between attempts to reconnect."""
 

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from huton.tasks import Tasks
     from huton.tasks._worker.registered import RegisteredTasks
 
-__all__ = ["worker"]
-
 
 @click.command(
     short_help="Run an application's tasks.",

@@ -16,8 +16,6 @@ from typing import Final
 from huton._util.system.processes import wait_pipe_closed
 from huton._util.system.signals import request_own_stop
 
-__all__: list[str] = []
-
 STOP_TIMEOUT_S: Final = 5.0
 """Seconds allowed for a clean shutdown after the parent has exited."""
 

@@ -12,8 +12,6 @@ import attrs
 from huton.cli.client.http_client import HttpClient
 from huton.errors import HutonError, OutcomeUnknown
 
-__all__ = ["WriteLoad"]
-
 WRITE_INTERVAL_S: Final = 0.005
 """Seconds that a client sleeps between writes. The demo needs a steady load, not peak throughput."""
 

@@ -8,8 +8,6 @@ from typing import Final
 from huton.config import Address
 from huton.errors import RemoteError
 
-__all__ = ["run_redis_command"]
-
 TIMEOUT_S: Final = 15.0
 """Seconds to wait for a reply."""
 

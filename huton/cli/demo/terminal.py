@@ -7,8 +7,6 @@ import sys
 
 import click
 
-__all__ = ["Terminal"]
-
 
 class Terminal:
     """Prints the demo's text to standard output. Colour is optional and never carries meaning by itself."""

@@ -17,8 +17,6 @@ from huton.cli.demo.redis import run_redis_command
 from huton.cli.demo.terminal import Terminal
 from huton.errors import HutonError
 
-__all__ = ["run_demo"]
-
 NAMES: Final = ("alpha", "beta", "gamma")
 BUCKET: Final = "0"
 """The bucket that Redis clients see as database 0."""

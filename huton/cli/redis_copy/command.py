@@ -22,8 +22,6 @@ from huton.cli.redis_copy.stores import BucketStore, RedisStore
 from huton.cli.redis_copy.values import Refused
 from huton.errors import ConfigError, HutonError, RequestError
 
-__all__ = ["run_copy"]
-
 _COUNTS: Final = """{keys} from {source} to {target}
 {replaced:,} replaced, {skipped:,} skipped, {vanished:,} expired or deleted meanwhile
 """

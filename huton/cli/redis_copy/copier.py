@@ -29,8 +29,6 @@ from huton.cli.redis_copy.values import (
 )
 from huton.errors import HutonError
 
-__all__ = ["Copier", "Totals"]
-
 NO_TTL: Final = -1
 ABSENT: Final = -2
 """The special replies of PTTL."""

@@ -15,8 +15,6 @@ from huton.cli.redis_copy.values import TYPES, Command, KeyInfo, Refused, Store,
 from huton.core.kv.values.streams import GROUPS_SINCE
 from huton.errors import CommandFailed, ConfigError, InvalidRequest, OutcomeUnknown, PermissionDenied, RequestError
 
-__all__ = ["BucketStore", "RedisStore"]
-
 URL_OPTIONS: Final = ("db", "username", "password", "socket_timeout", "socket_connect_timeout")
 TLS_OPTIONS: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile", "ssl_cert_reqs", "ssl_check_hostname")
 

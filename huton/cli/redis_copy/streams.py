@@ -10,8 +10,6 @@ from typing import Any, Final
 
 from huton.cli.redis_copy.values import PAGE_ITEMS, Command, KeyInfo, Store, read_range, to_dict
 
-__all__ = ["stream_commands", "streams_are_equal"]
-
 SEQUENCES: Final = 1 << 64
 """The number of ids in one millisecond."""
 

@@ -8,24 +8,6 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
-__all__ = [
-    "PAGE_BYTES",
-    "PAGE_ITEMS",
-    "TYPES",
-    "Command",
-    "KeyInfo",
-    "Refused",
-    "Store",
-    "are_equal",
-    "checked",
-    "has_elements",
-    "normalize",
-    "pages_of",
-    "read_pages",
-    "read_range",
-    "to_dict",
-]
-
 T = TypeVar("T")
 
 Command = tuple[bytes, ...]

@@ -23,7 +23,6 @@ from huton.cli.tables.table_writer import COLLECTIONS_HEADER, HEADER
 if TYPE_CHECKING:
     import _csv
 
-__all__ = ["read_csv_records"]
 
 DELIMITERS: Final = ",;\t|"
 """The delimiters that the reader detects. The delimiter that a spreadsheet writes depends on its locale."""

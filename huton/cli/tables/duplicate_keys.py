@@ -7,8 +7,6 @@ from typing import Final
 
 from huton._util.text import quote_bytes
 
-__all__ = ["DuplicateDetector"]
-
 KEYS_MAX: Final = 500_000
 """The maximum number of keys that the duplicate check remembers. Further keys are checked but not remembered.
 

@@ -15,15 +15,6 @@ from huton.cli.tables import duplicate_keys
 from huton.cli.tables.table_records import BadRow, ImportReport
 from huton.errors import WrongType
 
-__all__ = [
-    "ELEMENT_TYPES",
-    "CollectionTracker",
-    "ElementRow",
-    "expand_collections",
-    "read_element_rows",
-    "request_line",
-]
-
 ELEMENT_TYPES: Final = ("hash", "list", "set", "zset", "stream")
 
 

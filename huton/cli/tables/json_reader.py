@@ -14,8 +14,6 @@ from typing import Any, Final
 
 from huton.cli.tables.table_records import LINE_MAX, REVISION_FIELDS, BadRow, Columns, Dialect, ImportReport, Record
 
-__all__ = ["JsonNumber", "read_json_records", "to_json"]
-
 CHUNK_CHARACTERS: Final = 1 << 16
 
 FIELDS_MAX: Final = 10_000

@@ -28,8 +28,6 @@ from huton.cli.tables.table_records import (
     Record,
 )
 
-__all__ = ["read_rows"]
-
 TRACKED_COLUMNS_MAX: Final = 200
 """Maximum number of distinct column names that an import remembers.
 

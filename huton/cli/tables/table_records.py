@@ -9,19 +9,6 @@ import attrs
 
 from huton._util.text import escape_controls
 
-__all__ = [
-    "ELEMENT_FIELDS",
-    "LINE_MAX",
-    "REVISION_FIELDS",
-    "BadRow",
-    "Columns",
-    "Dialect",
-    "ImportReport",
-    "InputFormat",
-    "Quoting",
-    "Record",
-]
-
 LINE_MAX: Final = 32 << 20
 """The maximum number of characters in a line, cell or JSON record.
 

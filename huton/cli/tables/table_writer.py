@@ -20,8 +20,6 @@ from huton.cli.client.http_client import KeyValuePair
 from huton.cli.tables.element_rows import ElementRow
 from huton.cli.tables.table_records import ELEMENT_FIELDS
 
-__all__ = ["COLLECTIONS_HEADER", "HEADER", "OutputFormat", "csv_lines", "json_lines", "to_record"]
-
 HEADER: Final = ("key", "value", "ttl", "key_base64", "value_base64")
 COLLECTIONS_HEADER: Final[tuple[str, ...]] = (*HEADER, *ELEMENT_FIELDS)
 

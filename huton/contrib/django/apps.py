@@ -10,8 +10,6 @@ from huton.contrib.django.checks import check_caches
 from huton.contrib.django.startup import start_nodes_with_server
 from huton.contrib.django.task_backend.checks import check_task_backends
 
-__all__ = ["HutonConfig"]
-
 
 class HutonConfig(AppConfig):
     """The application ``huton.contrib.django``. It has no models."""

@@ -18,8 +18,6 @@ from django.utils.module_loading import import_string
 from huton.contrib.django.cache import SESSION_PREFIX, HutonCache
 from huton.contrib.django.options import IGNORED_OPTIONS, CacheOptions, parse_options
 
-__all__ = ["check_caches", "check_directory", "valid_caches"]
-
 
 def check_caches(**_: object) -> list[checks.CheckMessage]:
     """Return the problems in the ``CACHES`` entries that use ``HutonCache``, and in the session settings."""

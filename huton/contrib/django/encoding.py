@@ -10,8 +10,6 @@ from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from typing import Any, Final, NoReturn
 
-__all__ = ["batches", "decode_builtin_value", "decode_value", "encode_key", "encode_value", "is_counter", "to_ttl"]
-
 KEY_BYTES_MAX: Final = 400
 """The length above which a key is hashed. Workers of all versions must agree on it."""
 

@@ -18,8 +18,6 @@ import huton
 import huton.sync
 from huton.config import Settings, check_client_key, make_directory_config, parse_address
 
-__all__ = ["Location", "parse_location"]
-
 ADDRESS: Final = re.compile(r"[^/\s,]+:\d+")
 
 CONNECT_SETTINGS: Final = ("client_key", "token", "tls", "request_timeout")

@@ -24,8 +24,6 @@ import huton.sync
 from huton._util.system.forks import register_at_fork
 from huton.contrib.django.locations import Location
 
-__all__ = ["NodeSource"]
-
 TEST_SETTINGS: Final = ("max_value_bytes", "request_timeout", "shared")
 """The settings that also apply to the temporary directory that replaces a location in tests."""
 

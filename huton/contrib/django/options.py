@@ -13,8 +13,6 @@ from huton.config import hide_keys_in
 from huton.contrib.django.locations import parse_location
 from huton.contrib.django.nodes import NodeSource
 
-__all__ = ["IGNORED_OPTIONS", "CacheOptions", "options_of", "parse_bucket", "parse_nodes", "parse_options"]
-
 BUCKET: Final = "django"
 SIZE_LIMIT: Final = 256 << 20
 

@@ -17,8 +17,6 @@ import huton
 from huton.contrib.django.locations import Location
 from huton.contrib.django.options import CacheOptions
 
-__all__ = ["OUTAGE_ERRORS", "is_down", "note_outage", "skipped_in_outages"]
-
 log = logging.getLogger("huton.contrib.django")
 
 OUTAGE_ERRORS: Final = (huton.NoLeader, huton.OutcomeUnknown)

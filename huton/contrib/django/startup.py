@@ -24,8 +24,6 @@ from huton.contrib.django.checks import valid_caches
 from huton.contrib.django.nodes import NodeSource
 from huton.contrib.django.task_backend.checks import valid_task_backends
 
-__all__ = ["start_nodes", "start_nodes_with_server"]
-
 log = logging.getLogger("huton.contrib.django")
 
 START_WAIT_S: Final = 5.0

@@ -26,8 +26,6 @@ from huton.core.kv.limits import BUCKET_NAME_BYTES_MAX, check_bucket_name
 from huton.core.wire.rpc import compute_proof
 from huton.errors import ConfigError, InvalidRequest
 
-__all__ = ["CREDENTIALS_MAX", "Credential", "Credentials", "parse_credentials"]
-
 CREDENTIALS_MAX: Final = 1_000
 """The maximum number of credentials. A node computes one HMAC per credential to identify a ``connect`` client."""
 

@@ -48,21 +48,6 @@ from huton.core.kv.timeline import BeginTimeline
 from huton.core.kv.values.messages import PUBLISH, PUBLISH_COMMANDS
 from huton.errors import PermissionDenied
 
-__all__ = [
-    "DATA_ACCESS",
-    "FULL_ACCESS",
-    "MEMOIZE_PREFIX",
-    "WRITE",
-    "Permissions",
-    "Role",
-    "Rule",
-    "Scope",
-    "declaration_rule",
-    "redis_rule",
-    "route_rule",
-    "rpc_rule",
-]
-
 R = TypeVar("R")
 
 MEMOIZE_PREFIX: Final = b"memoize/"

@@ -16,8 +16,6 @@ from huton.core.archive.plan import head
 from huton.core.archive.prefix import ClusterArchive
 from huton.errors import HutonError
 
-__all__ = ["Audit"]
-
 CONFLICT_POLL_NS: Final = 60_000_000_000
 """How soon a node notices that the operator has resolved a conflict."""
 

@@ -21,21 +21,6 @@ import attrs
 
 from huton.core.archive.history import Timeline
 
-__all__ = [
-    "BASE",
-    "BASES",
-    "FORK",
-    "PENDING",
-    "SEGMENT",
-    "SEGMENTS",
-    "Archived",
-    "Catalog",
-    "correct_times",
-    "format_time",
-    "parse_archived",
-    "replay_cost",
-]
-
 BASE: Final = "base"
 SEGMENT: Final = "segment"
 PENDING: Final = "pending"

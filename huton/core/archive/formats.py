@@ -12,21 +12,6 @@ import msgspec
 from huton.core.raft.types import DATA_VERSION, Entry, EntryKind, Term
 from huton.errors import CorruptRecord, FormatTooNew
 
-__all__ = [
-    "BLOCK_BYTES",
-    "BaseHeader",
-    "SegmentHeader",
-    "compress_block",
-    "compress_entries",
-    "compression_level",
-    "encode_entries",
-    "encode_header",
-    "read_block",
-    "read_entries",
-    "read_header",
-    "wall_time_ms",
-]
-
 FIRST_LINE: Final = b"huton-archive 1\n"
 
 HEADER_PREFIX: Final = Struct(">II")

@@ -20,17 +20,6 @@ from msgspec.structs import replace
 from huton.core.kv.timeline import BeginTimeline
 from huton.errors import CorruptRecord, FormatTooNew
 
-__all__ = [
-    "TIMELINES",
-    "TIMELINE_OBJECT",
-    "Fork",
-    "History",
-    "Timeline",
-    "claim_path",
-    "decode_history",
-    "history_path",
-]
-
 TIMELINES: Final = "huton-timelines/"
 
 TIMELINE_OBJECT: Final = re.compile(

@@ -29,8 +29,6 @@ from huton._util.object_url import archive_name
 from huton.core.archive.catalog import format_time
 from huton.core.bootstrap.force_new_cluster import REVISION_BUMP
 
-__all__ = ["Lineage", "ListedBackup", "archive_position", "list_backups", "only_choice", "select_backup"]
-
 BACKUP: Final = re.compile(r"huton-([0-9a-f]{8})-([0-9]{8}T[0-9]{6}Z)-([0-9]+)\.(backup|archive)")
 REPLACES: Final = re.compile(r"huton-([0-9a-f]{8})-replaces-([0-9a-f]{8})-([0-9]+)\.lineage")
 UNCHANGED: Final = re.compile(r"huton-([0-9a-f]{8})-unchanged-([0-9]+)\.lineage")

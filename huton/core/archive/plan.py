@@ -20,26 +20,6 @@ from huton.core.archive.history import Fork, History, Timeline, history_path
 from huton.core.archive.lineage import Lineage, only_choice, select_backup
 from huton.core.archive.survey import Source, Survey
 
-__all__ = [
-    "RestorePlan",
-    "Restored",
-    "Retention",
-    "backup_before",
-    "choices",
-    "conflicts",
-    "describe_conflict",
-    "expired_objects",
-    "head",
-    "history_of_cluster",
-    "history_of_start",
-    "is_forgotten",
-    "needed_history",
-    "prune_plan",
-    "restorable_archives",
-    "restore_plan",
-    "shares_retention",
-]
-
 TIMELINES_REMEMBERED: int = 100
 """A history also has this many timelines without objects. For earlier ones, see ``is_forgotten``."""
 

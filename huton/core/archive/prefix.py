@@ -22,8 +22,6 @@ from huton.core.archive.plan import (
 from huton.core.archive.survey import Survey
 from huton.errors import CorruptRecord
 
-__all__ = ["ClusterArchive", "Store", "claim_numbers", "next_floor", "read_old_archive", "survey_prefix"]
-
 CLAIM_SIZE: Final = 1 << 34
 """The numbers that a claim reserves. This keeps revisions exact in JavaScript for 524,288 starts."""
 

@@ -23,8 +23,6 @@ from huton.core.storage.interface import ClusterInfo, Storage
 from huton.core.storage.records import decode_snapshot
 from huton.errors import CorruptRecord
 
-__all__ = ["Replay", "forked_records", "replay_archive"]
-
 OVERLAY_BYTES_MAX: int = 8 << 20
 """A replay moves its changes from memory to the storage once they have this size."""
 

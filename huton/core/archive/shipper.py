@@ -46,8 +46,6 @@ from huton.core.storage.interface import SnapshotReader, Storage
 from huton.core.storage.records import encode_snapshot
 from huton.errors import CorruptRecord, HutonError
 
-__all__ = ["Shipper", "ShipperHost", "ShippingRules", "Spool"]
-
 T = TypeVar("T")
 
 POLL_NS: Final = 250_000_000

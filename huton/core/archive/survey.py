@@ -23,8 +23,6 @@ from huton.core.archive.catalog import (
 from huton.core.archive.history import TIMELINE_OBJECT, History, Timeline
 from huton.core.archive.lineage import Lineage, ListedBackup, archive_position, list_backups
 
-__all__ = ["Source", "Survey"]
-
 BASES_PARSED: Final = 3
 
 REVISION_MAX: Final = 10**16

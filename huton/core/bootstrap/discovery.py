@@ -11,8 +11,6 @@ from huton.core.raft.types import DATA_VERSION, Member, NodeId
 from huton.core.wire.bootstrap import MEMBERS_MAX
 from huton.core.wire.handshake import member_name
 
-__all__ = ["KnownNodes", "is_name_conflict"]
-
 FRESH_NS: Final = 2_000_000_000
 """A node counts as active if it was seen within this time."""
 

@@ -12,28 +12,6 @@ from huton.core.raft.types import Member, NodeId
 from huton.core.storage.interface import ClusterInfo
 from huton.core.wire import BootstrapMessage
 
-__all__ = [
-    "AddressProbed",
-    "AddressesResolved",
-    "AdmitMember",
-    "BootstrapReport",
-    "BootstrapTimeout",
-    "Bootstrapped",
-    "DialedAs",
-    "Effect",
-    "Event",
-    "Excluded",
-    "JoinCluster",
-    "MessageReceived",
-    "PeerSeen",
-    "ProbeAddress",
-    "RefuseRequests",
-    "SaveClusterInfo",
-    "SavePromise",
-    "Saved",
-    "SendMessage",
-]
-
 # ---------------------------------------------------------------------- events
 
 

@@ -33,16 +33,6 @@ from huton.core.replica.revisions import revision_record
 from huton.core.storage.interface import ClusterInfo, LiveState
 from huton.core.storage.invariants import entry_configuration
 
-__all__ = [
-    "REVISION_BUMP",
-    "apply_all_entries",
-    "apply_entry",
-    "has_replaced",
-    "inherited_state_records",
-    "initial_state_records",
-    "next_cluster_info",
-]
-
 REVISION_BUMP: Final = 1 << 40
 """The amount by which a replacement cluster's first revision exceeds the old cluster's last known revision.
 

@@ -27,8 +27,6 @@ from huton.core.raft.types import Configuration, Member, NodeId
 from huton.core.storage.interface import ClusterInfo
 from huton.core.wire import JoinAccepted, JoinRefused, JoinRequest, member_name
 
-__all__ = ["JoinProtocol"]
-
 JOIN_INTERVAL_NS: Final = 500_000_000
 """How often the join request is repeated."""
 

@@ -62,8 +62,6 @@ from huton.core.wire import (
 from huton.core.wire.bootstrap import MEMBERS_MAX
 from huton.errors import CorruptRecord, FrameError
 
-__all__ = ["BootstrapProtocol", "cluster_info_from", "decision_message", "decode_promise"]
-
 # Conversions between three forms of a new cluster's description: the accepted proposal that is stored on disk, the
 # ``ClusterInfo``, and the message that announces the decision.
 

@@ -32,8 +32,6 @@ from huton.core.wire import (
     member_name,
 )
 
-__all__ = ["BootstrapResponder"]
-
 EXPIRY_INTERVAL_NS: Final = 1_000_000_000
 """How often a member checks for non-members that it has not seen recently, in order to forget them."""
 

@@ -13,8 +13,6 @@ from huton.core.replica.sessions.encoding import NO_SESSION, decode_commands
 from huton.core.replica.sessions.table import CLIENT_SESSION_ID_BASE, Session, encode_session, session_key
 from huton.core.statemachine import StateReader, StateWriter
 
-__all__ = ["lost_session_records", "repair_state"]
-
 
 def repair_state(state: StateReader, write: Callable[[Iterable[tuple[bytes, bytes | None]]], object]) -> list[str]:
     """Repair the revision counter and each family of records, and return descriptions of the lost data.

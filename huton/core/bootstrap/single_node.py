@@ -35,8 +35,6 @@ from huton.core.raft.types import Member, NodeId
 from huton.core.wire import BootstrapNotice, member_name
 from huton.core.wire.bootstrap import MEMBERS_MAX
 
-__all__ = ["NO_PEERS_WAIT_NS", "PEER_TIMEOUT_NS", "SingleNodeBootstrap"]
-
 PEER_TIMEOUT_NS: Final = 3_000_000_000
 """How long to wait for a peer that does not respond."""
 

@@ -13,8 +13,6 @@ from huton.core.bootstrap.driver_interface import BootstrapReport, DialedAs, Eff
 from huton.core.raft.types import Member
 from huton.core.wire import member_name
 
-__all__ = ["StaleIdentityCheck"]
-
 DIAL_EXPIRY_NS: Final = 10_000_000_000
 """How long this node remembers that another cluster mistakes it for a member, after that cluster last dialled it.
 

@@ -32,8 +32,6 @@ from huton.core.raft.types import NodeId
 from huton.core.wire import BootstrapNotice, member_name
 from huton.core.wire.bootstrap import MEMBERS_MAX
 
-__all__ = ["CLUSTER_GONE", "PeerSurvey"]
-
 PROBE_INTERVAL_NS: Final = 500_000_000
 """The pause between two probes of one address."""
 

@@ -19,8 +19,6 @@ from typing import Final
 
 from huton.core.statemachine import StateReader
 
-__all__ = ["LAST_MARK_EXPIRY_KEY", "MARK_RECORD", "get_mark", "mark_key", "stayed_absent"]
-
 LAST_MARK_EXPIRY_KEY: Final = b"v"
 
 MARK_RECORD: Final = Struct(">QQ")

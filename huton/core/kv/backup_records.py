@@ -32,20 +32,6 @@ from huton.core.kv.ttl import pack_time
 from huton.core.kv.values.pops import Popped
 from huton.core.statemachine import StateReader
 
-__all__ = [
-    "BackupKey",
-    "BackupRecord",
-    "BucketChunk",
-    "CollectionRecord",
-    "ElementsRecord",
-    "ReceiptRecord",
-    "SizeLimitRecord",
-    "TaggedRecord",
-    "iter_live_keys",
-    "iter_receipts",
-    "iter_size_limits",
-]
-
 RECORD_OVERHEAD_BYTES: Final = 32
 """The bytes added to each record's key and value size when a block's size is compared with ``BLOCK_BYTES``."""
 

@@ -23,16 +23,6 @@ from huton.core.kv.limits import INTEGER_MAX
 from huton.core.kv.results import ChangeResult
 from huton.core.statemachine import ApplyContext, StateReader, StateWriter
 
-__all__ = [
-    "REASON_CHARACTERS_MAX",
-    "BackupCommand",
-    "ClaimBackup",
-    "RecordBackup",
-    "RecordBackupFailure",
-    "ScheduleRecord",
-    "read_schedule",
-]
-
 SCHEDULE_KEY: Final = b"B"
 
 REASON_CHARACTERS_MAX: Final = 300

@@ -42,17 +42,6 @@ from huton.core.statemachine import StateWriter
 from huton.core.statemachine.context import ApplyContext
 from huton.errors import CommandFailed
 
-__all__ = [
-    "BUCKET_CLEARED",
-    "CHANGED",
-    "DELETED",
-    "EXPIRED",
-    "SET",
-    "TTL",
-    "BucketWriter",
-    "schedule_expiry",
-]
-
 SET: Final = "set"
 TTL: Final = "ttl"
 """The kind of change that watchers see when a key gets a new TTL. The key's value and revisions are unchanged."""

@@ -15,8 +15,6 @@ from huton.core.kv.results import ChangeResult
 from huton.core.kv.size_limit import SIZE_LIMITS_SINCE, read_account
 from huton.core.statemachine import ApplyContext, StateReader, StateWriter
 
-__all__ = ["BucketUsage", "SetSizeLimit", "bucket_usage", "scan_bucket_counts"]
-
 
 class SetSizeLimit(LogCommand, frozen=True, tag=23):
     """Set the size limit of a bucket in bytes, or remove the limit.

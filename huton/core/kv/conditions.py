@@ -14,18 +14,6 @@ import msgspec
 from huton.core.kv.field_types import AtMostKeysMax, BucketName, Key, LockName, PackedTime, RangeBound, Revision
 from huton.core.kv.queues.fields import QUEUES_SINCE, QueueName
 
-__all__ = [
-    "MARKS_SINCE",
-    "AtRevision",
-    "Condition",
-    "ExpiryIs",
-    "LeaseHeld",
-    "LockHeld",
-    "RangeUnchanged",
-    "StayedAbsent",
-    "ValueIs",
-]
-
 MARKS_SINCE: Final = 8
 """The data version that introduced ``MarkAbsent`` and ``StayedAbsent``."""
 

@@ -25,8 +25,6 @@ from huton.core.kv.field_types import BucketName
 from huton.core.kv.results import CommandResult
 from huton.core.statemachine import ApplyContext, StateWriter
 
-__all__ = ["LogCommand", "Operation", "declared"]
-
 
 class LogCommand(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A command of the key-value state machine. Each subclass that has a ``tag`` can appear in the log."""

@@ -11,8 +11,6 @@ import attrs
 from huton._util.public import public
 from huton.errors import WrongType
 
-__all__ = ["CollectionEntry", "KeyValue", "string_size"]
-
 
 @public("huton")
 @attrs.frozen

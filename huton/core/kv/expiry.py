@@ -37,8 +37,6 @@ from huton.core.kv.size_limit import HAS_BACKLOG_KEY, has_backlog, scan_backlog
 from huton.core.kv.trees.pages import release_collection, sweep_detached
 from huton.core.statemachine import ApplyContext, StateReader, StateWriter
 
-__all__ = ["next_sweep_time", "sweep"]
-
 SWEEP_KEYS_MAX: int = 256
 """The maximum number of expired or cleared keys that one ``Sweep`` deletes."""
 

@@ -17,25 +17,6 @@ from huton.core.kv.limits import (
     TTL_NS_MAX,
 )
 
-__all__ = [
-    "AtMostKeysMax",
-    "BucketName",
-    "Integer",
-    "Key",
-    "Keys",
-    "Label",
-    "LockName",
-    "LockToken",
-    "LongTtl",
-    "OneToKeysMax",
-    "PackedTime",
-    "RangeBound",
-    "Revision",
-    "Size",
-    "SizeLimit",
-    "Ttl",
-]
-
 BucketName = Annotated[bytes, msgspec.Meta(min_length=1, max_length=BUCKET_NAME_BYTES_MAX)]
 Key = Annotated[bytes, msgspec.Meta(min_length=1, max_length=KEY_BYTES_MAX)]
 RangeBound = Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES_MAX + 1)]

@@ -21,8 +21,6 @@ from huton.core.kv.keyspace import (
 from huton.core.kv.trees.pages import LAST_NUMBER_KEY
 from huton.core.statemachine import StateReader
 
-__all__ = ["audit_buckets", "audit_discarded", "audit_expiry_index", "audit_swept", "count_by_prefix"]
-
 
 def count_by_prefix(reader: StateReader) -> Counter[bytes]:
     """Return the number of stored keys under the prefix of each bucket, including cleared buckets."""

@@ -29,17 +29,6 @@ from huton.core.kv.keyspace import (
 from huton.core.kv.keyspace_audit import count_by_prefix
 from huton.core.statemachine import StateReader, StateWriter
 
-__all__ = [
-    "repair_absence_marks",
-    "repair_buckets",
-    "repair_discarded",
-    "repair_expiry_index",
-    "repair_locks",
-    "repair_rate_limiters",
-    "repair_receipts",
-    "unused_name",
-]
-
 
 def repair_buckets(state: StateWriter) -> list[str]:
     """Count the keys of each bucket again, and give the keys that have no bucket one named ``lost-<number>``.

@@ -13,8 +13,6 @@ from huton.core.kv.keyspace import prefix_end
 from huton.core.kv.queues.state import LEASED, QUEUE_PREFIX, read_queue
 from huton.core.statemachine import StateReader
 
-__all__ = ["may_have_leases"]
-
 RECORDS_MAX: Final = 1_000
 
 

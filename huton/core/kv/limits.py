@@ -15,50 +15,6 @@ import attr
 
 from huton.errors import InvalidRequest, OversizedValue
 
-__all__ = [
-    "BUCKET_NAME_BYTES_MAX",
-    "COMMAND_BYTES_MAX",
-    "INTEGER_MAX",
-    "INTEGER_MIN",
-    "KEYS_MAX",
-    "KEY_BYTES_MAX",
-    "LABEL_CHARACTERS_MAX",
-    "LIMITS",
-    "LOCK_NAME_BYTES_MAX",
-    "RAISED_LIMITS_SINCE",
-    "RESULT_BYTES_MAX",
-    "TTL_NS_MAX",
-    "V9_COMMAND_BYTES_MAX",
-    "V9_KEYS_MAX",
-    "V9_KEY_BYTES_MAX",
-    "V9_LIMITS",
-    "V9_VALUE_BYTES_MAX",
-    "V9_WORDS_MAX",
-    "VALUE_BYTES_CAP",
-    "VALUE_BYTES_MAX",
-    "WORDS_MAX",
-    "ExpireCondition",
-    "Limits",
-    "OnlyIf",
-    "check_amount",
-    "check_bucket_name",
-    "check_integer",
-    "check_items",
-    "check_key",
-    "check_keys",
-    "check_label",
-    "check_limit",
-    "check_lock_name",
-    "check_only_if",
-    "check_range",
-    "check_revision",
-    "check_size_limit",
-    "check_value",
-    "describe_value",
-    "limits_at",
-    "to_builtin",
-]
-
 BUCKET_NAME_BYTES_MAX: Final = 64
 KEY_BYTES_MAX: Final = 8192
 LOCK_NAME_BYTES_MAX: Final = 400

@@ -7,8 +7,6 @@ from typing import Final
 from huton.core.kv.queries import CallQuery, ReadContext, ValueQuery
 from huton.errors import WrongType
 
-__all__ = ["PARTS_FIELD", "PARTS_RPC_VERSION", "asks_for_parts"]
-
 PARTS_FIELD: Final = b"huton:parts"
 """The field that marks a hash as a value in parts."""
 

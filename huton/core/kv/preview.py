@@ -18,8 +18,6 @@ from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import ApplyContext
 from huton.errors import CommandFailed, InvalidRequest
 
-__all__ = ["Preview", "try_operations"]
-
 
 class Preview(msgspec.Struct, frozen=True, array_like=True):
     """The result of a ``PreviewQuery``.

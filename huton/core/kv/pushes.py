@@ -23,8 +23,6 @@ from huton.core.kv.work import TOO_MUCH_WORK, WorkMeter
 from huton.core.statemachine import ApplyContext, StateReader
 from huton.errors import CommandFailed
 
-__all__ = ["Push", "find_pushes", "is_follow_up"]
-
 PUSH_COMMANDS: Final = {
     **dict.fromkeys((b"LINSERT", b"LPUSH", b"LPUSHX", b"RPUSH", b"RPUSHX"), LIST.tag),
     **dict.fromkeys((b"SADD", b"SDIFFSTORE", b"SINTERSTORE", b"SUNIONSTORE"), SET.tag),

@@ -60,44 +60,6 @@ from huton.core.kv.transactions import AnyOperation, first_unmet, is_too_large
 from huton.core.statemachine import StateReader
 from huton.errors import InvalidRequest
 
-__all__ = [
-    "COLLECTIONS_RPC_VERSION",
-    "DIRECT_RECORDS_MAX",
-    "QUERY_BYTES_MAX",
-    "BucketsQuery",
-    "CallQuery",
-    "ChangedKeys",
-    "ChangesQuery",
-    "CountQuery",
-    "DeadJobsQuery",
-    "EntriesQuery",
-    "EntryQuery",
-    "HoldersQuery",
-    "JobQuery",
-    "LimitsQuery",
-    "MarkQuery",
-    "Page",
-    "PageQuery",
-    "PreviewQuery",
-    "Query",
-    "QueueCountsQuery",
-    "QueuesQuery",
-    "ReadContext",
-    "ReadPoint",
-    "ReadyAtQuery",
-    "ScanQuery",
-    "SlotHoldersQuery",
-    "TransactionQuery",
-    "TtlQuery",
-    "TurnsQuery",
-    "UnblockedJobsQuery",
-    "UsageQuery",
-    "ValueQuery",
-    "decode_query",
-    "encode_query",
-    "evaluate_query",
-]
-
 R = TypeVar("R")
 
 COLLECTIONS_RPC_VERSION: Final = 3

@@ -30,17 +30,6 @@ from huton.core.kv.work import TOO_MUCH_WORK, WorkMeter
 from huton.core.statemachine import ApplyContext, StateReader, StateWriter
 from huton.errors import CommandFailed
 
-__all__ = [
-    "RECEIPT_ID_BYTES",
-    "RECEIPT_PREFIX",
-    "PopWithReceipt",
-    "SettleReceipts",
-    "encode_receipt",
-    "return_receipt",
-    "scan_receipts",
-    "sweep_cost",
-]
-
 RECEIPT_PREFIX: Final = b"u"
 RECEIPT_ID_BYTES: Final = 16
 

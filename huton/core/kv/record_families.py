@@ -23,8 +23,6 @@ from huton.core.kv.trees.audit import audit_collections
 from huton.core.kv.trees.repair import repair_collections
 from huton.core.statemachine import FIRST_KEY, StateReader, StateWriter
 
-__all__ = ["RECORD_FAMILIES", "NotNeeded", "RecordFamily", "audit_state"]
-
 
 @attrs.frozen
 class NotNeeded:

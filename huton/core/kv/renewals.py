@@ -15,8 +15,6 @@ from huton.core.kv.results import LockResult, SettleResult, encode_result
 from huton.core.statemachine import StateReader
 from huton.errors import CommandFailed
 
-__all__ = ["RenewalForecast"]
-
 
 class RenewalForecast:
     """The ``Forecast`` of the key-value state machine, for the commands that follow *state*."""

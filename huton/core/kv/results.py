@@ -15,37 +15,6 @@ from huton.core.kv.field_types import Integer, PackedTime, Revision
 from huton.core.kv.limits import RAISED_LIMITS_SINCE, RESULT_BYTES_MAX, limits_at
 from huton.errors import CommandFailed, RemoteError
 
-__all__ = [
-    "BAD_COMMAND",
-    "BAD_COMMAND_MESSAGE",
-    "NOT_A_NUMBER",
-    "RESULT_TOO_LONG",
-    "VALUE_TOO_LONG",
-    "CallResult",
-    "ChangeResult",
-    "CommandResult",
-    "DeleteResult",
-    "Delivery",
-    "FailureResult",
-    "FoundKey",
-    "GetResult",
-    "HitResult",
-    "IncrementResult",
-    "JobsResult",
-    "LengthResult",
-    "LockResult",
-    "PutResult",
-    "RevisionResult",
-    "SettleResult",
-    "SumResult",
-    "TakeApartResult",
-    "TakeResult",
-    "TransactionResult",
-    "check_result_size",
-    "decode_result",
-    "encode_result",
-]
-
 BAD_COMMAND: Final = "bad-command"
 """The error ``code`` of an invalid command."""
 

@@ -9,8 +9,6 @@ from huton._util.pacing import pace
 from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import StateReader, StateWriter
 
-__all__ = ["ScratchState"]
-
 _Change = tuple[bytes, bytes | None]
 
 

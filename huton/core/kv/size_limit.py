@@ -41,27 +41,6 @@ from huton.core.kv.keyspace import (
 from huton.core.statemachine import StateReader, StateWriter
 from huton.errors import ValueTooLarge
 
-__all__ = [
-    "EVICTED_KEYS_MAX",
-    "HAS_BACKLOG_KEY",
-    "KEY_OVERHEAD_BYTES",
-    "SIZE_LIMITS_SINCE",
-    "LimitedBucket",
-    "SizeAccount",
-    "account_key",
-    "account_limit",
-    "all_fit",
-    "audit_size_limits",
-    "entry_size",
-    "has_backlog",
-    "limited_buckets",
-    "new_account",
-    "read_account",
-    "repair_size_limits",
-    "restored_account",
-    "scan_backlog",
-]
-
 SIZE_LIMITS_SINCE: Final = 9
 """The data version that introduced size limits."""
 

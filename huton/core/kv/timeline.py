@@ -20,17 +20,6 @@ from huton.core.kv.results import ChangeResult
 from huton.core.statemachine import ApplyContext, StateReader, StateWriter
 from huton.errors import CommandFailed
 
-__all__ = [
-    "BOOKKEEPING_PREFIXES",
-    "FLOOR_MAX",
-    "TIMELINES_SINCE",
-    "TIMELINE_KEY",
-    "BeginTimeline",
-    "floor_of",
-    "raise_job_ids",
-    "read_timeline",
-]
-
 TIMELINES_SINCE: Final = 11
 """The first data version with timelines, and with a replicated revision of the last write."""
 

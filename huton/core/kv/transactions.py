@@ -52,18 +52,6 @@ from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import ENTRY_FULL, ApplyContext, StateReader, StateWriter
 from huton.errors import CommandFailed, CompareFailed
 
-__all__ = [
-    "AnyOperation",
-    "TransactionCommand",
-    "TransactionPart",
-    "evaluate_reads",
-    "evict_after",
-    "first_unmet",
-    "is_read_only",
-    "is_too_large",
-    "result_size",
-]
-
 EXPIRED_KEYS_MAX: int = 10_000
 """The maximum number of expired but still stored keys that a ``RangeUnchanged`` check skips.
 

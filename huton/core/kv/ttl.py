@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["LONG_TTL_NS_MAX", "LONG_TTL_SINCE", "pack_time", "unpack_time"]
-
 LONG_TIME_BASE: Final = 1 << 63
 
 LONG_TTL_NS_MAX: Final = (1 << 62) * 1_000_000

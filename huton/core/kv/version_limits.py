@@ -14,8 +14,6 @@ from msgspec import inspect
 
 from huton.core.kv import limits
 
-__all__ = ["exceeded_v9_limit"]
-
 _V9_LENGTHS: Final = {
     (tuple, limits.KEYS_MAX): (limits.V9_KEYS_MAX, "keys or elements"),
     (tuple, limits.WORDS_MAX): (limits.V9_WORDS_MAX, "words"),

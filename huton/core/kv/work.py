@@ -12,8 +12,6 @@ from huton._util.pacing import CHECK_UNITS, pace
 from huton.core.kv.limits import RAISED_LIMITS_SINCE, limits_at
 from huton.errors import CommandFailed
 
-__all__ = ["BYTES_PER_UNIT", "KEY_SCAN_WORK", "TOO_MUCH_WORK", "WorkMeter"]
-
 RECORD_WORK: Final = 10
 BYTES_PER_UNIT: Final = 256
 """Reading or writing a record costs ``RECORD_WORK`` units, plus one unit for each ``BYTES_PER_UNIT`` of its value."""

@@ -15,8 +15,6 @@ from typing import Any, Final, NamedTuple
 from huton.core.lua.runtime import Function, Runtime
 from huton.core.lua.values import Value
 
-__all__ = ["BREAK", "FIRST_VARIABLE", "Closure", "Evaluate", "EvaluateAll", "Execute", "Frame", "Prototype"]
-
 Frame = list[Any]
 FIRST_VARIABLE: Final = 2
 

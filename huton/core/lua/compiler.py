@@ -16,8 +16,6 @@ from huton.core.lua.parser import parse
 from huton.core.lua.runtime import Function, reserve_stack
 from huton.core.lua.values import Value
 
-__all__ = ["Chunk", "compile_chunk"]
-
 _COMPILER_FRAMES: Final = 720
 """The most Python frames that the parser or the compiler needs: 7 for each nesting, or 3.5 for each level."""
 

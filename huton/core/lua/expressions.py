@@ -16,8 +16,6 @@ from huton.core.lua.runtime import TABLE_FUEL, Function
 from huton.core.lua.syntax import Expression
 from huton.core.lua.values import SourceTooLarge, Table, Value, show
 
-__all__ = ["CALL_FUEL", "LEVELS_MAX", "ExpressionCompiler", "describe", "frame_position"]
-
 LEVELS_MAX: Final = 200
 """The maximum height of the syntax tree. A chain such as ``a + b + c`` has one level for each operator."""
 

@@ -9,8 +9,6 @@ from typing import Final, NamedTuple
 from huton.core.lua.numbers import parse_number
 from huton.core.lua.values import LuaSyntaxError, Value
 
-__all__ = ["END", "NAME", "NUMBER", "STRING", "Token", "tokenize"]
-
 NAME: Final = "<name>"
 NUMBER: Final = "<number>"
 STRING: Final = "<string>"

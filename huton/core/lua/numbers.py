@@ -11,19 +11,6 @@ import re
 from math import copysign, floor, inf, isfinite, nan
 from typing import Final
 
-__all__ = [
-    "DECIMAL_FUEL",
-    "divide",
-    "exponential",
-    "format_number",
-    "logarithm",
-    "modulo",
-    "parse_number",
-    "power",
-    "power_fuel",
-    "truncate",
-]
-
 DECIMAL_FUEL: Final = 1000
 """The fuel for a function that computes with decimals."""
 

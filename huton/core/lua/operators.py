@@ -14,23 +14,6 @@ from huton.core.lua.numbers import divide, format_number, modulo, parse_number, 
 from huton.core.lua.runtime import Function, Runtime, metamethod
 from huton.core.lua.values import LuaError, Table, Value, is_true, type_name
 
-__all__ = [
-    "ARITHMETIC",
-    "arithmetic",
-    "check_writable",
-    "concatenate",
-    "equals",
-    "get_index",
-    "is_less",
-    "negate",
-    "raw_equals",
-    "raw_get",
-    "raw_set",
-    "set_index",
-    "to_number",
-    "to_string",
-]
-
 ARITHMETIC: Final[dict[str, tuple[Callable[[float, float], float], bytes]]] = {
     "+": (operator.add, b"__add"),
     "-": (operator.sub, b"__sub"),

@@ -9,8 +9,6 @@ from huton.core.lua.lexer import END, NAME, NUMBER, STRING, Token, tokenize
 from huton.core.lua.syntax import Block, Constant, Expression, Local, Statement, Variable
 from huton.core.lua.values import LuaSyntaxError, SourceTooLarge
 
-__all__ = ["NESTING_MAX", "TOKENS_MAX", "TOO_DEEP", "parse"]
-
 NESTING_MAX: Final = 100
 """How deeply blocks and expressions can be nested."""
 

@@ -14,8 +14,6 @@ from typing import Any, Final
 from huton.core.lua.runtime import Runtime
 from huton.core.lua.values import Value
 
-__all__ = ["Matcher"]
-
 CAPTURES_MAX: Final = 32
 
 _ANY: Final = (1 << 256) - 1

@@ -16,17 +16,6 @@ from typing import Any, Final
 
 from huton.core.lua.values import CHUNK_NAME, LimitExceeded, LuaError, Table, Value, type_name
 
-__all__ = [
-    "BYTES_PER_FUEL",
-    "DEPTH_MAX",
-    "STRING_BYTES_MAX",
-    "TABLE_FUEL",
-    "Function",
-    "Runtime",
-    "metamethod",
-    "reserve_stack",
-]
-
 BYTES_PER_FUEL: Final = 64
 TABLE_FUEL: Final = 10
 """The fuel for a new table or function."""

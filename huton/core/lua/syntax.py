@@ -6,35 +6,6 @@ from typing import NamedTuple
 
 from huton.core.lua.values import Value
 
-__all__ = [
-    "Assign",
-    "Binary",
-    "Block",
-    "Break",
-    "Call",
-    "Concat",
-    "Constant",
-    "Declare",
-    "Do",
-    "Expression",
-    "ForIn",
-    "ForRange",
-    "FunctionBody",
-    "Global",
-    "If",
-    "Index",
-    "Local",
-    "Parenthesized",
-    "Repeat",
-    "Return",
-    "Statement",
-    "TableConstructor",
-    "Unary",
-    "Varargs",
-    "Variable",
-    "While",
-]
-
 
 class Variable:
     """A local variable or a parameter.

@@ -17,20 +17,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-__all__ = [
-    "CHUNK_NAME",
-    "LimitExceeded",
-    "LuaError",
-    "LuaSyntaxError",
-    "SourceTooLarge",
-    "Table",
-    "Userdata",
-    "Value",
-    "is_true",
-    "show",
-    "type_name",
-]
-
 Value = Any
 """Any Lua value. The interpreter checks types at run time, as Lua does."""
 

@@ -16,8 +16,6 @@ from huton.core.raft.validation import NUMBER_BITS, is_implausible_jump
 from huton.core.wire import MEMBER_ADDRESSES_MAX, Addresses, MemberAddress, decode_addresses, encode_addresses
 from huton.errors import CorruptRecord, FrameError
 
-__all__ = ["AddressBook"]
-
 UNKNOWN_ADDRESS: Final = ""
 
 STARTS_MAX: Final = (1 << NUMBER_BITS) - 1

@@ -27,8 +27,6 @@ from huton.core.wire import (
 )
 from huton.errors import FrameError, NotCertified
 
-__all__ = ["HandshakeSide", "PeerAuth"]
-
 
 class HandshakeSide(enum.Enum):
     """The role of a node in a handshake. The values are part of the MAC input."""

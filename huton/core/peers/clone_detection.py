@@ -17,8 +17,6 @@ from huton.core.raft.types import Index, NodeId, Term
 from huton.core.raft.validation import is_implausible_jump
 from huton.core.wire import DurableState, Hello, PeerMessage, ProcessId
 
-__all__ = ["CloneDetector", "must_yield"]
-
 AGE_TOLERANCE_NS: Final = 1_000_000_000
 """The tolerance for network delay when the uptimes of two processes are compared.
 

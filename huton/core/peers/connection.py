@@ -9,8 +9,6 @@ from huton.core.raft.types import NodeId
 from huton.core.wire import Frame, FrameKind, FrameReader, Hello, encode_frame, member_name
 from huton.errors import NotCertified
 
-__all__ = ["QUEUE_BYTES_MAX", "PeerConnection"]
-
 QUEUE_BYTES_MAX: int = 16 << 20
 """The size limit of a connection's send queue. Further messages are dropped, and Raft retransmits them.
 

@@ -21,8 +21,6 @@ from huton.errors import (
     WrongCluster,
 )
 
-__all__ = ["DEFAULT_WARNING_KIND", "ConnectionTable"]
-
 WARNING_KINDS: Final[dict[type[RemoteError], str]] = {
     FrameError: "invalid huton protocol data",
     NotCertified: "an unauthorized peer",

@@ -9,8 +9,6 @@ from huton.core.peers.connection import PeerConnection
 from huton.core.raft.types import NodeId
 from huton.core.wire import Hello
 
-__all__ = ["Backoff", "DialPurpose", "LivenessProbe", "PeerLink", "Seed", "SideChannel"]
-
 BACKOFF_MIN_NS: Final = 50_000_000
 """The first reconnect delay."""
 BACKOFF_MAX_NS: Final = 1_000_000_000

@@ -15,8 +15,6 @@ from huton.core.raft.types import NodeId
 from huton.core.wire import AdminMessage, BootstrapMessage, DurableState, Frame, Hello, PeerMessage
 from huton.errors import RemoteError
 
-__all__ = ["Close", "Detach", "Dial", "Effect", "Flush", "PeerCallbacks", "PeerReport", "SaveAddresses"]
-
 
 class PeerCallbacks(Protocol):
     """The callbacks from the peer layer into its node. None of them may block."""

@@ -14,8 +14,6 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final, Generic, TypeVar
 
-__all__ = ["EVICTION_WARNING_KIND", "GRACE_NS", "PendingConnections"]
-
 T = TypeVar("T")
 
 GRACE_NS: Final = 1_000_000_000

@@ -15,8 +15,6 @@ from huton.errors import (
     WrongCluster,
 )
 
-__all__ = ["error_from_refusal", "expect_payload", "refusal_from_error"]
-
 ERRORS_BY_REASON: Final[dict[RefusalReason, type[RemoteError]]] = {
     RefusalReason.WRONG_CLUSTER: WrongCluster,
     RefusalReason.NAME_TAKEN: NameTaken,

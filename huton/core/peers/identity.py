@@ -17,8 +17,6 @@ from huton.core.raft.types import DATA_VERSION, Member, NodeId
 from huton.core.wire import Hello, ProcessId, common_version
 from huton.errors import ConfigError, DuplicateMember, OutdatedCopy, RemoteError
 
-__all__ = ["IdentityCheck"]
-
 
 class IdentityCheck:
     """The identity checks shared by incoming and outgoing handshakes.

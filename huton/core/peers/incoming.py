@@ -37,8 +37,6 @@ from huton.core.wire import (
 )
 from huton.errors import FrameError, NotCertified, RemoteError, WrongCluster
 
-__all__ = ["HANDSHAKE_TIMEOUT_NS", "UNAUTHENTICATED_MAX", "IncomingConnections"]
-
 _MESSAGE: Final = FrameKind.MESSAGE
 """A cached enum member. Before Python 3.12, looking one up is as slow as a function call."""
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["OtherClusters"]
-
 EXPIRY_NS: Final = 10_000_000_000
 """How long an address is remembered. Members try each configured address about once per second."""
 

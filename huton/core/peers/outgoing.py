@@ -35,8 +35,6 @@ from huton.core.wire import (
 )
 from huton.errors import FrameError, NotCertified, WrongCluster
 
-__all__ = ["DIAL_TIMEOUT_NS", "LIVENESS_TIMEOUT_NS", "OutgoingConnections"]
-
 DIAL_TIMEOUT_NS: Final = 8_000_000_000
 """The timeout for connecting to another node and completing the handshake."""
 

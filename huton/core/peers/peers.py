@@ -38,8 +38,6 @@ from huton.core.wire import (
     encode_message,
 )
 
-__all__ = ["Peers"]
-
 ADDRESSES_VERSION_MIN: Final = 2
 """The first protocol version in which members gossip their addresses in ADDRESSES frames."""
 

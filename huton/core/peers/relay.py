@@ -21,8 +21,6 @@ from huton.core.peers.driver_interface import PeerCallbacks
 from huton.core.raft.types import NodeId
 from huton.core.wire import FrameKind, PeerMessage, ReachablePeers, RelayedMessage, encode_message, encode_relay
 
-__all__ = ["RELAY_VERSION_MIN", "Relay"]
-
 RELAY_VERSION_MIN: Final = 2
 """The first protocol version with RELAY frames."""
 

@@ -12,8 +12,6 @@ from typing import Final
 
 from huton.core.raft.types import NodeId
 
-__all__ = ["STARTUP_CHECK_TIMEOUT_NS", "StartupCheck"]
-
 STARTUP_CHECK_TIMEOUT_NS: Final = 1_000_000_000
 """How long to wait for members that neither reply nor refuse the connection."""
 

@@ -14,8 +14,6 @@ from huton.core.peers.driver_interface import PeerCallbacks
 from huton.core.raft.types import NodeId
 from huton.core.wire import Hello, MemberAddress
 
-__all__ = ["TrustedMembers"]
-
 
 class TrustedMembers:
     """The nodes that this node accepts as members of its cluster.

@@ -6,8 +6,6 @@ from huton.core.peers.connection import PeerConnection
 from huton.core.peers.connections import ConnectionTable
 from huton.core.peers.eviction import EVICTION_WARNING_KIND, PendingConnections
 
-__all__ = ["UnauthenticatedPool"]
-
 
 class UnauthenticatedPool:
     """Accepted connections that are not known to belong to members.

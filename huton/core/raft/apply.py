@@ -7,8 +7,6 @@ from huton.core.raft.events import Applied
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import Entry, Index
 
-__all__ = ["apply_committed", "apply_loaded_entries", "commit", "handle_applied"]
-
 
 def commit(state: RaftState, index: Index) -> None:
     """Advance the commit index to *index* and apply the newly committed entries."""

@@ -18,8 +18,6 @@ import attr
 from huton.core.raft.quorum import acknowledged_by_majority
 from huton.core.raft.types import Index, NodeId
 
-__all__ = ["DOWNTIME_SINCE", "GAP_NS_MAX", "GAP_NS_MIN", "NEVER", "TOLERANCE_NS", "ClusterClock", "Estimate", "Moment"]
-
 DOWNTIME_SINCE: Final = 10
 """The first data version in which time passes without a leader."""
 

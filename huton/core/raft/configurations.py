@@ -25,16 +25,6 @@ from huton.core.raft.types import (
     NodeId,
 )
 
-__all__ = [
-    "AUTOPILOT_SINCE",
-    "BANNED_MAX",
-    "DECISIONS_MAX",
-    "ConfigurationHistory",
-    "decode_configuration",
-    "encode_configuration",
-    "is_valid_configuration",
-]
-
 AUTOPILOT_SINCE: Final = 10
 """The first data version with autopilot's messages, and with ``banned`` and ``decisions`` in a configuration."""
 

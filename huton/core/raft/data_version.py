@@ -12,8 +12,6 @@ from huton.core.raft.membership import append_configuration, is_change_in_progre
 from huton.core.raft.quorum import vote_result
 from huton.core.raft.state import RaftState
 
-__all__ = ["maybe_upgrade_data_version"]
-
 
 def maybe_upgrade_data_version(state: RaftState) -> None:
     """Leader: append an entry that raises the data version (the storage format), if all members can read a newer one.

@@ -19,8 +19,6 @@ from huton.core.raft.leader_transfer import transfer_if_disk_full
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import Index, Role
 
-__all__ = ["defer", "handle_disk_space_changed"]
-
 
 def handle_disk_space_changed(state: RaftState, now: int, event: DiskSpaceChanged) -> None:
     """Record whether the disk is full. A leader with a full disk transfers leadership to a member with space."""

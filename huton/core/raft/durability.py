@@ -18,8 +18,6 @@ from huton.core.raft.messages import Message, RequestVote
 from huton.core.raft.progress import moving_average
 from huton.core.raft.types import Entry, HardState, Index, NodeId, Snapshot, Term
 
-__all__ = ["DEFERRED_SENDS_MAX", "Durability"]
-
 DEFERRED_SENDS_MAX: int = 1024
 """Maximum number of messages waiting for a sync. Further messages are dropped, since Raft tolerates message loss."""
 

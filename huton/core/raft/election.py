@@ -27,19 +27,6 @@ from huton.core.raft.replication import handle_propose, init_leader, replicate
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import NodeId, Role, Term
 
-__all__ = [
-    "campaign",
-    "count_self_vote",
-    "handle_pre_vote",
-    "handle_pre_vote_reply",
-    "handle_request_vote",
-    "handle_timeout_now",
-    "handle_vote_reply",
-    "observe_term",
-    "on_leader_unreachable",
-    "tick_leader",
-]
-
 
 def observe_term(state: RaftState, now: int, event: Receive[Message]) -> bool:
     """Handle a message whose term differs from the current one; return whether to process it further.

@@ -12,16 +12,6 @@ from huton.core.raft.state import RaftState
 from huton.core.raft.types import ZERO_INDEX, ZERO_TERM, Entry, EntryKind, Index, NodeId
 from huton.errors import SafetyViolation
 
-__all__ = [
-    "acknowledge",
-    "acknowledge_durable",
-    "fail_duplicate_leader",
-    "follow_leader",
-    "handle_append_entries",
-    "handle_commit_learned",
-    "reject_stale_leader",
-]
-
 
 def handle_append_entries(state: RaftState, now: int, event: Receive[Message]) -> None:
     """Follow the sender, and append its entries if the logs match (Figure 2, steps 2 to 5)."""

@@ -23,8 +23,6 @@ from huton.core.raft.quorum import acknowledged_by_majority
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import NodeId
 
-__all__ = ["announce_durable_index", "commit_with_leader", "handle_leader_durable", "is_commit_blocked_by_full_disks"]
-
 
 def announce_durable_index(state: RaftState) -> None:
     """Leader: send ``Stored`` to the followers that asked to be told when the leader has synced their forwarded writes.

@@ -19,17 +19,6 @@ from huton.core.raft.progress import Progress, ProgressState
 from huton.core.raft.state import LeaderTransfer, RaftState
 from huton.core.raft.types import NodeId, RequestId
 
-__all__ = [
-    "LEADER_TRANSFER_SINCE",
-    "abort_transfer",
-    "handle_transfer_leadership",
-    "reject_transfer",
-    "send_timeout_now_if_ready",
-    "step_down_as_non_voter",
-    "transfer_if_disk_full",
-    "transfer_if_disk_slow",
-]
-
 LEADER_TRANSFER_SINCE: Final = 3
 """The data version (format of log and state) that implies support for leadership transfer.
 

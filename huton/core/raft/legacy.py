@@ -19,8 +19,6 @@ from huton.core.raft.messages import PreVoteReply, TimeoutNow
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import NodeId
 
-__all__ = ["FAST_FAILOVER_SINCE", "grant_legacy_pre_vote", "yield_to_legacy_voter"]
-
 FAST_FAILOVER_SINCE: Final = 5
 """The data version (format of log and state) by which a candidate recognizes members with fast failover.
 

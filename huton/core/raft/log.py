@@ -22,9 +22,6 @@ from huton.core.raft.types import (
     TermRun,
 )
 
-__all__ = ["MARK_BYTES", "LogSizes", "RaftLog"]
-
-
 MARK_BYTES: int = 64 << 10
 """``LogSizes`` records the log's cumulative size (a *mark*) each time the payloads grow by this many bytes.
 

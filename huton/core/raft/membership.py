@@ -30,25 +30,6 @@ from huton.core.raft.reads import confirm_read_rounds
 from huton.core.raft.state import PendingChange, RaftState
 from huton.core.raft.types import Configuration, Entry, EntryKind, Index, Member, MemberRole, NodeId, RequestId
 
-__all__ = [
-    "MEMBERSHIP_CHANGES_SINCE",
-    "append_configuration",
-    "confirm_change",
-    "expire_change",
-    "handle_change_members",
-    "handle_removal_notice",
-    "has_caught_up",
-    "is_change_in_progress",
-    "is_quorum_full",
-    "is_quorum_log_full",
-    "maybe_promote_learner",
-    "new_progress",
-    "notify_non_members",
-    "reject_change",
-    "settle",
-    "track_non_member",
-]
-
 MEMBERSHIP_CHANGES_SINCE: Final = 3
 """The first data version (format of log and state) that supports membership changes."""
 

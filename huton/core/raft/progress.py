@@ -12,8 +12,6 @@ import attr
 
 from huton.core.raft.types import Index
 
-__all__ = ["Inflights", "Progress", "ProgressState", "moving_average"]
-
 
 class ProgressState(enum.Enum):
     """How the leader replicates to a follower.

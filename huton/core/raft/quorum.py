@@ -12,8 +12,6 @@ from typing import TypeVar
 
 from huton.core.raft.types import NodeId
 
-__all__ = ["acknowledged_by_majority", "majority", "vote_result"]
-
 Number = TypeVar("Number", bound=int)
 
 

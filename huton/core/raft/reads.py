@@ -22,8 +22,6 @@ from huton.core.raft.quorum import acknowledged_by_majority
 from huton.core.raft.state import RaftState, ReadRound
 from huton.core.raft.types import LEADER
 
-__all__ = ["READS_MAX", "confirm_read_rounds", "read_index", "reject_reads", "start_read_round"]
-
 READS_MAX: int = 65_536
 """Maximum number of reads waiting for the heartbeats that confirm leadership.
 

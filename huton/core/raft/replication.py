@@ -21,19 +21,6 @@ from huton.core.raft.snapshots import send_snapshot
 from huton.core.raft.state import LeaderTransfer, Proposal, RaftState
 from huton.core.raft.types import COMMAND, INTERNAL_REQUEST_ID, Entry, EntryKind, Index, NodeId, RequestId
 
-__all__ = [
-    "handle_append_reply",
-    "handle_log_read",
-    "handle_peer_restarted",
-    "handle_peer_unreachable",
-    "handle_propose",
-    "init_leader",
-    "maybe_commit",
-    "proposal_capacity_bytes",
-    "reject_proposals",
-    "replicate",
-]
-
 EMPTY_COMMAND_BYTES_MAX: Final = 4
 """An internal command of at most this size changes no data. It starts a scan, tests the disk or advances the time."""
 

@@ -18,15 +18,6 @@ from huton.core.raft.progress import Progress
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import Index, NodeId, Snapshot
 
-__all__ = [
-    "compact",
-    "finish_restoring",
-    "handle_checkpointed",
-    "handle_snapshot",
-    "handle_snapshot_sent",
-    "send_snapshot",
-]
-
 LAGGING_RETENTION_FACTOR: Final = 4
 """The leader multiplies its log retention limits by this factor while a follower lags or waits for a snapshot."""
 

@@ -9,8 +9,6 @@ from __future__ import annotations
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import LEADER, Entry
 
-__all__ = ["commit_durable", "is_idle_sole_member"]
-
 
 def is_idle_sole_member(state: RaftState) -> bool:
     """Return whether this member leads without peers, has applied its whole log, and has an idle disk with space.

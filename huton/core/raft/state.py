@@ -38,9 +38,6 @@ from huton.core.raft.types import (
     Term,
 )
 
-__all__ = ["LeaderTransfer", "PendingChange", "Proposal", "RaftState", "ReadRound", "new_state"]
-
-
 DISK_FULL_TIMEOUT_FACTOR: Final = 4
 """A member with a full disk multiplies its election timeout by this factor."""
 

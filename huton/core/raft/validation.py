@@ -19,15 +19,6 @@ from huton.core.raft.messages import AppendEntries, AppendEntriesReply, Message,
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import LEADER
 
-__all__ = [
-    "COUNT_BITS",
-    "NUMBER_BITS",
-    "ValidationProblem",
-    "is_implausible_jump",
-    "validate_message",
-    "validate_snapshot",
-]
-
 COUNT_BITS: Final = 48
 """Width in bits of the counters for log indexes, terms, heartbeat rounds and process starts.
 

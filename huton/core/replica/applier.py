@@ -21,8 +21,6 @@ from huton.core.storage.interface import LiveState
 from huton.core.storage.overlay import Overlay
 from huton.core.wire import WriteOutcome
 
-__all__ = ["AppliedState"]
-
 HOLDER_KEY: Final = RESERVED_PREFIX + b"o"
 """The record with the id of the member that vouches for a checkpoint. Under another id, the state is a copy."""
 

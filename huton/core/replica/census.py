@@ -23,8 +23,6 @@ from huton.core.replica.contact import ContactTracker
 from huton.core.replica.driver_interface import Effect, Send
 from huton.core.wire.census import CENSUS_SINCE, CensusKind, CensusQuery, CensusReply
 
-__all__ = ["QUERY_NAMES_MAX", "Census", "Count", "required_version"]
-
 QUERY_NAMES_MAX: Final = 1_000
 """The maximum number of channels in one query. More channels need several counts."""
 

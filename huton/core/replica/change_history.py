@@ -15,8 +15,6 @@ from typing import Final
 
 from huton.core.statemachine import ChangeBuffer, ChangeRecord
 
-__all__ = ["ChangeBatch", "ChangeHistory"]
-
 SEGMENT_COUNT: int = 64
 """The number of segments in a full history. Changes are discarded one segment at a time."""
 

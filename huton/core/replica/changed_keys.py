@@ -7,8 +7,6 @@ from huton.core.kv.keyspace import bucket_key, bucket_prefix, expiry_key
 from huton.core.replica.change_history import ChangeHistory
 from huton.core.statemachine import StateReader
 
-__all__ = ["changed_keys"]
-
 
 def changed_keys(
     history: ChangeHistory, state: StateReader, revision: int, cluster_time: int, limit: int

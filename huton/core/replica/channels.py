@@ -8,8 +8,6 @@ from typing import Final, NamedTuple, Protocol
 from huton.core.kv.redis.patterns import GlobPattern, compile_pattern
 from huton.core.statemachine import OMITTED, ChangeRecord
 
-__all__ = ["ChannelIndex", "Publication", "Receiver"]
-
 
 class Publication(NamedTuple):
     """A message as a subscriber receives it.

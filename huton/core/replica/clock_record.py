@@ -10,8 +10,6 @@ from huton.core.raft import Raft
 from huton.core.raft.cluster_clock import TOLERANCE_NS
 from huton.core.storage.interface import ClockRecord
 
-__all__ = ["changed_record", "restore_clock"]
-
 
 def changed_record(raft: Raft, stored: ClockRecord | None, now: int, utc: int, boot_id: bytes) -> ClockRecord | None:
     """Return the record that must replace *stored*, or None if *stored* is still accurate."""

@@ -16,8 +16,6 @@ from huton.core.raft.messages import AppendEntries
 from huton.core.raft.quorum import acknowledged_by_majority
 from huton.core.raft.types import LEADER, Index
 
-__all__ = ["ContactTracker"]
-
 TIMEOUT_NS_MIN: Final = 3_000_000_000
 
 

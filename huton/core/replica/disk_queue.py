@@ -35,8 +35,6 @@ from huton.core.replica.comparison.scan import SCAN_ENTRY
 from huton.core.replica.driver_interface import Checkpoint, CheckpointPersisted, SnapshotPersisted
 from huton.core.storage.interface import FreeSpace, LiveState, SnapshotWriter
 
-__all__ = ["DiskQueue", "checkpoint_fits", "free_space_after"]
-
 RECORD_OVERHEAD_BYTES: Final = 100
 """An upper bound on the bytes that a record needs in addition to its data."""
 

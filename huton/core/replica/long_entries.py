@@ -27,8 +27,6 @@ from huton.core.replica.sessions.encoding import (
 from huton.core.replica.sessions.table import CLIENT_SESSION_ID_BASE, SessionTable
 from huton.core.statemachine import StateReader
 
-__all__ = ["LongEntries", "Lookahead"]
-
 CHECKPOINT_FACTOR: Final = 4
 """Waiting for a checkpoint counts as part of a long entry for at most this multiple of the entry's own duration."""
 

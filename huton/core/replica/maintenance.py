@@ -23,8 +23,6 @@ from huton.core.replica.driver_interface import ReplicaConfig
 from huton.core.replica.sessions.encoding import NO_SESSION, encode_batch
 from huton.core.statemachine import Maintenance, StateMachine
 
-__all__ = ["INTERVAL_NS_MIN", "LeaderMaintenance"]
-
 INTERVAL_NS_MIN: Final = 10_000_000
 """The minimum time between two log entries that the leader writes for maintenance, such as key expiry."""
 

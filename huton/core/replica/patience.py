@@ -14,8 +14,6 @@ from huton.core.raft.types import LEADER, NodeId
 from huton.core.replica.driver_interface import Effect, Send
 from huton.core.wire.forwarding import LONG_WORK_SINCE, LongWork
 
-__all__ = ["LARGE_ENTRY_BYTES", "PATIENCE_TIMEOUTS", "Patience"]
-
 LARGE_ENTRY_BYTES: Final = 1 << 19
 """Forwarding or proposing an entry above this size is long work."""
 

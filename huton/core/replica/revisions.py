@@ -13,8 +13,6 @@ from huton.core.kv.timeline import TIMELINES_SINCE
 from huton.core.statemachine import RESERVED_PREFIX, StateReader
 from huton.errors import CorruptRecord
 
-__all__ = ["Revisions", "revision_record"]
-
 COUNTED_SINCE: Final = 2
 """The first data version (format of log and state) in which revisions come from a counter, not from log indexes."""
 

@@ -18,8 +18,6 @@ from huton.core.statemachine import RESERVED_PREFIX, StateReader
 from huton.core.storage.overlay import Overlay
 from huton.core.wire.comparison import COMPARISON_SINCE
 
-__all__ = ["HASH_MASK", "RollingHash"]
-
 HASH_KEY: Final = RESERVED_PREFIX + b"h"
 HASH_MASK: Final = (1 << 60) - 1
 

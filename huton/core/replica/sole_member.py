@@ -26,8 +26,6 @@ from huton.core.replica.sessions.encoding import SessionCommands, encode_batch
 from huton.core.wire import OutcomeStatus, WriteOutcome
 from huton.errors import RequestError
 
-__all__ = ["SoleMember", "Unanswered"]
-
 ENTRY_BYTES_MAX: int = 1 << 16
 """Larger entries take the general path, whose cost is small beside their own."""
 

@@ -17,8 +17,6 @@ from huton.core.replica.change_history import ChangeHistory
 from huton.core.replica.channels import ChannelIndex, Publication
 from huton.core.replica.watchers import Watchers
 
-__all__ = ["Subscriber"]
-
 QUEUED_BYTES_MAX: int = 32 << 20
 """The maximum size of a subscriber's unread messages. A subscriber that exceeds it loses them."""
 

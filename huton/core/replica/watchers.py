@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from huton.core.replica.census import Census
     from huton.core.replica.contact import ContactTracker
 
-__all__ = ["Watcher", "Watchers"]
 
 QUEUED_BATCHES_MAX: int = 1024
 """Maximum number of matching commands whose changes are queued for one watcher.

@@ -6,16 +6,6 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-__all__ = [
-    "CHANGE_OVERHEAD_BYTES",
-    "COMMAND_CHANGES_BYTES_MAX",
-    "ENTRY_FULL",
-    "OMITTED",
-    "ApplyContext",
-    "ChangeBuffer",
-    "ChangeRecord",
-]
-
 CHANGE_OVERHEAD_BYTES: Final = 300
 """The estimated memory use of one change in bytes, assuming a key of ordinary length.
 

@@ -9,8 +9,6 @@ import attrs
 
 from huton.core.storage.long_keys import PLAIN_KEY_BYTES_MAX, stored_key_bytes
 
-__all__ = ["CheckpointBatch"]
-
 CHUNK_KEYS: int = 2048
 """The number of keys that are sorted or measured between two calls of ``between_chunks``: about 1 ms of work."""
 

@@ -23,16 +23,6 @@ from huton.core.raft.validation import NUMBER_BITS
 from huton.core.storage.interface import ClusterInfo, LogBounds
 from huton.errors import CorruptRecord, SafetyViolation, WrongIdentity
 
-__all__ = [
-    "LogScan",
-    "check_batch",
-    "check_checkpoint",
-    "check_cluster_info",
-    "entry_configuration",
-    "initial_log_bounds",
-    "make_recovered_state",
-]
-
 CLUSTER_ID_BYTES = 16
 
 

@@ -19,18 +19,6 @@ from functools import lru_cache
 from struct import Struct
 from typing import Final
 
-__all__ = [
-    "CHILDREN_START",
-    "PLAIN_KEY_BYTES_MAX",
-    "GetStored",
-    "expand_entry",
-    "get_long",
-    "state_items",
-    "stored_changes",
-    "stored_key_bytes",
-    "stored_ranges",
-]
-
 PLAIN_KEY_BYTES_MAX: Final = 500
 """The longest state key that is stored as it is. LMDB's own limit is 511 bytes."""
 

@@ -24,8 +24,6 @@ from huton.core.statemachine import FIRST_KEY, STATE_KEY_BYTES_MAX
 from huton.core.storage.interface import LiveState, PinnedState
 from huton.core.storage.sorted_keys import KeyChange, SortedKeys, merge_changes
 
-__all__ = ["ENTRY_OVERHEAD_BYTES", "Overlay", "OverlayTransaction"]
-
 ENTRY_OVERHEAD_BYTES: Final = 200
 """The memory overhead of one change beyond its key and value: two bytes objects, a dict slot and a list slot."""
 

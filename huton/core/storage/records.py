@@ -14,23 +14,6 @@ from huton.core.raft.configurations import decode_configuration, encode_configur
 from huton.core.raft.types import Configuration, Index, Member, NodeId, Snapshot, Term
 from huton.errors import CorruptRecord
 
-__all__ = [
-    "PAYLOAD_OFFSET",
-    "VERSION",
-    "checksum_error",
-    "decode_number",
-    "decode_record",
-    "decode_snapshot",
-    "decode_text",
-    "decode_with_configuration",
-    "encode_record",
-    "encode_snapshot",
-    "encode_with_configuration",
-    "malformed_error",
-    "unknown_version_error",
-    "versioned_salt",
-]
-
 VERSION: Final = 1
 CONFIGURATION_RECORD_VERSION: Final = 2
 """The version of a record that ends with a cluster configuration, encoded in the same way as in a log entry."""

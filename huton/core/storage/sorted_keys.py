@@ -6,8 +6,6 @@ from bisect import bisect_left, insort
 from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["CHUNK_KEYS_MAX", "KeyChange", "SortedKeys", "merge_changes"]
-
 KeyChange = tuple[bytes, "bytes | None"]
 
 CHUNK_KEYS_MAX: int = 1024

@@ -8,8 +8,6 @@ import attrs
 
 from huton.core.raft.types import NodeId
 
-__all__ = ["Phase", "PhaseApproved", "PhaseReport"]
-
 
 class Phase(enum.IntEnum):
     """The phase of a member's process. It only increases. The numbers are part of the wire format: never reuse one.

@@ -9,8 +9,6 @@ import attrs
 
 from huton.core.raft.types import NodeId
 
-__all__ = ["CENSUS_SINCE", "CensusKind", "CensusQuery", "CensusReply"]
-
 CENSUS_SINCE: Final = 10
 """The first data version at which all members accept these messages. An older member would disconnect."""
 

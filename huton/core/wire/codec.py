@@ -19,8 +19,6 @@ import msgspec
 
 from huton.errors import FrameError
 
-__all__ = ["Codec"]
-
 T = TypeVar("T")
 
 _ENCODER: Final = msgspec.msgpack.Encoder()

@@ -6,8 +6,6 @@ from typing import Final
 
 import attrs
 
-__all__ = ["COMPARISON_SINCE", "ScanResult", "StateReport"]
-
 COMPARISON_SINCE: Final = 10
 """The first data version at which members hash their changes and accept a ``StateReport``."""
 

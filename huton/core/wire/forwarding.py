@@ -18,18 +18,6 @@ from huton.core.wire.census import CensusQuery, CensusReply
 from huton.core.wire.comparison import StateReport
 from huton.core.wire.shipping import ShippedNotice
 
-__all__ = [
-    "LONG_WORK_SINCE",
-    "ForwardReads",
-    "ForwardWrites",
-    "LongWork",
-    "OutcomeStatus",
-    "PeerMessage",
-    "ReadAnswers",
-    "WriteAnswers",
-    "WriteOutcome",
-]
-
 
 class OutcomeStatus(enum.IntEnum):
     """The status of a forwarded write. The numbers are part of the wire format: never reuse one."""

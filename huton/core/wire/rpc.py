@@ -20,29 +20,6 @@ from huton.core.wire.codec import Codec
 from huton.core.wire.frames import FRAME_BYTES_MAX, MEMBER_ADDRESSES_MAX, FrameKind, encode_frame
 from huton.errors import FrameError, InvalidRequest
 
-__all__ = [
-    "RPC_VERSION",
-    "BeginSession",
-    "ClientChallenge",
-    "ClientHello",
-    "ClientKeepAlive",
-    "ClientMessage",
-    "ClientProof",
-    "ClientRefusal",
-    "ClientReply",
-    "ClientWelcome",
-    "EndSession",
-    "NodeRequest",
-    "QueryRequest",
-    "WriteRequest",
-    "check_reply_size",
-    "compute_proof",
-    "decode_client_frame",
-    "decode_client_payload",
-    "encode_client_frame",
-    "encode_hello",
-]
-
 RPC_VERSION: Final = 4
 """The newest RPC protocol version. Versions 2 and 3 add request types, but no new message classes. To use those
 requests, a client must offer the version in its ``ClientHello``, and the node must confirm it in its ``ClientWelcome``.

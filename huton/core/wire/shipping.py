@@ -6,8 +6,6 @@ from typing import Final
 
 import attrs
 
-__all__ = ["SHIPPED_NOTICE_SINCE", "ShippedNotice"]
-
 SHIPPED_NOTICE_SINCE: Final = 11
 """The first data version at which all members accept ``ShippedNotice``."""
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["AckedEntriesRetained"]
-
 
 @attr.s(auto_attribs=True)
 class AckedIndexes:

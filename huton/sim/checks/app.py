@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["AppModelCheck"]
-
 
 class AppModelCheck(Check):
     """Each command changes values, revisions, TTLs and key counts exactly as the reference model predicts.

@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["AutopilotFinishes", "AutopilotRules"]
 
 REPLACE_AFTER_TIMEOUTS: Final = 5
 """The documented silence, in election timeouts, before a voter is replaced."""

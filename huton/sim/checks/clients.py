@@ -25,16 +25,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = [
-    "LINEARIZABILITY_UNKNOWN",
-    "Linearizability",
-    "LogOrderCheck",
-    "ReadFreshness",
-    "ReadYourWritesCheck",
-    "RejectedWriteNotApplied",
-    "ScanConsistency",
-    "StaleEpochIgnored",
-]
 
 LINEARIZABILITY_UNKNOWN = "linearizability-unknown"
 """The name of the violation that is reported when the linearizability search runs out of budget without a result."""

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["ClusterTimeCheck"]
 
 CLOCK_RATE_MAX: Final = 3
 """Upper bound on the rate of a leader's clock relative to real time, including normal drift and an injected fault."""

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
     from huton.sim.tcp.member import TcpNetwork
 
-__all__ = ["ConnectionAccounting", "OldCopyWouldBeRefused", "RestartWouldBeAdmitted"]
 
 CONNECTIONS_PER_SENDER_MAX: Final = 8
 """Maximum number of open incoming connections from one peer. All but the newest are about to be closed.

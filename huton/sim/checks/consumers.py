@@ -9,8 +9,6 @@ from huton.sim.consistency.history import Operation
 from huton.sim.workloads.consumers import GROUP_NAMES, ConsumerClient, read_stream, undelivered
 from huton.sim.workloads.pops import newest_state
 
-__all__ = ["GroupDelivery"]
-
 
 class GroupDelivery(Check):
     """Each group delivers an added entry as new at most once, and keeps it exactly until it is acknowledged."""

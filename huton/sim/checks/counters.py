@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from huton.core.replica import Replica
     from huton.sim.model.member import SimMember
 
-__all__ = ["CounterAccuracy"]
-
 
 class CounterAccuracy(Check):
     """Each counter of a queue's size equals the actual size of that queue."""

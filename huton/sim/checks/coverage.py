@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["CoverageProbes", "SituationProbes"]
-
 
 class CoverageProbes(Check):
     """Records rare situations, such as two leaders at once, to measure what a series of simulated runs has covered."""

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["ReadAloneFreshness"]
-
 
 class ReadAloneFreshness(Check):
     """A member that may serve linearizable reads without contacting a quorum has applied every committed entry.

@@ -23,7 +23,6 @@ from huton.sim.workloads.ttl import CLEAR_COMMAND, TTL_BUCKET
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["DisasterRecovery"]
 
 REVISION_GAP_MIN: Final = 1 << 32
 """Number of revisions that the old cluster may still assign after a new cluster has replaced it."""

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["PLANTED_KEY", "DivergenceCheck", "planted_value"]
 
 PLANTED_KEY: Final = b"B planted"
 """The record that the fault ``diverge`` adds. No command reads it, so all checks of the clients' results still hold."""

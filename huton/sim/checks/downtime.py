@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["DowntimeCheck"]
 
 LOSS_NS_MAX: Final = 2 * TOLERANCE_NS + 200 * MS
 """The time that an election may lose to the tolerance of the clock records and to the delay of messages."""

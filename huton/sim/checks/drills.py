@@ -33,7 +33,6 @@ from huton.sim.options import Options
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["Drills"]
 
 DERIVED_PREFIXES: Final = b"denopf"
 """The first bytes of the state records that only index other records. Their loss must lose no data."""

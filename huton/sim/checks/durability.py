@@ -32,20 +32,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = [
-    "AckDurable",
-    "AckMatchesLeader",
-    "AppliedInDurableTerm",
-    "CommitDurable",
-    "DurableIndexOnDisk",
-    "MatchDurable",
-    "ReadConfirmed",
-    "RecordsRoundTrip",
-    "RoundEcho",
-    "SingleSnapshotTransfer",
-    "TermDurable",
-]
-
 
 class TermDurable(Check):
     """A member syncs a term to disk before sending a message in that term, and never restarts in an earlier term."""

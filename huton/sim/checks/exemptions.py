@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["FailureCauses", "ResultSizes", "is_result_too_long"]
-
 
 class FailureCauses(Check):
     """A request fails after the faults have ended only if it has met a full queue or a full session table."""

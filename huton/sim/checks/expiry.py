@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["ExpiredKeysSwept", "ExpiryConsistency", "SweptUnderLoad"]
 
 SWEEP_DELAY_MAX_NS: Final = SECOND
 """Maximum time by which the deletion of expired keys (a sweep) may be overdue at the end of a run."""

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["FollowerCommitCheck"]
-
 
 class FollowerCommitCheck(Check):
     """A follower relies only on what the leader of its term has announced as durable, and reads cover those entries."""

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["LegacyPreVote", "has_legacy_members"]
-
 
 def has_legacy_members(options: Options) -> bool:
     """Return whether the run starts with members that run an older version of huton.

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["RateLimitSafety", "SemaphoreSafety"]
 
 SEMAPHORE_COMMAND_TAGS: Final = (11, 27, 28, 29, 30)
 """Tags of all commands that can involve a semaphore."""

@@ -15,8 +15,6 @@ from huton.sim.run_state import ObservedRaftState
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["ConflictingEntriesTruncated", "SnapshotReplacesLog"]
-
 
 class ConflictingEntriesTruncated(Check):
     """A follower deletes an entry that conflicts with the leader's log, and all later entries."""

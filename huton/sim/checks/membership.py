@@ -27,18 +27,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = [
-    "ChangeReportedAfterCommit",
-    "LatestConfigurationUsed",
-    "LeadershipTransferCheck",
-    "QuorumPreserved",
-    "RemovalJustified",
-    "RemovalNoticeFresh",
-    "RemovalNoticeTimely",
-    "ReplicatesOnlyToMembers",
-    "SingleConfigurationChange",
-]
-
 
 REMOVAL_NOTICE_TIMEOUTS: Final = 4
 """Number of election timeouts within which a removed member must learn of its removal.

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["MessageDrills"]
 
 IMPOSSIBLE_NUMBERS: Final = (-1, (1 << 64) - 1)
 

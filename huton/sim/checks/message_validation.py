@@ -11,8 +11,6 @@ from huton.sim.base_check import Check
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["ValidMessagesAccepted"]
-
 
 class ValidMessagesAccepted(Check):
     """A member accepts every peer message as valid, however late, unless memory corruption has altered the message."""

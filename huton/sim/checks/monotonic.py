@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["IndexOrder", "MonotonicCommit", "MonotonicMatch", "MonotonicTerm"]
-
 
 class MonotonicTerm(Check):
     """A process's term never decreases."""

@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["PacingRules"]
 
 UNREACHED_LOG_BYTES: Final = 16 << 20
 """A size that the log of no run reaches."""

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["PopConservation"]
-
 
 class PopConservation(Check):
     """A pushed element is stored or was delivered, unless a node that is not a broker failed while popping it."""

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["BoundedReadRetries", "QueueBounds", "WritesRequeuedOnDisconnect"]
 
 OVERLAY_FACTOR: Final = 4
 """Hard limit on the size of a replica's overlay, as a multiple of ``overlay_bytes_max``.

@@ -30,16 +30,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = [
-    "AckOnlyMatched",
-    "NewerTermAdopted",
-    "OnlyCandidatesRequestVotes",
-    "PreVoteWon",
-    "RejectionHintHelps",
-    "StaleTermRejected",
-    "VoterCampaigns",
-]
-
 
 class OnlyCandidatesRequestVotes(Check):
     """A member requests votes for a term only if it is a voter and is a candidate in that term."""

@@ -21,15 +21,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = [
-    "CommitsCurrentTerm",
-    "CommittedLogAgreement",
-    "ElectionSafety",
-    "LeaderAppendOnly",
-    "LeaderCompleteness",
-    "LogMatching",
-]
-
 
 class ElectionSafety(Check):
     """At most one leader can be elected in a given term."""

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["RaftStateRules"]
-
 
 class RaftStateRules(Check):
     """A member's Raft state fits its role, its disk and its configuration, and its messages describe its log."""

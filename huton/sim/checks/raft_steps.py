@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["RaftStepRules"]
-
 
 class RaftStepRules(Check):
     """Votes, timers, match indexes, commit indexes and read rounds change exactly when Raft's rules say so."""

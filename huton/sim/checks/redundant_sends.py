@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["BoundedResends", "SnapshotNeeded"]
-
 
 class SnapshotNeeded(Check):
     """A leader sends a snapshot to a follower only when the follower needs one.

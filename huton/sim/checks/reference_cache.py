@@ -23,8 +23,6 @@ from huton.core.kv.redis.refusals import REFUSALS_ABORT_SINCE
 from huton.sim.workloads.app.commands import OPERATIONS
 from huton.sim.workloads.app.model import BucketModel, Stored, StoreModel
 
-__all__ = ["BrokenRule", "ReferenceCache"]
-
 OVERHEAD_BYTES: Final = 128
 SPARE_SHARE: Final = 64
 """A write may evict more keys than it must, as long as at most this fraction of the limit becomes free."""

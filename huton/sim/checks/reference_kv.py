@@ -13,8 +13,6 @@ from huton.sim.run_state import RunState
 from huton.sim.workloads.app.commands import OPERATIONS
 from huton.sim.workloads.app.model import NEVER, BucketModel, Stored, StoreModel
 
-__all__ = ["BucketHistory"]
-
 
 class BucketHistory:
     """Applies the operations on *bucket* to the model of buckets. Transactions must not change that bucket."""

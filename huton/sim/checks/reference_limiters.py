@@ -17,8 +17,6 @@ from huton.core.kv.coordination.semaphores import AcquirePermit
 from huton.core.kv.results import HitResult
 from huton.sim.options import SECOND
 
-__all__ = ["PermitModel", "SemaphoreModel", "TokenBucketModel"]
-
 CLAIM_WINDOW_NS: Final = SECOND
 """The time for which a free permit stays reserved for the waiters of one node."""
 

@@ -107,8 +107,6 @@ from huton.sim.workloads.queues.check import JobsCheck
 from huton.sim.workloads.queues.lease_check import JobLeaseCheck
 from huton.sim.workloads.queues.tries_check import JobTriesCheck
 
-__all__ = ["CHECKS"]
-
 CHECKS: Final[tuple[type[Check], ...]] = (
     ElectionSafety,
     VoteDurable,

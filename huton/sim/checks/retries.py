@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["ClientSessionRules", "RetryRules"]
 
 NOT_APPENDED: Final = (OutcomeStatus.NOT_LEADER, OutcomeStatus.OVERLOADED, OutcomeStatus.STORAGE_FULL)
 WITHOUT_EFFECT: Final = (*NOT_APPENDED, OutcomeStatus.SESSION_EXPIRED)

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["SessionConsistency"]
 
 SESSION_HEADER: Final = Struct(">BQQQ")
 """The binary header of a log entry that holds a single client command.

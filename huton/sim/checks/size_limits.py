@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["CacheObserver", "SizeLimits"]
-
 
 class CacheObserver:
     """Follows the cache as a watcher does, and compares it with the model. *state* is the initial state.

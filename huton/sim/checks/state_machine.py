@@ -31,8 +31,6 @@ LOCK_COMMAND_TAGS: Final = tuple(bytes((cast("int", kind.__struct_config__.tag),
 ``ExactlyOnce`` skips these commands, because a client may submit identical ones repeatedly.
 """
 
-__all__ = ["DeterministicResults", "EqualStates", "ExactlyOnce", "SnapshotCommitted", "SnapshotEqualsReplay"]
-
 
 class DeterministicResults(Check):
     """No two members apply different commands at the same revision, or get different results from the same command."""

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["LeaderStepsDown"]
 
 HEARTBEATS_MAX: Final = 30
 """Number of heartbeat intervals within which a leader that cannot make progress must step down.

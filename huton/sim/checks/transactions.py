@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["Serializability", "TransactionConditionCheck", "TransactionRevisionCheck"]
 
 TRANSACTION_TAG: Final = b"\x0b"
 """The tag byte of an encoded transaction command."""

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["DataVersionReadable", "RevisionAgreement"]
-
 
 ALL_COMMANDS_VERSION: Final = max(COMMAND_SINCE.values())
 """The first data format version that supports every command."""

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["ElectedByQuorum", "VoteDecision", "VoteDurable", "VoteOnce"]
-
 
 class VoteDurable(Check):
     """A member syncs its vote before sending it. A candidate also syncs its own vote and its log before campaigning."""

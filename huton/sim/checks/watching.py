@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["HistoryStartKnown", "WatchCompleteness"]
 
 Records = dict[bytes, bytes]
 

@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["IndexesMatchData", "WholeStateEqualsReplay"]
 
 CHECKPOINT_SAMPLE: Final = 8
 """One in this many checkpoints is read back. Some runs write a checkpoint for almost every entry."""

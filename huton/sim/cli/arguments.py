@@ -13,24 +13,6 @@ import click
 from huton._util.text import read_text
 from huton.sim.options import TIERS, OptionsError, coerce_int, parse_duration
 
-__all__ = [
-    "EPILOG",
-    "EXIT_CLUSTER_FAILED",
-    "EXIT_CODES",
-    "EXIT_MISSED",
-    "EXIT_NONDETERMINISM",
-    "EXIT_OK",
-    "EXIT_OUTPUT_FAILED",
-    "SeedRangeType",
-    "SimDurationType",
-    "beyond_model_option",
-    "jobs_option",
-    "keep_option",
-    "nodes_option",
-    "read_campaign_file",
-    "time_option",
-]
-
 EXIT_OK: Final = 0
 EXIT_SAFETY: Final = 1
 EXIT_LIVENESS: Final = 3

@@ -15,8 +15,6 @@ from huton.sim.mutation.score import cpu_seconds
 from huton.sim.options import SECOND, WorkloadOptions
 from huton.sim.world import World, collect_history
 
-__all__ = ["run_benchmark"]
-
 NODES: Final = 5
 DURATION_NS: Final = 20 * SECOND
 

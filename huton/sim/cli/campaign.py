@@ -44,8 +44,6 @@ from huton.sim.profile import PROFILE_NAMES
 from huton.sim.runner import REAL_NODE_PROFILES, RunReport
 from huton.sim.shrink import BUDGET_S
 
-__all__ = ["campaign"]
-
 FRESH_SEEDS: Final = 1
 """The number of additional seeds with which each saved failing run is replayed, besides the run's own seed."""
 

@@ -23,8 +23,6 @@ from huton.sim.runner import simulate
 from huton.sim.shrink import shrink
 from huton.sim.viewer import page_data, render_page
 
-__all__ = ["demo"]
-
 BUG: Final = MutantEdit(
     module="huton.core.raft.log",
     definition="RaftLog.is_up_to_date",

@@ -17,8 +17,6 @@ from huton.sim.explain.recording import RecordedStep
 from huton.sim.options import SECOND
 from huton.sim.trace import message_label
 
-__all__ = ["diff"]
-
 LINES_BEFORE: Final = 3
 """The number of common lines shown before the runs diverge."""
 LINES_AFTER: Final = 12

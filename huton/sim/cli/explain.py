@@ -13,8 +13,6 @@ from huton.sim.schedule import Schedule
 from huton.sim.shrink import ShrinkResult, shrink
 from huton.sim.viewer import page_data, render_page
 
-__all__ = ["SHRUNK_DIR", "explain_failure", "format_shrinking"]
-
 SHRUNK_DIR = "small"
 """The subdirectory for shrunk (minimized) schedules.
 

@@ -15,18 +15,6 @@ from huton.sim.options import SECOND, format_duration
 from huton.sim.runner import REAL_NODE_PROFILES, RunReport
 from huton.sim.schedule import Schedule, read_schedule, write_schedule
 
-__all__ = [
-    "failure_file",
-    "format_verdict",
-    "load_schedule",
-    "load_world_schedule",
-    "report_failure",
-    "rerun_arguments",
-    "save_failure",
-    "save_schedule",
-    "worse_exit_code",
-]
-
 
 def load_schedule(file: Path) -> Schedule:
     """Read the schedule in *file*. Raise a usage error if the file is unreadable or invalid."""

@@ -12,8 +12,6 @@ from huton.sim.mutation.fresh_mutation import BUDGET_EVENTS, sample_mutants
 from huton.sim.mutation.generated import generate_mutants
 from huton.sim.mutation.reach import probe_campaign, try_mutant
 
-__all__ = ["reach"]
-
 
 @click.command(epilog=EPILOG)
 @click.argument("paths", nargs=-1)

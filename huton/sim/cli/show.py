@@ -17,8 +17,6 @@ from huton.sim.schedule import Schedule
 from huton.sim.viewer import estimate_failure_probability, page_data, render_page
 from huton.sim.viewer.failure_probability import BUDGET_S
 
-__all__ = ["save_page", "show", "write_page"]
-
 
 @click.command(epilog=EPILOG)
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path), required=False)

@@ -12,8 +12,6 @@ from huton.sim.cli.explain import SHRUNK_DIR, explain_failure
 from huton.sim.cli.failures import load_world_schedule
 from huton.sim.shrink import BUDGET_S, NoFailureError
 
-__all__ = ["shrink"]
-
 
 @click.command(epilog=EPILOG)
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))

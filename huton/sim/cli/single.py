@@ -40,8 +40,6 @@ from huton.sim.schedule import Schedule, ScheduleError, change_schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World
 
-__all__ = ["replay", "run"]
-
 SCRAMBLED_HEAP_SCRIPT: Final = """\
 import random, sys
 junk = [bytearray(random.randrange(2000)) for _ in range(50_000)]

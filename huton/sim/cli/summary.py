@@ -10,8 +10,6 @@ from huton.sim.runner import RunReport
 from huton.sim.workload_table import WORKLOADS
 from huton.sim.world import World
 
-__all__ = ["FAULT_NOUNS", "format_count", "format_summary"]
-
 LINE_WIDTH: Final = 80
 
 FAULT_NOUNS: Final = {

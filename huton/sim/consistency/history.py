@@ -13,8 +13,6 @@ import attrs
 
 from huton._util.public import public
 
-__all__ = ["Operation", "OperationKind", "format_bytes", "format_operation"]
-
 OperationKind = Literal["set", "get", "delete", "cas"]
 
 DISPLAY_BYTES_MAX: Final = 40

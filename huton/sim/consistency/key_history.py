@@ -21,8 +21,6 @@ from typing import Final
 
 from huton.sim.consistency.history import Operation, format_bytes, format_operation
 
-__all__ = ["NONE", "KeyHistory", "Rule"]
-
 NONE: Final = -1
 """Marks an unused field of a ``Rule``."""
 

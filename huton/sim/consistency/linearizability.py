@@ -35,8 +35,6 @@ import attrs
 from huton.sim.consistency.history import Operation, format_bytes
 from huton.sim.consistency.key_history import KeyHistory
 
-__all__ = ["STEPS_MAX", "Verdict", "VerdictKind", "check"]
-
 STEPS_MAX: Final = 4_000_000
 """The default budget of one check, in search steps."""
 

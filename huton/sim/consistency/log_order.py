@@ -12,8 +12,6 @@ from collections.abc import Mapping, Sequence
 
 from huton.sim.consistency.history import Operation, format_bytes, format_operation
 
-__all__ = ["check"]
-
 
 def check(history: Sequence[Operation], *, initial: Mapping[bytes, bytes] | None = None) -> str | None:
     """Check *history* against the order of the log. Return a description of the first contradiction, or None.

@@ -21,8 +21,6 @@ import attrs
 
 from huton._util.public import public
 
-__all__ = ["BucketKey", "ObservedTransaction", "check"]
-
 BucketKey = tuple[bytes, bytes]
 """A (bucket, key) pair."""
 

@@ -9,25 +9,6 @@ import attrs
 from huton.core.raft.messages import Message
 from huton.core.raft.types import Entry, Index, Member, NodeId, RequestId, Snapshot, Term
 
-__all__ = [
-    "Action",
-    "Change",
-    "Checkpoint",
-    "Crash",
-    "Disconnect",
-    "EndSnapshot",
-    "ForwardedRead",
-    "Packet",
-    "Payload",
-    "Read",
-    "SnapshotData",
-    "Sync",
-    "Timer",
-    "Transfer",
-    "Write",
-    "WriteResult",
-]
-
 
 class Timer(enum.Enum):
     """An action in the exhaustive search: one of the Raft core's timers expires.

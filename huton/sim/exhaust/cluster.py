@@ -14,8 +14,6 @@ from huton.sim.exhaust.observations import Outcome
 from huton.sim.exhaust.process import Process
 from huton.sim.exhaust.scope import Deliver, Do, Exchange, LoseMessages, Scope
 
-__all__ = ["Cluster", "Step"]
-
 EXCHANGE_DELIVERIES_MAX: Final = 200
 """An ``Exchange`` ends after this many deliveries, because a faulty core may never stop sending."""
 

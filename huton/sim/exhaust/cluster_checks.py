@@ -10,8 +10,6 @@ from huton.sim.exhaust.observations import View
 from huton.sim.reference_quorum import is_quorum
 from huton.sim.violation import Violation
 
-__all__ = ["History", "check_cluster", "check_reads"]
-
 
 class History(NamedTuple):
     """The facts about earlier steps that the safety checks need. Each state of the exhaustive search includes them.

@@ -21,8 +21,6 @@ from huton.sim.exhaust.search import STATES_MAX, Search
 from huton.sim.mutation.mutants import Mutant, NoCheckout, find_mutants
 from huton.sim.mutation.score import cpu_seconds
 
-__all__ = ["exhaust", "exhaust_mutants"]
-
 PROGRESS_INTERVAL_S: Final = 5
 """The CPU seconds between two progress lines of one search."""
 

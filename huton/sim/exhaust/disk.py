@@ -18,8 +18,6 @@ from huton.core.raft.types import (
 )
 from huton.sim.violation import Violation
 
-__all__ = ["Disk"]
-
 
 @attrs.frozen(cache_hash=True)
 class Disk:

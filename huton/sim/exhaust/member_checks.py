@@ -24,8 +24,6 @@ from huton.sim.exhaust.observations import CoreStep, View
 from huton.sim.reference_quorum import voter_sets
 from huton.sim.violation import Violation
 
-__all__ = ["check_restart", "check_step"]
-
 
 def check_step(step: CoreStep) -> None:
     """Check one step of a core.

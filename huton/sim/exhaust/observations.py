@@ -12,8 +12,6 @@ from huton.core.raft.types import Configuration, Index, NodeId, Role, Term
 from huton.sim.exhaust.actions import Packet
 from huton.sim.exhaust.disk import Disk
 
-__all__ = ["CoreStep", "Outcome", "View"]
-
 
 class View(NamedTuple):
     """The part of a member's state that the checks examine.

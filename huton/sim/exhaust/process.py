@@ -76,8 +76,6 @@ from huton.sim.exhaust.scope import Scope
 from huton.sim.exhaust.state_key import core_key
 from huton.sim.violation import Violation
 
-__all__ = ["Process"]
-
 NOW: Final = 10**12
 """The time of every step. The clock never advances; ``Process`` expires a timer by moving its deadline to this time."""
 

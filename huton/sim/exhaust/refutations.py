@@ -18,8 +18,6 @@ from huton.sim.exhaust.scopes import SCOPES
 from huton.sim.exhaust.search import Search
 from huton.sim.mutation.mutants import MUTANTS_DIR, Mutant, mutated_package
 
-__all__ = ["RECORD", "Refutation", "read_record", "refute", "run_mutated", "write_record"]
-
 RECORD: Final = MUTANTS_DIR / "exhaust.txt"
 
 HEADER: Final = """\

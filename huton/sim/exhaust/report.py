@@ -36,8 +36,6 @@ from huton.sim.explain.format_messages import format_members, format_message
 from huton.sim.explain.format_steps import format_changes, format_member_state
 from huton.sim.explain.recording import MemberState, RecordedStep
 
-__all__ = ["COMMON_BOUNDS", "format_bounds", "format_counterexample"]
-
 COMMON_BOUNDS: Final = """\
 In every scope, no time passes and each allowed timer can expire at any moment. Members apply committed entries at once,
 run the same version, and have free disk space. Messages that were delivered before the start do not arrive again.

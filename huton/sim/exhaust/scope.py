@@ -7,8 +7,6 @@ import attrs
 from huton.core.raft.types import Member, MemberRole, NodeId
 from huton.sim.exhaust.actions import Action
 
-__all__ = ["Allow", "Deliver", "Do", "Exchange", "LoseMessages", "Scope", "SetupStep", "member"]
-
 
 def member(name: str, role: MemberRole = MemberRole.VOTER) -> Member:
     """Return the member *name* for use in a configuration."""

@@ -21,8 +21,6 @@ from huton.sim.exhaust.actions import (
 )
 from huton.sim.exhaust.scope import Allow, Deliver, Do, Exchange, LoseMessages, Scope, SetupStep, member
 
-__all__ = ["SCOPES"]
-
 
 def _campaigns(at: str = "") -> Allow:
     """Allow the members named in *at* to start elections, until they reach the highest term that the search permits."""

@@ -22,8 +22,6 @@ from huton.sim.exhaust.scope import Scope
 from huton.sim.exhaust.transitions import FailedAction, MemberNode, Move, Transitions
 from huton.sim.violation import Violation
 
-__all__ = ["STATES_MAX", "Counterexample", "Reductions", "Search"]
-
 STATES_MAX: Final = 10_000_000
 """By default, a search gives up after this many states."""
 

@@ -22,8 +22,6 @@ from huton.core.raft.progress import Inflights, Progress
 from huton.core.raft.state import LeaderTransfer, Proposal, RaftState
 from huton.core.raft.types import Role
 
-__all__ = ["FIELDS", "Fields", "UnknownField", "core_key"]
-
 
 class UnknownField(Exception):
     """A class of the Raft core has a field that ``FIELDS`` does not list."""

@@ -22,8 +22,6 @@ from huton.sim.exhaust.process import Process
 from huton.sim.exhaust.scope import Scope
 from huton.sim.violation import Violation
 
-__all__ = ["FailedAction", "MemberNode", "Move", "Options", "Transitions"]
-
 
 class FailedAction(Exception):
     """A check failed when the member ``name`` took ``action``."""

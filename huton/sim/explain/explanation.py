@@ -36,8 +36,6 @@ from huton.sim.runner import RunReport
 from huton.sim.violation import CheckInfo
 from huton.sim.world import World
 
-__all__ = ["MESSAGES_MAX", "Explanation", "StoryLine", "all_sentences", "explain_run", "guarantee_of"]
-
 MESSAGES_MAX: Final = 20
 """Maximum number of peer messages that an explanation shows.
 

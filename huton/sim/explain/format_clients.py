@@ -7,8 +7,6 @@ from huton.sim.explain.format_commands import format_list, format_value
 from huton.sim.explain.recording import ClientIo
 from huton.sim.workloads.watch import WatchObservation
 
-__all__ = ["format_client_io", "format_payload", "has_changes"]
-
 
 def format_client_io(client_io: ClientIo) -> str:
     """Describe *client_io* in a sentence that names the client and the member."""

@@ -36,20 +36,6 @@ from huton.sim.explain.recording import RecordedRequest
 from huton.sim.options import MS, SECOND, format_duration
 from huton.sim.workloads.kv import BUCKET
 
-__all__ = [
-    "format_binary",
-    "format_change",
-    "format_cluster_time",
-    "format_entry_data",
-    "format_evidence",
-    "format_list",
-    "format_name",
-    "format_outcome",
-    "format_request",
-    "format_request_result",
-    "format_value",
-]
-
 VALUE_CHARS_MAX: Final = 40
 """Maximum number of characters of a value that are shown."""
 

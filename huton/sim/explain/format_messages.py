@@ -25,8 +25,6 @@ from huton.core.wire.forwarding import LongWork
 from huton.core.wire.shipping import ShippedNotice
 from huton.sim.explain.format_commands import format_entry_data, format_list, format_name
 
-__all__ = ["format_entries", "format_entry", "format_members", "format_message", "format_message_label"]
-
 
 def format_entries(first: Index, entries: Sequence[Entry]) -> str:
     """Describe the index range and the contents of *entries*, which start at index *first*."""

@@ -8,8 +8,6 @@ from typing import Final
 from huton.sim.limits import CONSTANTS
 from huton.sim.options import Options, format_duration
 
-__all__ = ["format_settings"]
-
 DEFAULT_OPTIONS: Final = Options()
 
 LIMIT_TEMPLATES: Final[tuple[tuple[Callable[[Options], int], str], ...]] = (

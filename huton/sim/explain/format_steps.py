@@ -51,8 +51,6 @@ from huton.sim.explain.recording import MemberState, RecordedStep
 from huton.sim.fault_kinds import ALL_NODES, Fault
 from huton.sim.options import format_duration
 
-__all__ = ["format_changes", "format_event", "format_fault", "format_member_state", "format_step"]
-
 ROLE_NAMES: Final[Mapping[Role, str]] = {
     Role.FOLLOWER: "follower",
     Role.PRE_CANDIDATE: "pre-candidate",

@@ -40,16 +40,6 @@ from huton.sim.world import World, collect_history
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = [
-    "ClientIo",
-    "MemberState",
-    "RecordedEvent",
-    "RecordedMessage",
-    "RecordedRequest",
-    "RecordedStep",
-    "Recording",
-    "record_run",
-]
 
 RECORDED_EVENTS: Final = (
     *("crashed", "restarted", "member_lost", "damage_found", "lost_unsynced", "removed", "snapshot_restored"),

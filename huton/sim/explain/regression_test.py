@@ -8,8 +8,6 @@ from typing import Final
 from huton.sim.explain.explanation import Explanation
 from huton.sim.schedule import Schedule, write_schedule
 
-__all__ = ["render_test"]
-
 TEST_TEMPLATE: Final = '''\
 {story}
 # ruff: noqa: E501

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["hand_over", "reconfigure"]
 
 NEXT_ROLES: Final[dict[MemberRole | None, tuple[MemberRole | None, ...]]] = {
     None: (MemberRole.JOINING, MemberRole.JOINING, MemberRole.LEARNER, MemberRole.LEARNER, MemberRole.VOTER, None),

@@ -44,7 +44,6 @@ from huton.sim.violation import BrokenStepRule, Violation
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
 
-__all__ = ["BootstrapNode", "BootstrapRun", "run_bootstrap"]
 
 DIAL_INTERVAL_NS: Final = SECOND
 """How often a node without a cluster connects to the addresses that it was started with."""

@@ -31,8 +31,6 @@ from huton.core.wire.bootstrap import (
 from huton.core.wire.handshake import member_name
 from huton.sim.violation import require
 
-__all__ = ["CheckedProcess"]
-
 NON_MEMBER: Final = Member(Identity("stranger", bytes(16)).node_id, "stranger:7420")
 
 

@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["force_new_cluster", "restore_from_backup"]
 
 NEW_CLUSTER_OPTIONS: Final = Options(
     nodes=1,

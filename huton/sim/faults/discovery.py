@@ -32,8 +32,6 @@ from huton.sim.faults.bootstrap import BootstrapNode, BootstrapRun
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
 
-__all__ = ["DiscoveryRun"]
-
 
 class DiscoveryRun(BootstrapRun):
     """One bootstrap with autopilot under faults.

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["plant_difference", "verify"]
 
 OPERATOR_INTERVAL_NS: Final = 400 * MS
 

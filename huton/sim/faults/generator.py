@@ -53,8 +53,6 @@ from huton.sim.profile import FaultTemplate, Profile, load_profile
 from huton.sim.rng import KeyedRandom
 from huton.sim.schedule import Schedule
 
-__all__ = ["draw_faults", "draw_schedule"]
-
 T = TypeVar("T")
 
 ANY_NODE: Final = "$any"

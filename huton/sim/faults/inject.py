@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["inject_fault", "resolve_targets"]
-
 
 def resolve_targets(
     world: BaseWorld, fault: Fault, trigger_member: SimMember | None, other: str | None = None

@@ -11,8 +11,6 @@ from huton.sim.fault_kinds import LEADER, REST, Fault, Trigger
 from huton.sim.options import MS, Options, member_names
 from huton.sim.rng import KeyedRandom
 
-__all__ = ["draw_permanent_faults"]
-
 PERMANENT_FAULTS: Final = ("crash", "isolate", "deaf", "mute", "flap", "shun", "pause", "stall_disk")
 """The faults that a member can keep permanently after the rest of the cluster has healed.
 

@@ -25,7 +25,6 @@ from huton.sim.violation import Violation
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
 
-__all__ = ["RejoinRun", "run_discovery"]
 
 REJOINS: Final = 4
 """Together they take about as many events as one bootstrap."""

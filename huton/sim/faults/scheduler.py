@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["FaultScheduler"]
-
 
 class FaultScheduler:
     """Starts the scheduled faults of one simulation run."""

@@ -9,8 +9,6 @@ from huton.core.storage.interface import ClusterInfo, Identity
 from huton.core.storage.memory import MemoryStorage
 from huton.sim.options import Options
 
-__all__ = ["InitialState", "bootstrap_cluster"]
-
 InitialState = tuple[ClusterInfo, dict[bytes, bytes]]
 """The cluster info and the initial data of a single-member cluster that does not start empty."""
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["SimClock"]
-
 RATE_SCALE: Final = 1_000_000
 
 

@@ -11,8 +11,6 @@ from huton.core.wire import PeerMessage, decode_message, encode_message
 from huton.errors import FrameError
 from huton.sim.rng import KeyedRandom
 
-__all__ = ["corrupt_message", "find_int_fields"]
-
 EXTREME_VALUES: Final = ((1 << 62) + 1, (1 << 63) - 1, (1 << 63), (1 << 64) - 1)
 
 RANDOM_FIELD: Final = "epoch"

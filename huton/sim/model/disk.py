@@ -22,8 +22,6 @@ from huton.sim.rng import UINT32_RANGE
 from huton.sim.run_state import UNLIMITED_BYTES
 from huton.sim.violation import Violation
 
-__all__ = ["SimDisk"]
-
 SPACE_CHECK_NS: Final = 50_000
 """The time that a check for free disk space takes."""
 

@@ -22,8 +22,6 @@ from huton.sim.violation import Violation
 if TYPE_CHECKING:
     from huton.sim.run_state import RunState
 
-__all__ = ["Environment", "MemberProtocol", "MemberT", "ScriptedDeliveries"]
-
 
 class MemberProtocol(Protocol):
     """The interface through which a simulated disk and replica call their member, a ``SimMember``."""

@@ -13,7 +13,6 @@ if TYPE_CHECKING:
     from huton.sim.fault_kinds import Fault
     from huton.sim.model.member import SimMember
 
-__all__ = ["Links"]
 
 LINK_DELAY_MAX_NS: Final = 50_000_000
 """The maximum time to connect to a running peer, or to detect a broken link."""

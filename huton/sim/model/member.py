@@ -60,8 +60,6 @@ from huton.sim.model.replica import make_replica
 from huton.sim.model.snapshot_transfer import SimSnapshotTransfer
 from huton.sim.options import NEWEST_PROTOCOL
 
-__all__ = ["OutcomeCallback", "RequestOutcome", "SimInbox", "SimMember", "SimOutbox"]
-
 
 class SimInbox:
     """Buffers the input that arrives on the sockets of *member* while its process is paused."""

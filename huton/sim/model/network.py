@@ -29,8 +29,6 @@ from huton.sim.options import NetworkOptions
 from huton.sim.rng import UINT32_RANGE, KeyedRandom
 from huton.sim.violation import Violation
 
-__all__ = ["SimNetwork", "links_between"]
-
 ECHO_HISTORY_MAX: Final = 200
 """The number of recent messages kept per member, so that an ``echo`` fault can deliver them again."""
 

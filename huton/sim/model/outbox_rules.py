@@ -17,8 +17,6 @@ from huton.core.replica.outbox.outbox import Outbox
 from huton.core.wire import PeerMessage
 from huton.sim.violation import Violation
 
-__all__ = ["CheckedOutbox"]
-
 
 class CheckedOutbox:
     """An ``Outbox`` that must keep the order of entries, and the limits in docs/internals/buffers.md."""

@@ -10,8 +10,6 @@ from huton.core.replica import ApplySlice
 from huton.core.statemachine import StateReader
 from huton.sim.model.interfaces import Environment, MemberT
 
-__all__ = ["ObservedForecast", "SimPacer"]
-
 T = TypeVar("T")
 
 SLICES: Final = 8

@@ -18,8 +18,6 @@ from huton.sim.model.pacer import ObservedForecast, SimPacer
 from huton.sim.options import MS
 from huton.sim.violation import Violation
 
-__all__ = ["ObservedMachine", "make_replica"]
-
 
 class ObservedMachine(Generic[MemberT]):
     """Wraps the production key-value state machine, and reports every applied command to the checks."""

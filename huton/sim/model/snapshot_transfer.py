@@ -11,8 +11,6 @@ from huton.errors import CorruptRecord
 from huton.sim.model.interfaces import Environment, MemberProtocol
 from huton.sim.violation import Violation
 
-__all__ = ["SimSnapshotTransfer"]
-
 CHUNK_COUNT: Final = 4
 """The number of chunks into which a snapshot is split."""
 

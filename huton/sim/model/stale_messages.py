@@ -18,8 +18,6 @@ from huton.core.raft.messages import (
 )
 from huton.core.wire import ForwardReads, ForwardWrites, PeerMessage, ReadAnswers, WriteAnswers
 
-__all__ = ["MessageHistory"]
-
 KEPT_PER_KIND: Final = 3
 
 REPLAYS_MAX: Final = 64

@@ -10,8 +10,6 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
-__all__ = ["DIFFERENCES", "candidates", "left", "operand", "right"]
-
 T = TypeVar("T")
 
 DIFFERENCES: Final[Counter[str]] = Counter()

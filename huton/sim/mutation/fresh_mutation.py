@@ -26,8 +26,6 @@ from huton.sim.mutation.score import fails_without_mutant, run_in_copy
 from huton.sim.rng import KeyedRandom
 from huton.sim.runner import simulate
 
-__all__ = ["BUDGET_EVENTS", "FreshResult", "run_fresh", "sample_mutants", "summarize"]
-
 MutantT = TypeVar("MutantT", Mutant, GeneratedMutant)
 
 BUDGET_EVENTS: Final = 1_000_000

@@ -19,8 +19,6 @@ import attrs
 from huton.sim.mutation.mutant_probes import FUNCTIONS, is_pure
 from huton.sim.mutation.mutants import PACKAGE_DIR
 
-__all__ = ["SIMULATED_CODE", "GeneratedMutant", "generate_mutants", "probed_source"]
-
 SIMULATED_CODE: Final = (
     *("core/raft/", "core/replica/", "core/kv/", "core/statemachine/", "core/peers/", "core/wire/", "core/archive/"),
     *(

@@ -15,8 +15,6 @@ from typing import Final
 
 from huton.sim.mutation.mutants import PACKAGE_DIR, Mutant, mutated_sources
 
-__all__ = ["FUNCTIONS", "TRIGGERED", "is_pure", "probed_sources"]
-
 TRIGGERED: Final = "_triggered_mutants"
 """The name of the builtin to which the probes report: a dict whose keys are the names of mutants."""
 

@@ -35,19 +35,6 @@ import msgspec
 
 from huton.sim.mix import ROTATIONS
 
-__all__ = [
-    "PACKAGE_DIR",
-    "Mutant",
-    "MutantEdit",
-    "NoCheckout",
-    "find_mutants",
-    "mutated_package",
-    "mutated_sources",
-    "package_copy",
-    "read_mutant",
-    "read_mutants",
-]
-
 PACKAGE_DIR: Final = Path(__file__).parents[2]
 MUTANTS_DIR: Final = PACKAGE_DIR.parent / "tests" / "mutants"
 

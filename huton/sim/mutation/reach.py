@@ -25,8 +25,6 @@ from huton.sim.mutation.mutants import package_copy
 from huton.sim.mutation.score import CopyFailed, cpu_seconds, fails_without_mutant, run_in_copy
 from huton.sim.runner import REAL_NODE_PROFILES, simulate
 
-__all__ = ["ProbedRun", "Verdict", "probe_campaign", "try_mutant"]
-
 SLOWDOWN_MAX: Final = 10
 SPARE_CPU_S: Final = 5
 """A mutant hangs if a run takes ``SLOWDOWN_MAX`` times the CPU time of the probed run, plus so many seconds."""

@@ -29,19 +29,6 @@ from huton.sim.options import SECOND
 from huton.sim.runner import REAL_NODE_PROFILES, simulate
 from huton.sim.schedule import Schedule, read_schedule
 
-__all__ = [
-    "BUDGET_S",
-    "CopyFailed",
-    "MutantResult",
-    "MutationResults",
-    "cpu_seconds",
-    "failing_schedule",
-    "fails_without_mutant",
-    "mutant_runner",
-    "run_in_copy",
-    "run_mutants",
-]
-
 BUDGET_S: Final = 60
 """The CPU time, in seconds, that the simulator may spend trying to catch one mutant (a deliberate bug)."""
 

@@ -23,7 +23,6 @@ from huton.sim.violation import Violation
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["CheckEngine"]
 
 T = TypeVar("T")
 

@@ -21,8 +21,6 @@ from huton.sim.violation import CheckInfo
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["CheckHooks"]
-
 
 class CheckHooks(CheckInfo):
     """The hooks that the check engine calls. Each does nothing unless a check overrides it.

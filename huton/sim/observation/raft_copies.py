@@ -19,8 +19,6 @@ from huton.core.raft.types import LEADER, NodeId
 from huton.core.replica import Receive
 from huton.sim.run_state import RunState
 
-__all__ = ["RaftCopy", "RaftStep", "RaftSteps"]
-
 _WITH_SENDERS_TERM: Final = (
     *(AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply, Stored, TimeoutNow, SnapshotReceived),
 )

@@ -9,8 +9,6 @@ import attrs
 from huton.core.kv.keyspace import KeyValue, count_keys, scan
 from huton.core.statemachine import StateReader
 
-__all__ = ["ScanObservation", "ScanRange", "observe_scan"]
-
 
 @attrs.frozen
 class ScanRange:

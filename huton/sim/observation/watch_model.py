@@ -8,8 +8,6 @@ import attr
 
 from huton._runtime.backend.changes import Batch
 
-__all__ = ["WatchModel"]
-
 HISTORY_MAX: Final = 30
 """The number of earlier states that the model keeps for ``rewind``."""
 

@@ -27,8 +27,6 @@ from huton.sim.schedule import read_schedule, write_schedule
 from huton.sim.shrink.shrink import BUDGET_S, shrink
 from huton.sim.viewer import page_data, render_page
 
-__all__ = ["FAULTS_MAX", "MESSAGES_MAX", "OPERATIONS_MAX", "PASS_FRACTION_MIN", "ShrinkScore", "shrink_mutants"]
-
 FAULTS_MAX: Final = 5
 """Maximum number of faults in a successfully shrunk failure."""
 OPERATIONS_MAX: Final = 5

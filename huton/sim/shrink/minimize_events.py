@@ -12,20 +12,6 @@ from huton.sim.schedule import Schedule
 from huton.sim.scripted_events import Delivery, ScriptedCall
 from huton.sim.shrink.oracle import SMALL_COUNT_MAX, FailingRun, Oracle, ddmin
 
-__all__ = [
-    "keep_one_topic",
-    "merge_writes_into_burst",
-    "minimize_calls",
-    "minimize_faults",
-    "minimize_messages",
-    "pin_fault_times",
-    "round_times",
-    "script_calls",
-    "scripted_schedule",
-    "simplify_faults",
-]
-
-
 REPEATS_MAX: Final = 3
 """Maximum number of one-time faults into which the shrinker may expand one repeating fault."""
 

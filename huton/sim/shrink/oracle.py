@@ -17,8 +17,6 @@ from huton.sim.schedule import Schedule
 from huton.sim.scripted_events import Deliveries, Delivery, ScriptedCall
 from huton.sim.world import World
 
-__all__ = ["FAILURE_DELAY_MAX_NS", "SMALL_COUNT_MAX", "FailingRun", "Oracle", "ddmin", "round_up_to_ms"]
-
 T = TypeVar("T")
 
 SMALL_COUNT_MAX: Final = 5

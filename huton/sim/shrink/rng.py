@@ -8,8 +8,6 @@ from typing import TypeVar
 from huton.sim.rng import KeyedRandom
 from huton.sim.shrink.oracle import SMALL_COUNT_MAX
 
-__all__ = ["ShrinkRandom"]
-
 T = TypeVar("T")
 
 

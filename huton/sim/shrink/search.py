@@ -20,8 +20,6 @@ from huton.sim.shrink.minimize_events import scripted_schedule
 from huton.sim.shrink.oracle import SMALL_COUNT_MAX, FailingRun, Oracle
 from huton.sim.shrink.rng import ShrinkRandom
 
-__all__ = ["random_search"]
-
 CANDIDATES_MAX: Final = 400
 """Maximum number of candidates to try before returning to the other shrink steps."""
 

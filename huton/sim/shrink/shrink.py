@@ -15,8 +15,6 @@ from huton.sim.shrink.oracle import Oracle
 from huton.sim.shrink.search import random_search
 from huton.sim.shrink.synthesize import synthesize_runs
 
-__all__ = ["BUDGET_S", "NoFailureError", "ShrinkResult", "shrink"]
-
 BUDGET_S: Final = 30
 """Default time budget in CPU seconds, after which the best schedule so far is returned."""
 

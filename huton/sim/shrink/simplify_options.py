@@ -15,30 +15,6 @@ from huton.sim.scripted_events import client_exists
 from huton.sim.shrink.oracle import FAILURE_DELAY_MAX_NS, SMALL_COUNT_MAX, Oracle, ddmin, round_up_to_ms
 from huton.sim.workload_table import WORKLOADS
 
-__all__ = [
-    "SMALLEST_LIMITS",
-    "check_more_often",
-    "drop_dangling_references",
-    "drop_optional_clients",
-    "end_at_failure",
-    "extend_grace",
-    "find_earlier_seed",
-    "minimize_change_history",
-    "minimize_counts",
-    "minimize_limits",
-    "minimize_members",
-    "minimize_options",
-    "non_default_options",
-    "reduce_workload",
-    "shift_earlier",
-    "shorten_run",
-    "try_minimal_runs",
-    "with_heal_at",
-    "with_nodes",
-    "with_option",
-    "with_simplest_options",
-]
-
 SIMPLEST_OPTIONS: Final = Options(
     network=NetworkOptions(delay_ns=MS, skew=1, ordered=True), workload=WorkloadOptions(clients=1, keys=1)
 )

@@ -23,8 +23,6 @@ from huton.sim.shrink.minimize_events import scripted_schedule
 from huton.sim.shrink.oracle import SMALL_COUNT_MAX, FailingRun, Oracle
 from huton.sim.shrink.rng import ShrinkRandom
 
-__all__ = ["synthesize_runs"]
-
 CANDIDATES_MAX: Final = 2000
 """Maximum number of candidates to try before returning to the other shrink steps."""
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["redis_address", "rpc_address"]
-
 
 def redis_address(member: str) -> str:
     """Return the address at which *member* serves Redis clients."""

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from huton.sim.fault_kinds import Fault
     from huton.sim.model.member import SimMember
 
-__all__ = ["PendingTakeovers", "record_admission", "roll_back_disk"]
 
 POLL_INTERVAL_NS: Final = 20_000_000
 """Interval at which the simulated operator checks whether a member can safely restart from an old copy of its disk.

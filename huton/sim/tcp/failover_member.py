@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
     from huton.sim.tcp.streams import SimSocket, SimTcp
 
-__all__ = ["BUCKET", "POLL_NS", "PROBE_KEY", "address_of", "ignore_result", "last_change", "serve_failover"]
 
 POLL_NS: Final = 100 * MS
 """Interval at which a member checks whether it has changes to watched keys, or a new status, to send to a client."""

@@ -8,8 +8,6 @@ from huton.core.raft.types import DATA_VERSION, NodeId
 from huton.core.wire import FrameKind, Hello, PeerMessage, encode_frame, encode_handshake, encode_message
 from huton.sim.tcp.streams import SimSocket, SimTcp
 
-__all__ = ["replay_as_impostor"]
-
 
 def replay_as_impostor(
     streams: SimTcp, number: int, address: str, *, cluster_id: bytes, member: NodeId, messages: Sequence[PeerMessage]

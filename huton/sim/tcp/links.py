@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from huton.sim.fault_kinds import Fault
     from huton.sim.model.member import SimMember
 
-__all__ = ["TcpLinks"]
 
 CRASH_NOTICED_PROBABILITY: Final = 0.7
 """Probability that the host of a crashed process resets its connections, so that peers notice immediately."""

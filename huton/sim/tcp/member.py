@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["MemberProcess", "TcpNetwork"]
 
 RESTART_DELAY_NS: Final = 1_000_000_000
 """Delay before the simulator restarts a member that stopped because of a clone.

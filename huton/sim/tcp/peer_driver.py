@@ -15,8 +15,6 @@ from huton.core.wire import PeerMessage
 from huton.sim.tcp.streams import CallLater, SimSocket, SimTcp
 from huton.sim.violation import Violation
 
-__all__ = ["PeerDriver", "run_immediately"]
-
 
 def run_immediately(action: Callable[[], object], source: str) -> None:
     """Call *action* now.

@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
     from huton.sim.tcp.streams import SimSocket, SimTcp
 
-__all__ = ["SimBackend", "make_server", "serve_redis"]
 
 SLACK_NS: Final = SECOND
 """Grace period within which a connection handler must return once its client has disconnected.

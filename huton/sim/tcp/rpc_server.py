@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from huton.sim.model.member import RequestOutcome, SimMember
     from huton.sim.tcp.streams import SimSocket, SimTcp
 
-__all__ = ["Result", "RpcServerProcess", "serve_rpc"]
 
 Result = bytes | RequestError
 

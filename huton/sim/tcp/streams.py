@@ -23,8 +23,6 @@ import attr
 
 from huton.sim.rng import UINT32_RANGE, KeyedRandom
 
-__all__ = ["CallLater", "LinkConditions", "SimSocket", "SimTcp"]
-
 USER_TIMEOUT_NS: Final = 3_000_000_000
 """A connection breaks if sent data stays unacknowledged for this long."""
 

@@ -26,8 +26,6 @@ from huton.sim.options import MS, SECOND, format_duration
 from huton.sim.viewer.marks import mark_rows, transfer_rows
 from huton.sim.world import World
 
-__all__ = ["Commit", "find_commits", "page_data"]
-
 STEPS_MAX: Final = 40_000
 """Maximum number of recorded steps that the HTML page includes, since the browser holds them all in memory.
 

@@ -12,8 +12,6 @@ from huton.sim.runner import RunReport, run_world
 from huton.sim.schedule import Schedule
 from huton.sim.world import World
 
-__all__ = ["BUDGET_S", "estimate_failure_probability"]
-
 BUDGET_S: Final = 30
 """CPU time, in seconds, that ``estimate_failure_probability`` may spend on rerunning a schedule."""
 

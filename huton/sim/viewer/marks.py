@@ -14,8 +14,6 @@ from huton.sim.explain.format_commands import format_change, format_name
 from huton.sim.explain.format_messages import format_entry
 from huton.sim.explain.recording import RecordedStep, Recording
 
-__all__ = ["mark_rows", "transfer_rows"]
-
 ENTRY_CHARS_MAX: Final = 28
 
 EVENT_LABELS: Final = {

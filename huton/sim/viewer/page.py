@@ -10,8 +10,6 @@ from typing import Any
 
 from huton._util.text import read_text
 
-__all__ = ["render_page"]
-
 
 def render_page(data: dict[str, Any]) -> str:
     """Return the HTML page for *data*, which ``page_data`` builds."""

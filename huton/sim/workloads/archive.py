@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["ArchiveWorkload"]
 
 CHECK_INTERVAL_NS: Final = 70 * MS
 RESTORE_EVERY: Final = 6

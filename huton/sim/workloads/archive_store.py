@@ -20,7 +20,6 @@ from huton.sim.option_types import MS
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
 
-__all__ = ["SILENT", "WALL_OFFSET_NS", "Prefix", "ShippingProcess", "replay_objects"]
 
 T = TypeVar("T")
 

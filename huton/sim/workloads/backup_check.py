@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["BackupScheduleCheck"]
-
 
 class _Schedule(NamedTuple):
     """The reference model. Each field equals the attribute of ``ScheduleRecord`` with the same name."""

@@ -18,7 +18,6 @@ from huton.sim.workloads.loop import LoopingClient
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["BackupClient"]
 
 CLAIM_TTLS_NS: Final = (5 * MS, 80 * MS, 300 * MS)
 

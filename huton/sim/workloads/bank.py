@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["BankClient", "local_backend"]
 
 BANKS: Final = (b"east", b"west")
 HOLDS_BUCKET: Final = b"holds"

@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import OutcomeCallback, RequestOutcome, SimMember
 
-__all__ = ["CACHE_BUCKET", "CacheClient", "draw_cache_commands"]
 
 CACHE_BUCKET: Final = b"cache"
 

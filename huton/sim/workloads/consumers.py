@@ -28,7 +28,6 @@ from huton.sim.workloads.pops import (
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
 
-__all__ = ["GROUP_NAMES", "ConsumerClient", "make_consumers", "read_stream", "undelivered"]
 
 STREAM_BUCKET: Final = b"events"
 GROUP_NAMES: Final = ("g", "h")

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["Fleet"]
 
 STOP_TIMEOUTS: Final = 4
 """A graceful stop takes at most this many election timeouts, as on a real node with the default settings."""

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["JobClient", "make_job_clients"]
 
 DRAIN_POLL_NS: Final = 100 * MS
 """How often a client checks whether the draining has begun, or looks for another member to drain through."""

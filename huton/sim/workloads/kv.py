@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import RequestOutcome, SimMember
 
-__all__ = ["BUCKET", "KeyValueClient"]
 
 BUCKET: Final = b"sim"
 RETRY_NS: Final = 50_000_000

@@ -22,7 +22,6 @@ from huton.sim.workloads.locks import ACQUIRE_TIMEOUT_MAX_NS, LATE_WRITE_NUMBER,
 if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
-__all__ = ["LimiterClient"]
 
 SEMAPHORES: Final = ((b"pool", 2), (b"pool", 2), (b"pool", 2), (b"pool", 3), (b"slots", 1), (b"slots", 3))
 """The semaphores' names and numbers of permits. The clients disagree about the numbers."""

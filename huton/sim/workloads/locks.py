@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["ACQUIRE_TIMEOUT_MAX_NS", "LATE_WRITE_NUMBER", "LOCK_NAMES", "TTLS_NS", "LockClient", "run_in_background"]
 
 LOCK_NAMES: Final = (b"nightly", b"nightly", b"mail")
 GUARDED_BUCKET: Final = b"held"

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["LongCommandsCheck"]
-
 
 class LongCommandsCheck(Check):
     """A renewal that is answered before it is applied later has exactly that result.

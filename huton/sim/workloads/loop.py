@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["LoopingClient"]
-
 
 class LoopingClient:
     """A client that pauses and calls ``_act`` until the run ends, even if the run's other calls are scripted.

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import RequestOutcome, SimMember
 
-__all__ = ["OperatorClient"]
 
 THINK_NS: Final = 250_000_000
 

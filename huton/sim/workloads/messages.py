@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["MessageClient"]
 
 CHANNELS: Final = (b"news", b"news", b"news.local", b"sport")
 

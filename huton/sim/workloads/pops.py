@@ -34,18 +34,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = [
-    "ELEMENT",
-    "HANG_UP_DELAYS_NS",
-    "POP_BUCKET",
-    "TIMEOUTS_NS",
-    "PopClient",
-    "PopConnection",
-    "PopLedger",
-    "PopProcess",
-    "make_pop_clients",
-    "newest_state",
-]
 
 POP_BUCKET: Final = b"jobs"
 

@@ -7,18 +7,6 @@ from typing import Final, NamedTuple
 from huton.core.kv.redis.replies import FailureReply, SetReply
 from huton.core.kv.scripts.store import digest
 
-__all__ = [
-    "BUCKET",
-    "CASES",
-    "COUNT",
-    "EXTENDED_API_STEPS",
-    "LOADED_SCRIPT",
-    "REFUSALS",
-    "SCAN_STEPS",
-    "TRIAL_STEPS",
-    "Step",
-]
-
 BUCKET: Final = b"scripts"
 OTHER_BUCKET: Final = b"scripts2"
 

@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["ScriptClient"]
 
 ENDINGS: Final = {
     "returns": b"return n",

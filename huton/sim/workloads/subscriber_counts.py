@@ -19,8 +19,6 @@ from huton.sim.options import MS
 from huton.sim.tcp.redis_server import SimBackend
 from huton.sim.violation import Violation
 
-__all__ = ["subscribe_and_count"]
-
 COUNT_INTERVAL_NS: Final = 300 * MS
 
 

@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["TenantClient"]
 
 PAUSE_NS: Final = 500 * MS
 """The longest pause between two writes. Tenants write seldom, so that they leave a run's events to other clients."""

@@ -37,8 +37,6 @@ from huton.sim.option_types import MS
 from huton.sim.violation import Violation
 from huton.sim.workloads.archive_store import SILENT, WALL_OFFSET_NS, Prefix, ShippingProcess, replay_objects
 
-__all__ = ["Deployment"]
-
 BUCKET: Final = b"timelines"
 ROUNDS: Final = 10
 LATENCY_NS: Final = MS // 20

@@ -16,8 +16,6 @@ from huton.core.kv.commands import (
     encode_command,
 )
 
-__all__ = ["CLEAR_COMMAND", "TTL_BUCKET", "draw_ttl_command"]
-
 TTL_BUCKET: Final = b"brief"
 """The bucket that holds the expiring keys."""
 

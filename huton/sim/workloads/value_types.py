@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["CollectionClient"]
 
 ACTIONS: Final = 12
 """The number of actions in one operation. The client submits their writes without waiting, as in a pipeline."""

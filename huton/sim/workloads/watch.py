@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["WatchClient", "WatchObservation"]
 
 KV_PREFIXES: Final = ((BUCKET, b""), (BUCKET, b""), (BUCKET, b"k1"))
 TTL_PREFIXES: Final = ((TTL_BUCKET, b""), (TTL_BUCKET, b"e1"))

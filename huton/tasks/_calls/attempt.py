@@ -26,8 +26,6 @@ from huton.tasks._calls.runtimes import Runtime, start_thread
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks.options import RetryIf
 
-__all__ = ["Attempt", "CurrentRun", "current_attempt", "leaves", "log", "report_error", "running_step"]
-
 log: Final = logging.getLogger("huton.tasks")
 
 T = TypeVar("T")

@@ -14,8 +14,6 @@ from huton._runtime.runs.store import RunStore
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.runtimes import BLOCKING, Runtime, complete, start_thread
 
-__all__ = ["DeadlockCheck"]
-
 RUNNING_MAX: Final = 10_000
 
 

@@ -21,8 +21,6 @@ import huton
 from huton.tasks._calls.runtimes import current_runtime
 from huton.tasks._calls.values import dump, is_decorated, load, resolve
 
-__all__ = ["Parameters", "adapt", "is_async"]
-
 NO_LOOP_MESSAGES: Final = ("no running event loop", "no current event loop", "must be called from async context")
 """How asyncio and trio refuse a call from a thread without an event loop."""
 

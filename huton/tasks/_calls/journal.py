@@ -27,8 +27,6 @@ from typing import Any, Final
 from huton._runtime.runs.records import State, Step, StepKind, evolve, is_timeout, journal_name, timeout_name
 from huton._runtime.runs.store import RunStore
 
-__all__ = ["INTERRUPTED", "Journal", "wait_name"]
-
 INTERRUPTED: Final = "interrupted"
 
 PAGE_ENTRIES: Final = 50

@@ -22,17 +22,6 @@ from huton.tasks._calls.attempt import Attempt, current_attempt
 from huton.tasks._calls.runtimes import ASYNCIO, AsyncRuntime, Spawn, call_into, current_runtime, start_thread
 from huton.tasks._calls.subtasks import begin_subtask
 
-__all__ = [
-    "AttemptExecutor",
-    "Loop",
-    "Running",
-    "adopt_running_loop",
-    "handles_signals",
-    "is_adopted",
-    "shared_loop",
-    "start_alone",
-]
-
 BLOCKED_S: Final = 0.05
 """A task that keeps the loop for longer than this has blocked it."""
 

@@ -26,8 +26,6 @@ from huton.tasks._calls.runtimes import BLOCKING, call_into, start_thread
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks.errors import TaskTimeout
 
-__all__ = ["KilledStep", "Overrun", "ReusedThreads", "Watchdog"]
-
 T = TypeVar("T")
 
 REPLAY_S: Final = 2.0

@@ -30,8 +30,6 @@ from huton.tasks.options import (
     to_seconds,
 )
 
-__all__ = ["DeadlinePassed", "StepTries", "backoff_delay", "fraction", "may_retry", "requested_retry", "unwrapped"]
-
 JITTER: Final = 0.25
 """A delay is longer than its backoff by up to this share."""
 

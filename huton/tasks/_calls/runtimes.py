@@ -31,20 +31,6 @@ import huton.aio
 import huton.sync
 from huton._util.system.observed_loop import new_event_loop
 
-__all__ = [
-    "ASYNCIO",
-    "BLOCKING",
-    "TRIO",
-    "WAIT_MIN_S",
-    "AsyncRuntime",
-    "Runtime",
-    "Spawn",
-    "call_into",
-    "complete",
-    "current_runtime",
-    "start_thread",
-]
-
 T = TypeVar("T")
 
 WAIT_MIN_S: Final = 0.001

@@ -15,17 +15,6 @@ from huton.tasks._calls.attempt import Attempt, current_attempt
 from huton.tasks._calls.runtimes import TRIO, current_runtime
 from huton.tasks._calls.unwinding import Suspended
 
-__all__ = [
-    "awaits_future",
-    "begin_subtask",
-    "is_busy",
-    "is_huton",
-    "lineage",
-    "may_have_subtasks",
-    "subtasks",
-    "unwind_collector",
-]
-
 LIBRARIES: Final = ("asyncio", "trio", "anyio")
 
 WAITS_FOR_TASKS: Final = ("wait", "_wait_for_one", "acquire", "get", "put", "join", "__aenter__", "__aexit__")

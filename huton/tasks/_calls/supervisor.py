@@ -30,8 +30,6 @@ from huton.tasks._calls.runtimes import BLOCKING, WAIT_MIN_S, AsyncRuntime, Runt
 from huton.tasks._calls.unwinding import restore_trace
 from huton.tasks.errors import TaskTimeout
 
-__all__ = ["EXIT_S", "HANDOVER_S", "POLL_S", "STRAYS_MIN", "Function", "Supervisor", "has_lost_lease"]
-
 POLL_S: Final = 0.2
 """How often a waiting thread checks for events that cannot wake it, such as a lost lease or another thread's signal."""
 

@@ -8,8 +8,6 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import Any, Final, NoReturn
 
-__all__ = ["Suspended", "restore_trace", "unwind"]
-
 SWALLOWED_MAX: Final = 3
 """Code that has caught ``Suspended`` this often, and still calls huton, is in a loop."""
 

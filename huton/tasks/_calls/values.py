@@ -14,8 +14,6 @@ import huton
 from huton._api.values.exact import Mode, dump_exact, dump_plain, load_accepted
 from huton._runtime.runs.records import Exact
 
-__all__ = ["dump", "dump_result", "is_decorated", "load", "loader", "resolve", "result_type"]
-
 # Any, throughout this module: the application's values, and type expressions.
 
 

@@ -23,8 +23,6 @@ from huton.tasks._calls.runtimes import ASYNCIO, AsyncRuntime, Runtime
 from huton.tasks._calls.supervisor import Function, Supervisor
 from huton.tasks.errors import WorkerLost
 
-__all__ = ["SCHEDULED", "Action", "Application", "Delivery", "Outcome", "Schedule", "growing_delay"]
-
 SCHEDULED: Final = b"@"
 """The job of a schedule has this prefix and the schedule's name as its value. It enqueues a run."""
 

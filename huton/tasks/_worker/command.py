@@ -31,8 +31,6 @@ from huton.tasks._worker.worker import Worker
 from huton.tasks.errors import TaskError
 from huton.tasks.options import check_integer, to_seconds
 
-__all__ = ["LOG_FORMAT", "WorkerCommand"]
-
 LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(message)s"
 
 CONCURRENCY_MAX: Final = 10_000

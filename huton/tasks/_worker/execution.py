@@ -36,8 +36,6 @@ from huton.tasks._worker.refiling import check_filing
 from huton.tasks._worker.schedules import enqueue_scheduled
 from huton.tasks.errors import Fail, ReplayMismatch, Retry, StepFailed, TaskTimeout, WorkerLost, raised_cause
 
-__all__ = ["abandon", "aexecute", "execute", "settle"]
-
 REFUSALS: Final = (huton.NoLeader, huton.NotUpgraded, huton.Overloaded, huton.StorageFull)
 UNSTORABLE: Final = (TypeError, ValueError, RecursionError, huton.InvalidRequest, huton.ValueTooLarge)
 

@@ -13,8 +13,6 @@ from huton._runtime.worker_channels import Announcement
 from huton.tasks._calls.connection import is_simulated
 from huton.tasks._worker.application import Application
 
-__all__ = ["presence"]
-
 RETRY_S: Final = 5.0
 
 

@@ -40,8 +40,6 @@ from huton.tasks._worker.application import Application, Delivery, Outcome
 from huton.tasks._worker.execution import abandon, execute
 from huton.tasks.errors import TaskError, TaskTimeout, WorkerLost
 
-__all__ = ["ProcessPool", "flush_output"]
-
 START_S: Final = 300.0
 """How long a child may take to import the application and to open its node."""
 

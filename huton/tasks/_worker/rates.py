@@ -14,8 +14,6 @@ from huton.tasks._calls.retries import fraction
 from huton.tasks._calls.runtimes import WAIT_MIN_S, Runtime
 from huton.tasks._worker.application import growing_delay
 
-__all__ = ["RateCheck"]
-
 BURST_SHARE: Final = 10
 """One in this many starts may come at once. That makes up for the time that a worker takes to come back."""
 

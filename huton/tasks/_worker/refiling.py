@@ -38,8 +38,6 @@ from huton._runtime.runs.store import RunStore
 from huton.tasks._calls.runtimes import BLOCKING, complete
 from huton.tasks._worker.application import Application
 
-__all__ = ["Declarations", "Verdict", "check_filing"]
-
 T = TypeVar("T")
 
 PAGE_RUNS: int = 250

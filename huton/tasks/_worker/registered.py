@@ -27,8 +27,6 @@ from huton.tasks.context import AsyncContext, Context
 from huton.tasks.hooks import lifespan, wrap
 from huton.tasks.task import Task
 
-__all__ = ["RegisteredTasks", "current_run"]
-
 # Any, throughout this module: the arguments and results of tasks.
 
 

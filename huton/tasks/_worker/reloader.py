@@ -13,8 +13,6 @@ from typing import Final
 
 from huton._util.system.lifeline import ChildProcess, describe_exit
 
-__all__ = ["restart_on_changes"]
-
 SCAN_INTERVAL_S: Final = 0.5
 
 SKIPPED_DIRECTORIES: Final = ("__pycache__", "node_modules", "site-packages")

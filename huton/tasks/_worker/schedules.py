@@ -27,8 +27,6 @@ from huton.tasks._calls.runtimes import BLOCKING, Runtime, complete
 from huton.tasks._worker.application import SCHEDULED, Application, Delivery, Outcome, Schedule
 from huton.tasks.task import derive_id
 
-__all__ = ["Schedules", "enqueue_scheduled", "try_scheduled"]
-
 BACKLOG_WARNING_S: Final = 60.0
 """The interval between a worker's warnings about one schedule."""
 

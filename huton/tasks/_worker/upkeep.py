@@ -37,8 +37,6 @@ from huton.tasks._worker.refiling import Declarations
 from huton.tasks._worker.schedules import Schedules, try_scheduled
 from huton.tasks.run import DEAD_CHECK_S, why_lost
 
-__all__ = ["upkeep"]
-
 PAGE_RUNS: Final = 50
 """How many unfinished runs of each status a round examines."""
 

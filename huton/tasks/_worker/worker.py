@@ -28,8 +28,6 @@ from huton.tasks._worker.upkeep import upkeep
 from huton.tasks.errors import TaskError
 from huton.tasks.options import Seconds
 
-__all__ = ["Worker", "awork", "work"]
-
 PAUSE_CHECK_S: Final = 1.0
 """How often a worker reads whether a paused queue has been resumed."""
 

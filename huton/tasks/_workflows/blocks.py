@@ -29,19 +29,6 @@ from huton.tasks._workflows.endings import mismatch
 from huton.tasks._workflows.frontiers import Frontier
 from huton.tasks._workflows.history import LAST, History, Order
 
-__all__ = [
-    "Block",
-    "Blocks",
-    "Expired",
-    "Timeout",
-    "calling",
-    "enclosing",
-    "first_due",
-    "stepping",
-    "time_left",
-    "timers_of",
-]
-
 IN_TIME: Final = "in time"
 
 CALLS_MAX: Final = 10

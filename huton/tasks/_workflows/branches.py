@@ -36,8 +36,6 @@ from huton.tasks._workflows.history import LAST, STEP, History, Order
 from huton.tasks._workflows.timeouts import Timeouts, loop_time
 from huton.tasks._workflows.unfollowed import Unfollowed
 
-__all__ = ["Branches"]
-
 T = TypeVar("T")
 
 QUIET_ROUNDS: Final = 10

@@ -10,8 +10,6 @@ from huton.tasks._calls.journal import INTERRUPTED, Journal
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks.errors import ReplayMismatch
 
-__all__ = ["Ending", "mismatch"]
-
 ADVICE: Final = (
     "Restore the earlier code to resume the run, or cancel it. "
     "A block of context.timeout survives other edits as long as it keeps its name"

@@ -28,8 +28,6 @@ from huton.tasks._workflows.endings import Ending
 from huton.tasks._workflows.history import History, Order
 from huton.tasks.task import Task
 
-__all__ = ["Enqueues", "arguments_to_keep"]
-
 KEPT_CHARACTERS_MAX: Final = 64 << 10
 """Larger arguments are not copied to the step. They can be compared only until the enqueued run expires."""
 

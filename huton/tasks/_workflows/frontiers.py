@@ -25,8 +25,6 @@ from huton.tasks._calls.retries import requested_retry
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.history import History
 
-__all__ = ["Frontier"]
-
 BEGUN: Final = "begun"
 ENDED: Final = "ended"
 POLLING: Final = "polling"  # An added step that has asked for another try.

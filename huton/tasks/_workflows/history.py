@@ -15,8 +15,6 @@ from huton._runtime.runs.records import TIMEOUT_NAME, State, Step, StepKind, is_
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.runtimes import Runtime
 
-__all__ = ["LAST", "STEP", "SUSPENSION", "Histories", "History", "Order", "order_of"]
-
 WAIT: Final = 0
 STEP: Final = 1
 SUSPENSION: Final = 2

@@ -9,8 +9,6 @@ from typing import Final
 
 import attrs
 
-__all__ = ["WAITS_MAX", "Point", "places_in_branches"]
-
 WAITS_MAX: Final = 10
 
 TOLERANCE_S: Final = 1.0

@@ -59,8 +59,6 @@ from huton.tasks.errors import (
 from huton.tasks.options import DURATION_MAX_S, Seconds, check_name, to_seconds
 from huton.tasks.task import Task, derive_id
 
-__all__ = ["BaseContext", "Child", "to_deadline"]
-
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
 

@@ -45,8 +45,6 @@ from huton.tasks._workflows.endings import Ending, mismatch
 from huton.tasks._workflows.history import LAST, STEP, SUSPENSION, History, Order
 from huton.tasks._workflows.points import WAITS_MAX, Point, places_in_branches
 
-__all__ = ["Timeouts", "loop_time"]
-
 EXPIRED_MAX: Final = 500
 """How many timeouts may expire in a run that waits again. Each leaves a record, and a loop could poll forever."""
 

@@ -15,8 +15,6 @@ from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.journal import Journal
 from huton.tasks._workflows.history import History
 
-__all__ = ["Unfollowed"]
-
 ADVICE: Final = "use context.timeout(name, duration)"
 
 

@@ -17,8 +17,6 @@ from huton.sim.consistency.history import OperationKind
 from huton.testing.conformance.harness import TICK_NS, expect, run_clients
 from huton.testing.consistency import Operation, SeenTransaction, check_linearizable, check_serializable
 
-__all__ = ["check_concurrent_clients"]
-
 RACES: Final = 3
 """How many times each race between clients is repeated."""
 

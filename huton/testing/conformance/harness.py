@@ -12,8 +12,6 @@ import trio
 
 from huton.errors import HutonError
 
-__all__ = ["TICK_NS", "expect", "expect_error", "run_clients", "run_together", "sleep", "within_deadline"]
-
 T = TypeVar("T")
 S = TypeVar("S")
 

@@ -9,8 +9,6 @@ from huton._api.protocols import LockProtocol, LocksProtocol
 from huton.errors import LockLost, LockTaken
 from huton.testing.conformance.harness import expect, expect_error, run_clients, sleep, within_deadline
 
-__all__ = ["check_locks"]
-
 TTL_S: Final = 1.0
 """The TTL of the lock that must be renewed."""
 

@@ -15,8 +15,6 @@ from huton.testing.conformance.locks import check_locks
 from huton.testing.conformance.transactions import check_transactions
 from huton.testing.conformance.watches import check_watches
 
-__all__ = ["check_local_reads", "check_store"]
-
 TTL_S: Final = 0.05
 """The TTL of the key whose expiry the check waits for."""
 

@@ -13,8 +13,6 @@ from huton.errors import Conflict
 from huton.testing.conformance.harness import TICK_NS, expect, expect_error, run_clients, sleep
 from huton.testing.consistency import SeenTransaction, check_serializable
 
-__all__ = ["check_transactions"]
-
 STEPS: Final = 6
 """The number of transactions that each client runs in the recorded history."""
 

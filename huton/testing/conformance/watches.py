@@ -9,8 +9,6 @@ from huton._api.protocols import WatchedBucketProtocol, WatchesProtocol, WatchPr
 from huton._runtime.backend.changes import Batch
 from huton.testing.conformance.harness import expect, run_clients, within_deadline
 
-__all__ = ["check_watches"]
-
 STEPS: Final = 5
 """The number of writes by each concurrent client."""
 

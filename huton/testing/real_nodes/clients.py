@@ -28,8 +28,6 @@ from huton.testing.real_nodes.host import NodeProcess
 from huton.testing.real_nodes.scheduler import Process
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, current
 
-__all__ = ["BUCKET", "KEYS", "Client", "History", "ThreadClient", "WorkerClient"]
-
 BUCKET: Final = b"b"
 
 HOT_KEYS: Final = (b"a", b"b", b"c")

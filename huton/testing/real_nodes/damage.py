@@ -14,8 +14,6 @@ from huton.sim.options import SECOND
 from huton.testing.real_nodes.clients import KEYS, Client
 from huton.testing.real_nodes.host import NodeProcess
 
-__all__ = ["damage_journal", "damage_values"]
-
 
 def damage_journal(process: NodeProcess) -> bool:
     """Restart the node with a damaged first journal record. Return False if that would look like a torn write."""

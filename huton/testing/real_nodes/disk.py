@@ -24,8 +24,6 @@ from huton.sim.options import MS
 from huton.testing.real_nodes.scheduler import Scheduler, calling_process
 from huton.testing.runtime.threads import SimulatedLock
 
-__all__ = ["FREE_BYTES", "Disk", "Image"]
-
 SECTOR_BYTES: Final = 64
 """The unit in which a write is torn. It is smaller than a real sector, so that small records tear too."""
 

@@ -34,8 +34,6 @@ from huton.testing.real_nodes.scheduler import Process, Scheduler, calling_proce
 from huton.testing.runtime.cooperative_thread import current
 from huton.testing.simulated_bridge import SimulatedLoop
 
-__all__ = ["Host", "NodeProcess", "patch_system"]
-
 APPLY_WAIT_NS: Final = SECOND
 LAG_NS: Final = 10 * SECOND
 """A node that has waited ``APPLY_WAIT_NS`` in vain to apply a write may acknowledge writes early for this long."""

@@ -27,8 +27,6 @@ from huton.testing.real_nodes.host import Host, NodeProcess
 from huton.testing.real_nodes.scheduler import Process
 from huton.testing.runtime.cooperative_thread import NEVER, current
 
-__all__ = ["Inspector"]
-
 COPIED_BYTES_MIN: Final = 16 << 10
 """A read copies whole records, up to 32 KiB. On average, it therefore advances by at least half of that."""
 

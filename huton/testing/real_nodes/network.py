@@ -13,8 +13,6 @@ from huton.sim.options import MS
 from huton.testing.real_nodes.scheduler import Process
 from huton.testing.runtime.cooperative_thread import CooperativeThread
 
-__all__ = ["PORT", "ProcessNetwork"]
-
 PORT: Final = 7420
 
 

@@ -30,8 +30,6 @@ from huton.testing.real_nodes.host import Host
 from huton.testing.real_nodes.network import ProcessNetwork
 from huton.testing.real_nodes.scheduler import Process, Scheduler, run_trio
 
-__all__ = ["RollbackClients"]
-
 T = TypeVar("T")
 
 LEASE_S: Final = 1_000

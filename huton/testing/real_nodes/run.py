@@ -37,8 +37,6 @@ from huton.testing.runtime.loops import trio_scheduler_rng
 from huton.testing.runtime.stdlib_patches import patch_stdlib, rng
 from huton.testing.runtime.threads import SimulatedLock
 
-__all__ = ["simulate"]
-
 CRASHES: Final = ("kill", "power failure", "power failure", "blackout")
 """A blackout is a power failure on all machines at once."""
 

@@ -20,8 +20,6 @@ from huton.sim.options import MS, SECOND
 from huton.sim.trace import Trace
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, Killed, current, unwind
 
-__all__ = ["SHARED_MODULES", "Process", "Scheduler", "calling_process", "run_trio"]
-
 SHARED_MODULES: Final = dict.fromkeys(
     (
         *(

@@ -12,8 +12,6 @@ from huton.testing.runtime.cooperative_thread import current
 from huton.testing.runtime.futures import WatchedLoop
 from huton.testing.runtime.socket_patches import getaddrinfo
 
-__all__ = ["NetworkLoop", "is_serving"]
-
 is_serving: Final = ContextVar("is_serving", default=False)
 """Whether the current task or callback descends from a connection that a server has accepted."""
 

@@ -20,20 +20,6 @@ from huton._util.public import public
 from huton._util.system.boot_clock import thread_cpu_clock
 from huton.errors import HutonError
 
-__all__ = [
-    "NEVER",
-    "CooperativeThread",
-    "DriverThread",
-    "Killed",
-    "NotSimulated",
-    "ProcessIdentity",
-    "StuckProgram",
-    "activity",
-    "current",
-    "unsimulated",
-    "unwind",
-]
-
 NEVER: Final = 1 << 62
 """A deadline that is never reached."""
 

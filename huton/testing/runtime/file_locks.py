@@ -12,8 +12,6 @@ from typing import Any, Final
 from huton.testing.runtime.cooperative_thread import CooperativeThread, Killed
 from huton.testing.runtime.threads import SimulatedProcess, user_process
 
-__all__ = ["FILE_LOCK_FUNCTIONS"]
-
 FILE_LOCK_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {}
 
 POLL_S: Final = 0.01

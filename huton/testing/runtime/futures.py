@@ -13,8 +13,6 @@ from typing import Any
 from huton._runtime.backend.simulation_hook import ErrorWatcher, simulated_process
 from huton._util.system.observed_loop import ObservedLoop
 
-__all__ = ["WatchedFuture", "WatchedLoop", "watch_submission"]
-
 
 def _own_watcher() -> ErrorWatcher | None:
     process = simulated_process.get()

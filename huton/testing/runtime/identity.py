@@ -19,8 +19,6 @@ from typing import Any, Final
 from huton._util.system.forks import real_pid
 from huton.testing.runtime.cooperative_thread import CooperativeThread, ProcessIdentity, unsimulated
 
-__all__ = ["IDENTITY_FUNCTIONS", "IDENTITY_METHODS", "PROC_FUNCTIONS", "SIMULATED_PIDS"]
-
 SIMULATED_PIDS: Final = range(5_000_000, 6_000_000)
 """These are above Linux's highest process id, so that none of them names another process."""
 

@@ -27,16 +27,6 @@ from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, K
 from huton.testing.runtime.socket_patches import find_socket
 from huton.testing.runtime.trio_sockets import use_simulated_network
 
-__all__ = [
-    "LOOP_ADAPTERS",
-    "LoopAdapter",
-    "LoopKind",
-    "VirtualTimeLoop",
-    "run_nested_trio",
-    "trio_scheduler_rng",
-    "user_stack",
-]
-
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 

@@ -20,8 +20,6 @@ from huton.sim.tcp.streams import LATENCY_MIN_NS, RETRANSMIT_NS, SimTcp
 from huton.sim.world import World
 from huton.testing.runtime.cooperative_thread import NotSimulated
 
-__all__ = ["ANY", "LOOPBACK", "TEST_HOST", "Network", "is_address", "is_loopback"]
-
 TEST_HOST: Final = "test"
 """The host name of the test itself."""
 

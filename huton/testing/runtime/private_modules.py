@@ -19,8 +19,6 @@ from typing import Any, Final
 
 from huton.errors import HutonError
 
-__all__ = ["PrivateLoader", "PrivateModules", "project_packages"]
-
 ALWAYS_SHARED: Final = ("huton", "__main__")
 
 DJANGO_SHARED: Final = ("models", "admin")

@@ -10,8 +10,6 @@ from prometheus_client import REGISTRY, CollectorRegistry
 
 from huton.testing.runtime.threads import user_process
 
-__all__ = ["PROMETHEUS_METHODS"]
-
 
 def _new_registry() -> CollectorRegistry:
     return CollectorRegistry(auto_describe=True)

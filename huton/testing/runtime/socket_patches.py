@@ -22,8 +22,6 @@ from huton.testing.runtime.cooperative_thread import NotSimulated
 from huton.testing.runtime.network import ANY, LOOPBACK, is_address, is_loopback
 from huton.testing.runtime.sockets import FIRST_FILENO, ProcessSockets, SimulatedSocket
 
-__all__ = ["SOCKET_FUNCTIONS", "find_socket", "getaddrinfo", "getnameinfo", "new_socket", "own_sockets"]
-
 
 def own_sockets() -> ProcessSockets:
     """Return the sockets of the calling process."""

@@ -23,8 +23,6 @@ from huton.sim.tcp.streams import SimSocket
 from huton.testing.runtime.cooperative_thread import NotSimulated, current
 from huton.testing.runtime.network import ANY, LOOPBACK, TEST_HOST, Network, is_loopback
 
-__all__ = ["FIRST_FILENO", "Address", "ConnectionObserver", "ProcessSockets", "SimulatedSocket", "SocketTable"]
-
 Address = tuple[str, int]
 
 WINDOW_BYTES: Final = 256 << 10

@@ -19,8 +19,6 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 from huton.testing.runtime.cooperative_thread import CooperativeThread, Killed, current
 from huton.testing.runtime.threads import SimulatedProcess, user_process
 
-__all__ = ["SQLITE_FUNCTIONS"]
-
 T = TypeVar("T")
 
 CONNECT_PARAMETERS: Final = (

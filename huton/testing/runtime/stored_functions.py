@@ -10,8 +10,6 @@ from functools import partial
 from types import CellType, FunctionType, MemberDescriptorType
 from typing import Any, Final
 
-__all__ = ["StoredFunctions"]
-
 _Place = tuple[Callable[[], Any], Callable[[Any], object]]
 """The getter and the setter of a variable that holds a function, or a tuple of default arguments."""
 

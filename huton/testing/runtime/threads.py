@@ -24,15 +24,6 @@ from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, N
 from huton.testing.runtime.futures import WatchedFuture
 from huton.testing.runtime.wall_clock import set_builtin_attributes
 
-__all__ = [
-    "THREAD_FUNCTIONS",
-    "THREAD_METHODS",
-    "SimulatedLock",
-    "SimulatedProcess",
-    "patch_simple_queue",
-    "user_process",
-]
-
 
 class SimulatedLock:
     """A ``threading.Lock`` on which a simulated thread waits in virtual time.

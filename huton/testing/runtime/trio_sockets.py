@@ -16,8 +16,6 @@ from huton.testing.runtime.cooperative_thread import CooperativeThread
 from huton.testing.runtime.socket_patches import getaddrinfo, getnameinfo, own_sockets
 from huton.testing.runtime.sockets import Address, SimulatedSocket
 
-__all__ = ["from_stdlib_socket", "use_simulated_network"]
-
 T = TypeVar("T")
 
 

@@ -19,7 +19,6 @@ else:
     # Versions before 3.0 also patch time.monotonic, which would disturb the test's real threads.
     HAS_TIME_MACHINE = not hasattr(time_machine.escape_hatch.time, "monotonic")
 
-__all__ = ["START_UNIX_TIME_S", "patch_datetime", "set_builtin_attributes", "wall_ns"]
 
 START_UNIX_TIME_S: Final = 1_767_225_600
 """The Unix time at which every simulation starts: 2026-01-01 00:00 UTC."""

@@ -10,8 +10,6 @@ from huton.sim.options import SECOND
 from huton.testing.calls import Call
 from huton.testing.event_log import EventRecord, ProgramEventLog
 
-__all__ = ["first_difference"]
-
 OBJECT_ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F.…]*")
 """The part of a default ``repr`` that differs between equivalent runs."""
 

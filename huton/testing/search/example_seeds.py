@@ -12,8 +12,6 @@ from zlib import crc32
 
 from huton._util.pytest_session import running_items
 
-__all__ = ["SEEDS_DEFAULT", "seeds_of_example"]
-
 SEEDS_DEFAULT: Final = 100
 
 SEEDS_PER_DRAW_DEFAULT: Final = 3

@@ -20,8 +20,6 @@ from huton.testing.search.seed_search import FailedRun, SeedSearch
 from huton.testing.search.timeline import TimelineRow, build_timeline, select_rows
 from huton.testing.search.under_hypothesis import is_searching
 
-__all__ = ["explain_example", "explain_failure", "format_timeline", "new_example_log", "write_failure_page"]
-
 TITLE_MAX: Final = 300
 """The maximum length of the title of a failed run's HTML page."""
 

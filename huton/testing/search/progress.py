@@ -18,8 +18,6 @@ from huton.testing.clock_faults import CLOCK_SKEW
 from huton.testing.event_log import DISTURBANCES, ProgramEventLog
 from huton.testing.simulation import TestFailed
 
-__all__ = ["IneffectiveFaultsWarning", "SearchProgress", "progress_of_examples"]
-
 PROGRESS_INTERVAL_S: Final = 10.0
 """Real seconds between two progress lines."""
 

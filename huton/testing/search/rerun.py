@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
     from huton.testing.search.seed_search import FailedRun
 
-__all__ = ["check_reproducible", "current_test_id", "write_outcome"]
 
 TIMEOUT_S: Final = 120
 

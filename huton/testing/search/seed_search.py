@@ -24,8 +24,6 @@ from huton.testing.search.comparison import first_difference
 from huton.testing.search.progress import SearchProgress
 from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram
 
-__all__ = ["FailedRun", "SeedSearch"]
-
 SHRINK_BUDGET_S: Final = 8.0
 """CPU seconds to spend on minimizing the faults of a failed run."""
 

@@ -25,8 +25,6 @@ from huton.testing.calls import Call, SourceLine
 from huton.testing.clock_faults import CLOCK_SKEW, format_step
 from huton.testing.event_log import ProgramEventLog
 
-__all__ = ["TimelineRow", "build_timeline", "select_rows"]
-
 SLOW_CALL_NS: Final = 500 * MS
 """A call that takes longer is shown in two rows: one for its start, and one for its result."""
 

@@ -10,8 +10,6 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-__all__ = ["hypothesis_context", "is_searching", "set_default_settings", "use_context"]
-
 
 def _context_variable() -> Any:
     return getattr(sys.modules.get("hypothesis.control"), "_current_build_context", None)

@@ -13,8 +13,6 @@ from huton.errors import InvalidRequest, NotShared, RequestError, WrongThread
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, current
 from huton.testing.simulation import Simulation
 
-__all__ = ["Exchange", "Mailbox"]
-
 T = TypeVar("T")
 
 BODY_CHARACTERS_MAX: Final = 120

@@ -23,8 +23,6 @@ from huton.testing.simulation import UserProcess, UserProgram
 from huton.testing.web.exchange import Exchange
 from huton.testing.web.servers import Server
 
-__all__ = ["LoadBalancer"]
-
 HOST: Final = "localhost"
 """The host name that applications see."""
 

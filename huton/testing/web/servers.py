@@ -19,8 +19,6 @@ from huton.testing.runtime.loops import LOOP_ADAPTERS
 from huton.testing.simulation import TestFailed, UserProcess
 from huton.testing.web.exchange import Exchange, Mailbox
 
-__all__ = ["Server"]
-
 CLIENT_ADDRESS: Final = ("127.0.0.1", 50_000)
 
 ERROR_BODY: Final = b"Internal Server Error"

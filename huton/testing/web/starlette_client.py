@@ -13,8 +13,6 @@ from functools import partialmethod
 from typing import Any
 from unittest import mock
 
-__all__ = ["StarletteClients"]
-
 
 class StarletteClients:
     """Patches ``TestClient`` until *cleanup* is closed. *activate* lets the test's thread enter the simulation."""

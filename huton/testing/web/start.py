@@ -14,8 +14,6 @@ from huton.testing.simulation import UserProcess
 if TYPE_CHECKING:
     from huton.testing.web.load_balancer import LoadBalancer
 
-__all__ = ["start_app"]
-
 
 def start_app(
     test: UserProcess,

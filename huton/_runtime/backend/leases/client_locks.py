@@ -16,8 +16,6 @@ from huton._util.text import quote_bytes
 from huton.core.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt
 from huton.errors import LockTaken, RequestError
 
-__all__ = ["ClientLockService"]
-
 
 @attrs.frozen
 class ClientLockService:

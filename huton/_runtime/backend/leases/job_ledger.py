@@ -31,8 +31,6 @@ from huton.core.kv.queues.state import WORKER_BLOCKED
 from huton.core.kv.results import Delivery, SettleResult, TakeApartResult, TakeResult
 from huton.errors import LeaseLost, OutcomeUnknown
 
-__all__ = ["NEVER", "Batch", "Isolation", "Lease", "Ledger", "Receiver", "Reservation"]
-
 NEVER: Final = INTEGER_MAX
 
 RENEWAL_MAX_NS: int = NEVER

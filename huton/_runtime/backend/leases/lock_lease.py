@@ -32,8 +32,6 @@ from huton.core.replica.watchers import Watcher
 from huton.core.statemachine import StateReader
 from huton.errors import CommandFailed, NoLeader, NotUpgraded, OutcomeUnknown, Overloaded, PermissionDenied, StorageFull
 
-__all__ = ["TRANSIENT_ERRORS", "LockLease", "Sleeper", "local_lease", "wait_until_available"]
-
 CLOCK_DRIFT_DIVISOR: Final = 100
 """The holder shortens its lease by 1 %, to tolerate that much drift between its clock and the leader's."""
 

@@ -19,7 +19,6 @@ from huton.core.replica.watchers import Watcher
 if TYPE_CHECKING:
     from huton._runtime.backend.leases.job_ledger import Ledger
 
-__all__ = ["RELEASE_TIMEOUT_S", "TOKEN_BYTES", "HeldLeases", "TaskSleeper", "acquire_within"]
 
 TOKEN_BYTES: Final = 16
 

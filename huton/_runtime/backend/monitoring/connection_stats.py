@@ -6,8 +6,6 @@ from typing import Final, Literal
 
 import attrs
 
-__all__ = ["ConnectionStats", "RequestKind"]
-
 RequestKind = Literal["read", "write", "other"]
 """Whether a request reads keys, writes keys, or does neither."""
 

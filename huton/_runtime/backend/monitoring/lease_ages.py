@@ -14,8 +14,6 @@ from huton.core.kv.queues.state import LEASED, read_queue
 from huton.core.statemachine import StateReader
 from huton.errors import NoLeader
 
-__all__ = ["LeaseAges"]
-
 LEASES_MAX: Final = 1_000
 """The number of leases of one queue that are followed. Others are noticed as these end."""
 

@@ -10,8 +10,6 @@ from huton._runtime.backend.monitoring.status import AutopilotStatus, BackupStat
 from huton._util.public import public
 from huton.core.kv.queues.reads import QueueCounts
 
-__all__ = ["ClientMetrics", "Histogram", "Metrics"]
-
 
 @public("huton")
 @attrs.frozen

@@ -11,8 +11,6 @@ import attrs
 from huton._runtime.backend.monitoring.metrics import Metrics
 from huton._runtime.eventloop.env import Clock
 
-__all__ = ["SAMPLES_MAX", "SAMPLE_INTERVAL_NS", "MetricsHistory", "MetricsSample"]
-
 SAMPLE_INTERVAL_NS: Final = 10_000_000_000
 """The interval between samples."""
 

@@ -10,18 +10,6 @@ import attrs
 from huton._util.public import public
 from huton._util.version import VERSION
 
-__all__ = [
-    "SILENCE_THRESHOLD_S",
-    "AutopilotStatus",
-    "BackupStatus",
-    "MemberDigest",
-    "MemberReport",
-    "MemberStatus",
-    "NodeStatus",
-    "StatusDetails",
-    "Verification",
-]
-
 SILENCE_THRESHOLD_S: Final = 3.0
 """A member counts as down if it has sent no message for this long. Healthy members send several per second."""
 

@@ -36,15 +36,6 @@ from huton.core.statemachine import StateReader
 from huton.core.wire import AdminReply, member_name
 from huton.errors import CorruptRecord, NoLeader
 
-__all__ = [
-    "BUCKETS_MAX",
-    "add_storage_metrics",
-    "build_member_reports",
-    "build_status",
-    "build_status_details",
-    "collect_metrics",
-]
-
 LOCKS_COUNTED_MAX: Final = 1_000
 """The number of locks, and of semaphores, that the metrics count at most."""
 

@@ -34,8 +34,6 @@ from huton.core.kv.queries import Query, ReadPoint, TransactionQuery, ValueQuery
 from huton.core.replica import CommandSource
 from huton.errors import NoLeader, NotShared, Overloaded
 
-__all__ = ["RpcBackend"]
-
 R = TypeVar("R")
 
 NOT_READY_REASON_SINCE: Final = 10

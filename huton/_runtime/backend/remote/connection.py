@@ -17,8 +17,6 @@ from huton._runtime.rpc.client import RpcClient
 from huton._runtime.rpc.mapped_reader import MappedReader
 from huton._runtime.rpc.thread_writes import ThreadWriter
 
-__all__ = ["HANDLES_MIN_VERSION", "RpcConnection"]
-
 HANDLES_MIN_VERSION: Final = 2
 """The first RPC version (``huton.core.wire.rpc``) in which clients can open watches, views and backups on a node."""
 

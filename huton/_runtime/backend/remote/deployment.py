@@ -18,8 +18,6 @@ from huton._runtime.shared.legacy import REPLACEABLE_RPC_VERSION, find_legacy_gr
 from huton.config import Config
 from huton.errors import HutonError, RequestError
 
-__all__ = ["offer_deployment"]
-
 log: Final = logging.getLogger("huton.node")
 
 RECONNECT_DELAY_S: Final = 0.25

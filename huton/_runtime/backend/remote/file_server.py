@@ -32,8 +32,6 @@ from huton.config import Config
 from huton.core.kv.keyspace import get_value
 from huton.errors import DirectoryLocked, HutonError, StorageError
 
-__all__ = ["FileServer"]
-
 POLL_INTERVAL_NS: Final = IDLE_TICK_NS // 2
 """How often the server checks whether a program wants the directory."""
 

@@ -65,15 +65,6 @@ from huton.errors import (
     ViewExpired,
 )
 
-__all__ = [
-    "RpcConnectionState",
-    "install_rpc_handler",
-    "serve_inspection_socket",
-    "serve_local_client",
-    "serve_rpc_client",
-    "serve_unix_socket",
-]
-
 HANDLES_MAX: Final = 1_024
 """The maximum number of watches, subscriptions, views and backups that one client may have open."""
 

@@ -20,8 +20,6 @@ from huton.core.wire import FrameReader
 from huton.core.wire.rpc import ClientHello, decode_client_frame
 from huton.errors import FrameError
 
-__all__ = ["peek_data_version", "serve_http_client", "serve_key_holder", "wants_http"]
-
 HTTP_MODULE: Final = "huton._server.local_http"
 """The module that serves HTTP. It is on a higher layer, and a node loads it only when the first HTTP client arrives."""
 

@@ -28,8 +28,6 @@ from huton._util.system.permissions import is_write_protected
 from huton.config import Config, DirectoryConfig, restores_on_start
 from huton.errors import HutonError, NoLeader, StorageError
 
-__all__ = ["open_cluster", "open_shared", "release_directory", "run_backend"]
-
 log: Final = logging.getLogger("huton.node")
 
 CONNECT_RETRY_S: Final = 0.005

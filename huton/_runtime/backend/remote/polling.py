@@ -9,8 +9,6 @@ import msgspec
 from huton._runtime.backend.changes import Batch
 from huton.core.kv.field_types import Revision
 
-__all__ = ["WAIT_NS_MAX", "WatchPosition", "position_after"]
-
 WAIT_NS_MAX: Final = 60_000_000_000
 """The longest time that a client may ask a node to wait for a lock or for changes."""
 

@@ -31,8 +31,6 @@ from huton._util.system.forks import register_at_fork
 from huton.config import Config
 from huton.errors import DirectoryLocked, StorageError
 
-__all__ = ["READERS_SUFFIX", "open_read_only"]
-
 READERS_SUFFIX: Final = "-readers"
 """Distinguishes the socket on which the node of a ``huton`` command serves readers from the inspection socket."""
 

@@ -26,8 +26,6 @@ from huton.core.kv.field_types import LockName, Revision
 from huton.core.replica.channels import Publication
 from huton.errors import MessagesLost, NoLeader
 
-__all__ = ["MessagePoll", "RpcMessageSource", "ServedSubscription"]
-
 MESSAGES_MIN_VERSION: Final = 3
 """The first RPC version (``huton.core.wire.rpc``) in which clients can subscribe."""
 

@@ -13,8 +13,6 @@ from huton._runtime.eventloop.thread_guard import Closed
 from huton.core.kv.queries import Query, encode_query
 from huton.errors import HutonError, NoLeader, NotShared, ViewExpired
 
-__all__ = ["RpcSnapshot"]
-
 R = TypeVar("R")
 
 

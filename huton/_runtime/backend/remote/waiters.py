@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from huton._runtime.node.core import NodeCore
     from huton._runtime.rpc.server import Reply
 
-__all__ = ["RpcWaiter", "ServedWaiters"]
 
 WAITERS_MIN_VERSION: Final = 3
 

@@ -18,8 +18,6 @@ from huton._runtime.backend.waiting.watch_cursor import KEEP_ALIVE_NS
 from huton._runtime.eventloop.thread_guard import Closed
 from huton.core.wire.rpc import ClientWelcome
 
-__all__ = ["RpcCursor"]
-
 RETRY_S: Final = 0.1
 
 _batches_decoder: Final = msgspec.msgpack.Decoder(list[Batch[bytes]])

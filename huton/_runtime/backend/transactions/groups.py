@@ -34,8 +34,6 @@ from huton.errors import (
     StorageFull,
 )
 
-__all__ = ["CLOSED_MESSAGE", "Proposal", "propose", "propose_and_wait"]
-
 PROPOSALS_MAX: Final = 64
 """The most proposals in one command. A full group is sent at once."""
 

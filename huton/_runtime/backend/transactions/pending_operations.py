@@ -7,8 +7,6 @@ from typing import NamedTuple
 
 from huton.core.kv.declarations import Operation
 
-__all__ = ["Elements", "PendingOperations"]
-
 
 class Elements(NamedTuple):
     """The only elements of a collection that an operation depends on or changes, and the type that it expects."""

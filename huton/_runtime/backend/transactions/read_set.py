@@ -9,8 +9,6 @@ from typing import Final
 from huton.core.kv.conditions import AtRevision, RangeUnchanged
 from huton.core.kv.limits import KEY_BYTES_MAX
 
-__all__ = ["ReadSet"]
-
 END: Final = b"\xff" * (KEY_BYTES_MAX + 2)
 """A sentinel that sorts after every valid key and every scan bound."""
 

@@ -60,8 +60,6 @@ from huton.core.kv.queues.limit_changes import LimitChange
 from huton.core.kv.results import CommandResult, FailureResult, SettleResult
 from huton.errors import Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown, RequestError, command_failed
 
-__all__ = ["PendingPut", "TransactionBuffer", "build_operations"]
-
 R = TypeVar("R")
 
 CHANGES_MIN: int = 64

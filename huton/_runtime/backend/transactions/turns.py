@@ -29,8 +29,6 @@ from huton.core.kv.commands import Acquire
 from huton.core.kv.queries import TurnsQuery
 from huton.errors import HutonError, InvalidRequest
 
-__all__ = ["POLL_INTERVAL_NS", "Turn", "Turns"]
-
 LEASE_NS: Final = 1_000_000_000
 """The TTL of a turn lock, which is how long a process that dies during its turn delays the others."""
 

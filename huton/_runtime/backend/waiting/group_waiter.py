@@ -14,8 +14,6 @@ from huton.core.kv.trees.groups import Group, Groups
 from huton.core.kv.trees.stream_metadata import StreamMetadata
 from huton.core.kv.values.streams import ReadRequest
 
-__all__ = ["GroupWaiter", "needs_write"]
-
 SEEN_INTERVAL_MS: Final = 10_000
 """A blocking read that finds nothing updates its consumer's idle time at most this often, because that is a write."""
 

@@ -6,8 +6,6 @@ from huton._runtime.backend.submit import WatchBackend
 from huton._runtime.backend.waiting.waiters import Waiter
 from huton.core.kv.queues.state import QUEUE_NAMESPACE, READY, read_queue
 
-__all__ = ["JobWaiter"]
-
 
 class JobWaiter(Waiter):
     """Gives its caller a turn when the local copy of the queue *name* has a job that no earlier waiter has claimed.

@@ -13,8 +13,6 @@ from huton.core.replica.subscribers import Subscriber
 from huton.core.replica.watchers import Watchers
 from huton.errors import MessagesLost
 
-__all__ = ["NAMES_MAX", "MessageBackend", "MessageCursor", "MessagePosition"]
-
 NAMES_MAX: Final = 1_000
 """The maximum number of channels, and of patterns, in one subscription."""
 

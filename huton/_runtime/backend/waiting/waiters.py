@@ -27,8 +27,6 @@ from huton.core.kv.limits import check_key
 from huton.core.replica.watchers import Watchers
 from huton.errors import InvalidRequest
 
-__all__ = ["WAITED_KEYS_MAX", "Waiter"]
-
 WAITED_KEYS_MAX: Final = 1_024
 """The maximum number of keys that one caller waits for."""
 

@@ -28,8 +28,6 @@ from huton.core.statemachine import OMITTED
 from huton.core.statemachine import ChangeRecord as RecordedChange
 from huton.errors import NoLeader
 
-__all__ = ["KEEP_ALIVE_NS", "WatchCursor"]
-
 KEEP_ALIVE_NS: Final = 4_000_000_000
 """An idle watch stream sends a keep-alive after this long, so that its client gets data at least every 5 seconds."""
 

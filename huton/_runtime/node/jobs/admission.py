@@ -30,8 +30,6 @@ from huton.core.replica import Replica
 from huton.core.storage.interface import FreeSpace
 from huton.errors import CommandFailed, StorageError, StorageFull
 
-__all__ = ["JobAdmission", "RefusalLog"]
-
 log = logging.getLogger("huton.node")
 
 LOG_INTERVAL_NS: Final = 60_000_000_000

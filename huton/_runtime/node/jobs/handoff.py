@@ -19,8 +19,6 @@ from huton.core.kv.queues.state import QUEUE_NAMESPACE, read_queue
 from huton.core.replica import ClientWrite, Replica, WriteSource
 from huton.errors import CommandFailed, StorageError
 
-__all__ = ["JobHandoff"]
-
 HOLD_NS: int = 3_000_000
 """The longest time for which a put waits for a take."""
 

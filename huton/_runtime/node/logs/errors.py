@@ -11,8 +11,6 @@ from typing import Final
 
 from huton._util.system.files import native_error
 
-__all__ = ["ErrorLog", "connect_failure_reason", "format_error", "format_error_types"]
-
 LOGGED_MAX: Final = 256
 """The maximum number of errors that the node remembers so that it does not log the same error twice."""
 

@@ -14,8 +14,6 @@ from huton.core.raft.types import LEADER, Configuration, Decision, DecisionKind,
 from huton.core.replica import DisputeChanged, StatesDiffer
 from huton.core.wire import member_name
 
-__all__ = ["EVENTS_MAX", "ClusterEvent", "EventLog", "describe_decision"]
-
 log = logging.getLogger("huton.node")
 
 EVENTS_MAX: Final = 50

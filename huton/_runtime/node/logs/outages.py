@@ -14,8 +14,6 @@ from huton.core.raft import Raft
 from huton.core.raft.types import NodeId
 from huton.core.wire import member_name
 
-__all__ = ["OutageLogger"]
-
 log = logging.getLogger("huton.node")
 
 CHECK_INTERVAL_NS: Final = 5_000_000_000

@@ -8,8 +8,6 @@ from typing import Final
 from huton.core.raft.effects import MessageRefused
 from huton.core.raft.types import NodeId
 
-__all__ = ["RefusedMessages"]
-
 log = logging.getLogger("huton.node")
 
 LOGGED_MAX: Final = 256

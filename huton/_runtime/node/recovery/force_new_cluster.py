@@ -23,16 +23,6 @@ from huton.core.replica.applier import AppliedState
 from huton.core.storage.interface import ClusterInfo
 from huton.errors import StorageError
 
-__all__ = [
-    "close_all",
-    "force_new_cluster",
-    "is_disputed",
-    "is_quorum",
-    "known_members",
-    "local_member",
-    "open_salvaged_directories",
-]
-
 UNKNOWN_ADDRESS: Final = "localhost:0"
 """The placeholder for an unknown member address. The member announces its real address when it starts."""
 

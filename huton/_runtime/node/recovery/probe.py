@@ -36,8 +36,6 @@ from huton.core.wire import (
 )
 from huton.errors import ConfigError, NameTaken, RemoteError
 
-__all__ = ["ProbeResult", "probe_members"]
-
 HANDSHAKE_TIMEOUT_S: Final = 3.0
 """How long to wait for the handshake reply once connected."""
 

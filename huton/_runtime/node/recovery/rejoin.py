@@ -17,8 +17,6 @@ from huton.config import Config
 from huton.core.storage.interface import Storage
 from huton.errors import StorageError
 
-__all__ = ["required_cluster_id", "set_data_aside"]
-
 INODES_MAX: Final = 1000
 """A process that shares the node can stay idle during this many removals; see ``DirectoryIdentity``."""
 

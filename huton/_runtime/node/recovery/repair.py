@@ -24,8 +24,6 @@ from huton.core.wire import FRAME_BYTES_MAX, FrameReader, SnapshotHeader, Snapsh
 from huton.core.wire.snapshots import SNAPSHOT_FORMAT, SNAPSHOT_REQUEST_SINCE
 from huton.errors import FrameError, NoSpace, RemoteError, StorageError
 
-__all__ = ["quarantine_state", "repair_from_peers"]
-
 log = logging.getLogger("huton.snapshots")
 
 RETRY_DELAY_NS: Final = 1_000_000_000

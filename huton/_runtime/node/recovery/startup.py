@@ -16,8 +16,6 @@ from huton.core.raft.types import DATA_VERSION, NodeId, RaftConfig
 from huton.core.replica import AutopilotConfig, Replica, ReplicaConfig
 from huton.core.storage.interface import Storage
 
-__all__ = ["recover_replica", "verify_state"]
-
 log = logging.getLogger("huton.node.recovery.startup")
 
 VERIFY_BUDGET_NS: Final = 300_000_000

@@ -14,8 +14,6 @@ from huton.core.raft.types import Member
 from huton.core.storage.interface import Storage
 from huton.errors import NoSpace, StorageError
 
-__all__ = ["AddressStore", "load_address_book"]
-
 log = logging.getLogger("huton.node")
 
 

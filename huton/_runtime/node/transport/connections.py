@@ -28,16 +28,6 @@ from huton.core.wire import AdminMessage, BootstrapMessage, Frame, FrameReader, 
 from huton.core.wire.forwarding import LongWork
 from huton.errors import ConfigError, RemoteError
 
-__all__ = [
-    "CLOSE_TIMEOUT_S",
-    "PeerSocket",
-    "PeerTransport",
-    "ReceiveSnapshot",
-    "ServeRpcClient",
-    "certificate_names",
-    "tls_failure_reason",
-]
-
 # The socket of a peer connection, shared by its task and its reactor coroutines.
 
 CLOSE_TIMEOUT_S: Final = 5.0

@@ -15,8 +15,6 @@ from huton.core.raft.types import Member, NodeId
 from huton.core.wire import Hello, member_name
 from huton.errors import NameTaken, OutdatedCopy, RemoteError, WrongCluster
 
-__all__ = ["HandshakePolicy", "make_peer_auth", "rpc_clients_max", "unauthenticated_max"]
-
 UNAUTHENTICATED_FILES_DIVISOR: Final = 8
 """Unauthenticated connections to the peer port may use 1/8 of the process's file descriptor limit."""
 

@@ -19,8 +19,6 @@ from huton._util.system.tcp import gethostname, is_missing_address
 from huton.config import ANY_HOST, NO_ADDRESS, Config, DirectoryConfig, Tls
 from huton.errors import AddressUnavailable, ConfigError
 
-__all__ = ["bound_address", "keep_open", "listen", "listen_error", "watch_address", "wrap_tls"]
-
 log = logging.getLogger("huton.node")
 
 LOG_EVERY_ATTEMPTS: Final = 10

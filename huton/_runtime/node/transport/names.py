@@ -10,8 +10,6 @@ import trio
 from huton._runtime.eventloop.env import Clock, Network
 from huton._util.address import Address
 
-__all__ = ["SEARCH_INTERVAL_NS", "follow_names", "resolve_all"]
-
 SEARCH_INTERVAL_NS: Final = 1_000_000_000
 """How often names are resolved while a node or a client is looking for members."""
 

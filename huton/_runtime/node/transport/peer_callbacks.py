@@ -19,8 +19,6 @@ from huton.core.wire import AdminMessage, BootstrapMessage, DurableState, Hello,
 from huton.core.wire.admin import Compact, CompactionStatus, RedisPort
 from huton.errors import DuplicateMember, NameTaken, OutdatedCopy, RemoteError
 
-__all__ = ["NodePeerCallbacks"]
-
 
 class NodePeerCallbacks:
     """Routes events from the peer layer to the node's components.

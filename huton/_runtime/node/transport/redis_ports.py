@@ -17,8 +17,6 @@ from huton.core.raft.types import NodeId
 from huton.core.wire import member_name
 from huton.core.wire.admin import REDIS_PORT_VERSION_MIN, RedisPort
 
-__all__ = ["RedisPorts"]
-
 ANNOUNCEMENT_TTL_NS: int = 3_000_000_000
 """A member no longer counts as serving if its last announcement is older than this."""
 

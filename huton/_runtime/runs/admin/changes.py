@@ -29,8 +29,6 @@ from huton.core.kv.results import DeleteResult, JobsResult
 from huton.core.statemachine import StateReader
 from huton.errors import Conflict, HutonError, InvalidRequest, PermissionDenied, RequestError, WrongType
 
-__all__ = ["LocalRuns", "purge_queue"]
-
 T = TypeVar("T")
 C = TypeVar("C", PutJobs, DeleteJobs, ChangeLimits)
 

@@ -14,8 +14,6 @@ from huton.core.kv.queues.fields import QUEUE_NAME_BYTES_MAX
 from huton.core.kv.queues.reads import queue_counts, scan_queue_names
 from huton.core.statemachine import StateReader
 
-__all__ = ["count_unstarted", "find_holder", "key_text", "list_limits", "stored_keys"]
-
 QUEUES_MAX: Final = 100
 LIMITS_MAX: Final = 1_000
 

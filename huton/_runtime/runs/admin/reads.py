@@ -44,19 +44,6 @@ from huton.core.kv.queues.reads import get_mark, scan_queue_names
 from huton.core.statemachine import StateReader
 from huton.errors import NoLeader, WrongType
 
-__all__ = [
-    "INDEX_KEY",
-    "RunCounts",
-    "TaskCounts",
-    "count_by_task",
-    "count_runs",
-    "describe_run",
-    "group_runs",
-    "list_paused_queues",
-    "list_runs",
-    "list_schedules",
-]
-
 T = TypeVar("T")
 R = TypeVar("R", Call, State, Step)
 

@@ -17,8 +17,6 @@ from huton.core.kv.queues.reads import list_queues
 from huton.core.wire.census import CensusKind
 from huton.errors import RequestError
 
-__all__ = ["UnservedQueue", "find_unserved_queues", "list_workers"]
-
 WAITED_S: Final = 10.0
 """A queue is not reported until a job has been ready for this long, so that a worker can restart."""
 

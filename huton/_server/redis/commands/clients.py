@@ -14,8 +14,6 @@ from huton._server.redis.session import RedisSession
 from huton.core.access.policy import Role
 from huton.errors import InvalidRequest
 
-__all__ = ["first_client_id"]
-
 CLIENT_NUMBER_BITS: Final = 33
 SERVER_ID_BITS: Final = 20
 """A client id is a random id of its server followed by a counter. The 53 bits fit in a double."""

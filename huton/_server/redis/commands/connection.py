@@ -16,8 +16,6 @@ from huton.core.access.policy import DATA_ACCESS, REDIS_RULES
 from huton.core.kv.redis.patterns import compile_pattern
 from huton.errors import InvalidRequest
 
-__all__ = ["DEFAULT_USER", "check_client_name", "unknown_subcommand"]
-
 DEFAULT_USER: Final = b"default"
 """The user that ``AUTH password`` means. The unnamed password belongs to it."""
 

@@ -20,8 +20,6 @@ from huton.core.kv.scripts.store import count_scripts
 from huton.core.kv.size_limit import limited_buckets
 from huton.errors import NoLeader
 
-__all__ = ["DATABASES", "REDIS_VERSION", "eviction_settings", "redis_role"]
-
 REDIS_VERSION: Final = "7.0.0"
 """The Redis version that huton's commands follow. Clients use it to detect features."""
 

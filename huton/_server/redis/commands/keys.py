@@ -40,9 +40,6 @@ from huton.core.kv.values.key_commands import check_flush_mode
 from huton.core.kv.values.random_keys import RANDOM_KEY_SAMPLES, choose_sample, sample_key
 from huton.errors import InvalidRequest
 
-__all__ = ["matching_keys", "random_key"]
-
-
 # ------------------------------------------------------------- individual keys
 
 

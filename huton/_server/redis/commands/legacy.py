@@ -29,8 +29,6 @@ from huton.core.kv.ttl import pack_time
 from huton.core.kv.values.key_commands import NO_SUCH_KEY, SAME_OBJECT, parse_copy_options
 from huton.errors import CompareFailed, InvalidRequest, Overloaded
 
-__all__ = ["add_decimal", "append", "get_and_delete", "get_and_expire", "get_and_store", "overwrite", "rename_or_copy"]
-
 
 async def _change_value(
     session: RedisSession,

@@ -30,8 +30,6 @@ from huton.core.replica import Overtaken
 from huton.core.replica.write_types import RetriedCommand
 from huton.errors import NoLeader
 
-__all__: list[str] = []
-
 
 async def plain_pop(session: RedisSession, command: Command) -> Reply:
     """Handle a pop that does not wait."""

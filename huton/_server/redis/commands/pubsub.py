@@ -22,8 +22,6 @@ from huton.core.kv.values.messages import CHANNEL_BYTES_MAX, PUBLISH, PUBLISH_CO
 from huton.core.wire.census import CensusKind
 from huton.errors import InvalidRequest, NoLeader, Overloaded
 
-__all__ = ["add_receiver_counts", "count_before_exec", "refuse_while_subscribed"]
-
 PUBSUB: Final = CommandGroup("pubsub")
 FLAGS: Final = ("pubsub", "noscript", "loading", "stale")
 

@@ -20,8 +20,6 @@ from huton.config import Address
 from huton.core.kv.redis.replies import NULL_ARRAY
 from huton.errors import InvalidRequest, NoLeader
 
-__all__: list[str] = []
-
 
 @SERVER.register(b"SENTINEL", alone, -2, "Find a node that can serve", ADMIN, in_transaction=False)
 async def sentinel(session: RedisSession, command: Command) -> Reply:

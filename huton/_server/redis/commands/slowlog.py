@@ -10,8 +10,6 @@ from huton._server.redis.resp import OK, Command, Reply
 from huton._server.redis.session import RedisSession
 from huton.core.kv.redis.arguments import parse_at_least
 
-__all__ = ["record_if_slow"]
-
 WORDS_MAX: Final = 32
 WORD_BYTES_MAX: Final = 128
 

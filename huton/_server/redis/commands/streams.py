@@ -31,8 +31,6 @@ from huton.core.kv.values.streams import GROUPS_SINCE, ReadRequest, last_id, par
 from huton.core.replica.watchers import Watcher
 from huton.errors import CommandFailed, InvalidRequest, WrongType
 
-__all__: list[str] = []
-
 _ROW = TABLE[b"XREAD"]
 
 

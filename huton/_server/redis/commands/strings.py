@@ -50,8 +50,6 @@ from huton.core.kv.results import DeleteResult, GetResult, IncrementResult, Leng
 from huton.core.kv.values.string_commands import parse_amount, parse_offset, parse_set_options, substring
 from huton.errors import CompareFailed, InvalidRequest, RemoteError
 
-__all__ = ["get_reply"]
-
 STRING_BYTES_MAX: Final = 16 << 20
 """Upper limit on the size of a value, regardless of the node's configuration."""
 

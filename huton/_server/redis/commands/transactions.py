@@ -74,8 +74,6 @@ from huton.core.replica import CommandSource
 from huton.core.statemachine import StateReader
 from huton.errors import CommandFailed, InvalidRequest, RequestError, command_failed
 
-__all__ = ["TURN_COMMANDS", "queue_command"]
-
 GET: Final = read_key(get_reply)
 
 TURN_COMMANDS: Final = 512

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-__all__ = ["UNSUPPORTED_COMMANDS", "unsupported_hint"]
-
 UNSUPPORTED_COMMANDS: Final[Mapping[str, str]] = {
     "the fields of a hash have no TTL: give the whole hash a TTL, or store each field as a key": (
         "HEXPIRE HEXPIREAT HEXPIRETIME HGETEX HPERSIST HPEXPIRE HPEXPIREAT HPEXPIRETIME HPTTL HSETEX HTTL"

@@ -22,8 +22,6 @@ from huton._server.redis.session import RedisSession
 from huton.core.kv.scripts.store import digest
 from huton.errors import StorageFull
 
-__all__: list[str] = []
-
 
 @SCRIPTING.register(b"EVAL", alone, -3, "Run a Lua script", WRITE)
 @SCRIPTING.register(b"EVALSHA", alone, -3, "Run a stored Lua script", WRITE)

@@ -25,8 +25,6 @@ from huton.core.replica import CommandSource
 from huton.core.replica.write_types import RetriedCommand
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 
-__all__ = ["run_held"]
-
 HeldScript = Callable[[RedisSession, WriteBackend, Sequence[bytes], Sequence[bytes]], Awaitable[Reply]]
 """A script implementation that takes an extra argument: the backend that it must use for its write."""
 

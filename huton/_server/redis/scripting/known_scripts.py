@@ -24,8 +24,6 @@ from huton.core.kv.commands import Delete, DeleteResult
 from huton.core.kv.scripts.store import digest
 from huton.errors import InvalidRequest
 
-__all__ = ["SCRIPTS", "find_known_script"]
-
 Script = Callable[[RedisSession, Sequence[bytes], Sequence[bytes]], Awaitable[Reply]]
 """A function that executes one script, given the script's KEYS and ARGV."""
 

@@ -9,8 +9,6 @@ from huton._server.redis.scripting.known_scripts import SCRIPTS
 from huton.core.kv.scripts.store import digest
 from huton.errors import InvalidRequest
 
-__all__ = ["refuse_script", "script_without_store"]
-
 NOT_UPGRADED: Final = (
     "a cluster member runs an older version of huton without Lua: upgrade it first. Until then, only the built-in "
     "scripts work (see docs/reference/redis.md)"

@@ -25,8 +25,6 @@ from huton.core.kv.conditions import Condition, ValueIs
 from huton.core.kv.results import ChangeResult
 from huton.errors import InvalidRequest, Overloaded
 
-__all__ = ["extend", "reacquire", "release", "set_if_equal"]
-
 
 async def _apply_if_held(
     session: RedisSession, key: bytes, token: bytes, operation: Operation, *conditions: Condition

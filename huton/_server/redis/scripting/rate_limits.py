@@ -36,19 +36,6 @@ from huton.core.kv.keyspace import get_entry
 from huton.core.kv.results import GetResult, IncrementResult
 from huton.errors import Overloaded, RemoteError, StorageFull
 
-__all__ = [
-    "acquire_sliding_window",
-    "count_hit",
-    "count_points",
-    "get_hits",
-    "get_sliding_window",
-    "increment",
-    "increment_for_milliseconds",
-    "increment_for_seconds",
-    "increment_if_present",
-]
-
-
 # ------------------------------------------------------------------- fixed windows
 
 

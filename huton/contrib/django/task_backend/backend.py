@@ -29,8 +29,6 @@ from huton._runtime.runs.store import RunStore
 from huton.contrib.django.task_backend.options import CENTURY_S, TaskOptions, parse_task_options
 from huton.contrib.django.task_backend.results import find_task, to_result
 
-__all__ = ["HutonTaskBackend", "running_job"]
-
 READY: Final = State(status="READY")
 
 running_job: Final[ContextVar[huton.JobToken | None]] = ContextVar("running_job", default=None)

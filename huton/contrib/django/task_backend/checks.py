@@ -15,8 +15,6 @@ from huton.contrib.django.checks import check_directory, valid_caches
 from huton.contrib.django.options import CacheOptions
 from huton.contrib.django.task_backend.options import TaskOptions, parse_task_options
 
-__all__ = ["BACKEND", "check_task_backends", "valid_task_backends", "version_problem"]
-
 BACKEND: Final = "huton.contrib.django.HutonTaskBackend"
 
 

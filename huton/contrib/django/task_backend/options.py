@@ -16,8 +16,6 @@ from huton._runtime.runs.records import Call, State, evolve
 from huton.contrib.django.nodes import NodeSource
 from huton.contrib.django.options import options_of, parse_bucket, parse_nodes
 
-__all__ = ["CENTURY_S", "TaskOptions", "parse_task_options"]
-
 DEFAULTS: Final[Mapping[str, object]] = {
     "bucket": "django.tasks",
     "retention": 7 * 86_400,

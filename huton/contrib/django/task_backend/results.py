@@ -15,8 +15,6 @@ from django.tasks.exceptions import InvalidTask
 from huton._runtime.runs.records import Call, State
 from huton._runtime.runs.store import CANCELLED_ERROR
 
-__all__ = ["find_task", "to_result"]
-
 
 def find_task(module: str, name: str) -> Task:
     """Import the task *name* from *module*.

@@ -33,8 +33,6 @@ from huton.tasks._calls.runtimes import BLOCKING, Runtime, complete
 from huton.tasks._calls.supervisor import Function
 from huton.tasks._worker.application import SCHEDULED, Application, Delivery, Outcome, Schedule, growing_delay
 
-__all__ = ["BackendTasks", "WorkerLost"]
-
 log = logging.getLogger("huton.contrib.django.worker")
 
 T = TypeVar("T")

@@ -31,37 +31,6 @@ from huton.core.kv.results import ChangeResult, CommandResult, LockResult
 from huton.core.statemachine import ApplyContext, StateReader, StateWriter
 from huton.errors import CommandFailed
 
-__all__ = [
-    "CLAIM_WINDOW_NS",
-    "FREED",
-    "LOCK_NAMESPACE",
-    "LOCK_TAKEN",
-    "QUEUE_FULL",
-    "WAITERS_MAX",
-    "Acquire",
-    "AcquireAttempt",
-    "AcquirePart",
-    "ForceRelease",
-    "LockCommand",
-    "LockRecord",
-    "LockRequester",
-    "Release",
-    "ReleasePart",
-    "Renew",
-    "Withdraw",
-    "acquirable_at",
-    "count_claim_windows",
-    "get_lock",
-    "is_abandoned",
-    "is_held",
-    "is_waiting",
-    "lazy_sweep_time",
-    "lock_sweep_times",
-    "queue_position",
-    "round_up",
-    "scan_locks",
-]
-
 CLAIM_WINDOW_NS: Final = 1_000_000_000
 """How long a free lock is reserved for the waiters on one node, before the next node in the queue may claim it."""
 

@@ -28,8 +28,6 @@ from huton.core.kv.results import BAD_COMMAND, HitResult
 from huton.core.statemachine import ApplyContext, StateWriter
 from huton.errors import CommandFailed
 
-__all__ = ["Hit"]
-
 SWEEP_INTERVAL_NS: int = 5_000_000_000
 """The record of a full limiter is deleted when the cluster's replicated clock next reaches a multiple of this value.
 

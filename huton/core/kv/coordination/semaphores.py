@@ -44,20 +44,6 @@ from huton.core.kv.results import ChangeResult, LockResult
 from huton.core.statemachine import ApplyContext, StateReader, StateWriter
 from huton.errors import CommandFailed
 
-__all__ = [
-    "PERMITS_MAX",
-    "SEMAPHORES_SINCE",
-    "AcquirePermit",
-    "ForceReleasePermit",
-    "PermitRequest",
-    "ReleasePermit",
-    "RenewPermit",
-    "SemaphoreRecord",
-    "is_permit_held",
-    "permit_available_at",
-    "scan_semaphores",
-]
-
 SEMAPHORES_SINCE: Final = 9
 """The data version that introduced semaphores."""
 

@@ -17,8 +17,6 @@ import msgspec
 from huton.core.kv.coordination.locks import is_abandoned, scan_locks
 from huton.core.statemachine import StateReader
 
-__all__ = ["TURN_PREFIX", "Subject", "contended_locks", "turn_lock_name"]
-
 TURN_PREFIX: Final = b"\xff\x00huton turn"
 """The start of every turn lock's name. It is not valid UTF-8, so no lock that is named with a ``str`` has it."""
 

@@ -27,8 +27,6 @@ from huton.core.kv.scratch import ScratchState
 from huton.core.kv.trees.pages import Page, PageStore
 from huton.core.statemachine import StateReader
 
-__all__ = ["audit_queues"]
-
 
 def audit_queues(reader: StateReader) -> list[str]:
     """Return a description of each defect in the queues of *reader*. A sound state has none.

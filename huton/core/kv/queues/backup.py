@@ -37,21 +37,6 @@ from huton.core.kv.queues.state import (
 from huton.core.kv.scratch import ScratchState
 from huton.core.statemachine import StateReader
 
-__all__ = [
-    "BackupJob",
-    "CoolingRecord",
-    "HolderRecord",
-    "JobsRecord",
-    "LastJobIdRecord",
-    "LimitRecord",
-    "MarkRecord",
-    "QueueBackupRecord",
-    "QueueHeadRecord",
-    "QueueRecordCheck",
-    "QueueRestore",
-    "iter_queue_records",
-]
-
 RESTORE_ID_GAP: Final = 1 << 40
 """A restored cluster skips this many job ids, so that it repeats none that was assigned after the backup."""
 

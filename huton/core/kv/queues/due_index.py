@@ -15,8 +15,6 @@ from typing import Final
 from huton.core.kv.keyspace import prefix_end
 from huton.core.statemachine import StateReader, StateWriter
 
-__all__ = ["NEXT_DUE_KEY", "due_key", "next_due_time", "pop_due_queues", "reschedule"]
-
 NEXT_DUE_KEY: Final = b"x"
 
 

@@ -9,32 +9,6 @@ import msgspec
 from huton.core.kv.field_types import Ttl
 from huton.core.kv.limits import TTL_NS_MAX, V9_KEY_BYTES_MAX
 
-__all__ = [
-    "ALONE",
-    "APART",
-    "BATCH_JOBS_MAX",
-    "FAIR_TRIES_SINCE",
-    "JOB_BYTES_MAX",
-    "PRIORITY_MAX",
-    "QUEUES_SINCE",
-    "QUEUE_NAME_BYTES_MAX",
-    "REASON_CHARACTERS_MAX",
-    "TIME_BIAS",
-    "TOGETHER",
-    "TRIES_MAX",
-    "BatchSize",
-    "Duration",
-    "IsolationLevel",
-    "JobKey",
-    "JobSettings",
-    "Payload",
-    "Priority",
-    "QueueName",
-    "Reason",
-    "ScheduleName",
-    "Tries",
-]
-
 QUEUES_SINCE: Final = 9
 """The data version that introduced work queues."""
 

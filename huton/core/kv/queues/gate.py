@@ -40,22 +40,6 @@ from huton.core.kv.queues.limit_changes import Rules
 from huton.core.kv.trees.tree import Tree
 from huton.core.statemachine import StateWriter
 
-__all__ = [
-    "BLOCKED",
-    "ID_BYTES",
-    "KEY",
-    "POOL_BYTES",
-    "RATE",
-    "TIMERS",
-    "TOTAL",
-    "Gate",
-    "Holder",
-    "Limit",
-    "Pool",
-    "key_digest",
-    "limit_id",
-]
-
 T = TypeVar("T")
 
 BLOCKED: Final = 5

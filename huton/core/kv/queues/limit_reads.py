@@ -15,8 +15,6 @@ from huton.core.kv.queues.limit_changes import Rules
 from huton.core.kv.queues.state import decode_job, read_queue
 from huton.core.statemachine import StateReader
 
-__all__ = ["HolderInfo", "HoldersPage", "LimitInfo", "get_holders", "list_holders", "list_limits", "unblocked_jobs"]
-
 LIMITS_MAX: Final = 1_000
 
 PAGE_JOBS: int = BATCH_JOBS_MAX

@@ -32,22 +32,6 @@ from huton.core.kv.queues.state import (
 )
 from huton.core.statemachine import StateReader
 
-__all__ = [
-    "JobInfo",
-    "JobsPage",
-    "QueueCounts",
-    "QueuesPage",
-    "dead_jobs",
-    "get_job",
-    "get_mark",
-    "is_leased",
-    "last_failures",
-    "list_queues",
-    "queue_counts",
-    "ready_at",
-    "scan_queue_names",
-]
-
 PAGE_VALUE_BYTES: int = 1 << 20
 """A page of dead jobs ends once its values and reasons have this size."""
 

@@ -27,8 +27,6 @@ from huton.core.kv.queues.state import (
 )
 from huton.core.statemachine import StateWriter
 
-__all__ = ["repair_queues"]
-
 
 def repair_queues(state: StateWriter) -> list[str]:
     """Build all indexes again from the readable jobs. Jobs that have no queue get one named ``lost-<number>``."""

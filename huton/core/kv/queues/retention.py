@@ -13,8 +13,6 @@ from huton.core.kv.keyspace import prefix_end
 from huton.core.kv.queues.state import QUEUE_PREFIX, get_queue
 from huton.core.statemachine import StateWriter
 
-__all__ = ["delete_idle_queues"]
-
 QUEUES_KEPT: int = 100
 """Idle queues are deleted only while there are more queues than this, so a fixed set of queues keeps its totals."""
 

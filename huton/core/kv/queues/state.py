@@ -57,37 +57,6 @@ from huton.core.kv.trees.tree import Tree
 from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import ApplyContext, StateReader, StateWriter
 
-__all__ = [
-    "DEAD",
-    "DELAYED",
-    "DELAY_HEADS",
-    "IDLE_QUEUES_SINCE",
-    "LAST_JOB_ID_KEY",
-    "LEASED",
-    "LEASE_EXPIRED",
-    "MARK_PREFIX",
-    "QUEUE_NAMESPACE",
-    "QUEUE_PREFIX",
-    "READY",
-    "STATE_NAMES",
-    "WORKER_BLOCKED",
-    "ExpiredLease",
-    "JobRecord",
-    "QueueRecord",
-    "QueueState",
-    "decode_job",
-    "get_queue",
-    "has_jobs",
-    "head_key",
-    "index_id",
-    "index_key",
-    "index_time",
-    "isolation_level",
-    "mark_key",
-    "read_queue",
-    "sweep_queue",
-]
-
 QUEUE_NAMESPACE: Final = b"queues".ljust(BUCKET_NAME_BYTES_MAX + 1)
 """The namespace of the changes that wake consumers. It is too long to be a bucket name."""
 

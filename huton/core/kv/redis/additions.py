@@ -22,8 +22,6 @@ from huton.core.kv.scratch import ScratchState
 from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import ApplyContext, StateWriter
 
-__all__ = ["ADDITIONS", "CALL_PREFIX", "apply_additions"]
-
 ADDITIONS: Final = (b"HSET", b"LPUSH", b"RPUSH", b"SADD", b"ZADD")
 """Each of these commands opens only its first key, never empties it, uses no time or randomness, and has a short reply.
 """

@@ -14,23 +14,6 @@ from huton.core.kv.redis.refusals import Unsupported
 from huton.core.kv.redis.replies import command_error
 from huton.core.kv.work import WorkMeter
 
-__all__ = [
-    "NOT_AN_INTEGER",
-    "SCAN_COUNT_MAX",
-    "SYNTAX_ERROR",
-    "ScanOptions",
-    "index_range",
-    "is_redis_cursor",
-    "pairs",
-    "parse_at_least",
-    "parse_choice",
-    "parse_integer",
-    "parse_multi_pop",
-    "parse_pop_count",
-    "parse_scan_options",
-    "to_integer",
-]
-
 SYNTAX_ERROR: Final = "syntax error"
 NOT_AN_INTEGER: Final = "value is not an integer or out of range"
 

@@ -20,8 +20,6 @@ from huton.core.kv.work import TOO_MUCH_WORK, WorkMeter
 from huton.core.statemachine import ApplyContext, StateWriter
 from huton.errors import CommandFailed
 
-__all__ = ["CallContext", "CallEnvironment", "run_command"]
-
 T = TypeVar("T", bound=Tree)
 
 _MASK: Final = (1 << 64) - 1

@@ -17,8 +17,6 @@ from huton.core.kv.scratch import ScratchState
 from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import ApplyContext, StateReader, StateWriter
 
-__all__ = ["Call", "CallWords", "evaluate_call"]
-
 CallWords = Annotated[tuple[bytes, ...], msgspec.Meta(min_length=1, max_length=WORDS_MAX)]
 
 CALL_WORK: Final = 300

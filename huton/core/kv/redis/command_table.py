@@ -16,25 +16,6 @@ import attrs
 
 from huton.core.kv.redis.replies import Reply, command_error
 
-__all__ = [
-    "ALL_KEYS",
-    "CALLS_SINCE",
-    "DELETE",
-    "FIRST_KEY",
-    "NO_KEYS",
-    "POP",
-    "READ",
-    "SLOW_READ",
-    "TABLE",
-    "WRITE",
-    "CommandFunction",
-    "TableRow",
-    "Words",
-    "arity_error",
-    "command",
-    "find_row",
-]
-
 CALLS_SINCE: Final = 9
 """The data version that introduced ``Call`` and collections."""
 

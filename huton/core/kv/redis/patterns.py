@@ -18,8 +18,6 @@ from huton._util.pacing import pace
 from huton.core.kv.limits import KEY_BYTES_MAX, V9_KEY_BYTES_MAX
 from huton.core.kv.work import WorkMeter
 
-__all__ = ["GlobPattern", "MeteredPattern", "compile_pattern"]
-
 COMPILE_WORK_PER_BYTE: Final = 50
 COMPARISONS_PER_UNIT: Final = 32
 """The units of work for each byte of a pattern, and the byte comparisons that a search makes for one unit."""

@@ -13,8 +13,6 @@ from huton.core.kv.redis.replies import GROUP_EXISTS, INVALID_ARGUMENT, NO_GROUP
 from huton.core.kv.results import NOT_A_NUMBER
 from huton.errors import CommandFailed, CompareFailed, NotAnInteger, WrongType
 
-__all__ = ["REFUSALS_ABORT_SINCE", "Unsupported", "argument_error", "is_refusal"]
-
 REFUSALS_ABORT_SINCE: Final = 10
 """The first data version in which every refusal aborts. Earlier versions treat most refusals as Redis' errors."""
 

@@ -28,25 +28,6 @@ from huton.core.kv.results import NOT_A_NUMBER, VALUE_TOO_LONG
 from huton.core.kv.work import BYTES_PER_UNIT, TOO_MUCH_WORK
 from huton.errors import CommandFailed, NotAnInteger, ValueTooLarge, WrongType
 
-__all__ = [
-    "GROUP_EXISTS",
-    "INVALID_ARGUMENT",
-    "NO_GROUP",
-    "NULL_ARRAY",
-    "FailureReply",
-    "KeyedReply",
-    "NullArray",
-    "PairsReply",
-    "Reply",
-    "SetReply",
-    "TaggedReply",
-    "command_error",
-    "decode_reply",
-    "encode_reply",
-    "error_text",
-    "format_double",
-]
-
 INVALID_ARGUMENT: Final = "invalid-argument"
 """The error ``code`` of a command whose arguments are invalid. The message is that of Redis."""
 

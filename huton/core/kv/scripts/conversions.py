@@ -10,8 +10,6 @@ from huton.core.lua import LimitExceeded, Runtime, Table, Value
 from huton.core.lua.numbers import truncate
 from huton.core.lua.runtime import TABLE_FUEL
 
-__all__ = ["error_table", "failure", "to_lua", "to_reply"]
-
 REPLY_NESTING_MAX: Final = 32
 """The limit on the nesting of a script's reply. Encoding and decoding a reply are recursive."""
 

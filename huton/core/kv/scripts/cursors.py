@@ -11,8 +11,6 @@ from typing import Final, Protocol
 from huton.core.kv.scripts.store import CURSORS, QUEUE_BYTES_MAX, add_script, digest
 from huton.core.statemachine import StateWriter
 
-__all__ = ["NUMERIC_CURSORS_SINCE", "LocalCursors", "ScriptCursors"]
-
 NUMERIC_CURSORS_SINCE: Final = 10
 
 _DIGITS: Final = 14

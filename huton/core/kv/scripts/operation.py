@@ -28,8 +28,6 @@ from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import ENTRY_FULL, ApplyContext, StateReader, StateWriter
 from huton.errors import CommandFailed
 
-__all__ = ["SCRIPT_COMMANDS", "ScriptCall"]
-
 SCRIPT_COMMANDS: Final = (b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"SCRIPT")
 
 ENTRY_WORK_MAX: int = 1_000_000

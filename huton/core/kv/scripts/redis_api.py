@@ -30,8 +30,6 @@ from huton.core.lua.operators import to_number, to_string
 from huton.core.lua.values import CHUNK_NAME, show
 from huton.errors import CommandFailed
 
-__all__ = ["EXTENDED_API_SINCE", "NEEDS_SPACE", "ScriptRun"]
-
 EXTENDED_API_SINCE: Final = 10
 """The data version from which scripts have ``_G``, ``cmsgpack``, the settings of ``cjson``, and WAIT."""
 

@@ -8,8 +8,6 @@ from huton.core.kv.keyspace import prefix_end
 from huton.core.kv.scripts.store import CURSORS, EVALUATED, LOADED, _number_key, _read_head, add_script
 from huton.core.statemachine import StateReader, StateWriter
 
-__all__ = ["audit_scripts", "repair_scripts"]
-
 
 def audit_scripts(reader: StateReader) -> Iterator[str]:
     """Check that each queue lists exactly the scripts whose text is stored, and knows their size."""

@@ -24,18 +24,6 @@ from huton.core.statemachine import StateReader, StateWriter
 if TYPE_CHECKING:
     from huton.core.lua import Chunk
 
-__all__ = [
-    "CURSORS",
-    "EVALUATED",
-    "LOADED",
-    "Script",
-    "add_script",
-    "compile_script",
-    "count_scripts",
-    "digest",
-    "find_script",
-    "flush_scripts",
-]
 
 LOADED: Final = b"Sl"
 EVALUATED: Final = b"Se"

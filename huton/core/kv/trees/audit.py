@@ -26,8 +26,6 @@ from huton.core.kv.trees.scored import ScoredTree
 from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import StateReader
 
-__all__ = ["audit_collections"]
-
 
 def audit_collections(reader: StateReader) -> list[str]:
     """Return a description of each defect in the collections of *reader*. A sound state has none.

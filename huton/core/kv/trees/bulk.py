@@ -17,8 +17,6 @@ from huton.core.kv.trees.tree import Tree
 from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import StateReader, StateWriter
 
-__all__ = ["CollectionBuilder", "Element", "iter_elements", "open_collection"]
-
 Element = tuple[bytes, bytes]
 """The key and the value of an entry in a tree."""
 

@@ -12,8 +12,6 @@ from huton.core.kv.trees.tree import Tree
 from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import StateWriter
 
-__all__ = ["COLLECTION_TYPES", "HASH", "LIST", "SET", "SORTED_SET", "STREAM", "Collection", "CollectionType"]
-
 T = TypeVar("T", bound=Tree)
 
 COLLECTION_TYPES: Final[dict[int, CollectionType[Tree]]] = {}

@@ -25,8 +25,6 @@ from huton.core.kv.keyspace import prefix_end
 from huton.core.kv.trees.stream_metadata import ID_BYTES, ZERO_ID
 from huton.core.kv.trees.tree import Tree
 
-__all__ = ["UNKNOWN", "Consumer", "Group", "Groups", "PendingEntry"]
-
 UNKNOWN: Final = -1
 """A count of entries read that cannot be computed, or the time of a success that has not happened."""
 

@@ -24,24 +24,6 @@ import msgspec
 from huton.core.kv.keyspace import HAS_CLEARED_KEY, SUMMARY, cleared_prefix_key, discard_prefix, record_payload
 from huton.core.statemachine import StateWriter
 
-__all__ = [
-    "INLINE_BYTES_MAX",
-    "LAST_NUMBER_KEY",
-    "SCORE_BYTES",
-    "Body",
-    "Page",
-    "PageStore",
-    "decode_body",
-    "decode_detached",
-    "encode_body",
-    "index_epoch",
-    "key_length",
-    "long_ids",
-    "release_collection",
-    "sweep_detached",
-    "value_length",
-]
-
 INLINE_BYTES_MAX: Final = 128
 """The longest key or value that a page contains. A longer one has a record of its own."""
 

@@ -21,8 +21,6 @@ from huton.core.kv.trees.tree import Tree
 from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import StateWriter
 
-__all__ = ["repair_collections"]
-
 
 def repair_collections(state: StateWriter) -> list[str]:
     """Delete each collection that has lost elements, and all records that no collection refers to."""

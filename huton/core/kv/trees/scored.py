@@ -14,8 +14,6 @@ from collections.abc import Iterator
 from huton.core.kv.trees.pages import INLINE_BYTES_MAX, SCORE_BYTES, index_epoch, key_length
 from huton.core.kv.trees.tree import Tree
 
-__all__ = ["ScoredTree"]
-
 
 class ScoredTree(Tree):
     """A ``Tree`` whose keys are ``score + member``. The caller must keep each member unique, as ``set_score`` does.

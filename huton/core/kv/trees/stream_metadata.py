@@ -7,8 +7,6 @@ from typing import Final
 
 import attrs
 
-__all__ = ["ID_BYTES", "ZERO_ID", "StreamMetadata"]
-
 ID_BYTES: Final = 16
 ZERO_ID: Final = bytes(ID_BYTES)
 

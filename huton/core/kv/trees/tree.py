@@ -23,8 +23,6 @@ from typing import Final
 from huton.core.kv.trees.pages import INLINE_BYTES_MAX, Page, PageStore, key_length, value_length
 from huton.core.kv.work import WorkMeter
 
-__all__ = ["Tree"]
-
 PAGE_ENTRIES_MAX: int = 64
 """The most entries or children in a page; at least 3. A page with more is split in half."""
 

@@ -22,8 +22,6 @@ from huton.core.kv.values.string_commands import REDIS_STRING_BYTES_MAX, get
 from huton.core.kv.values.strings import SetWithOptions
 from huton.core.kv.work import BYTES_PER_UNIT
 
-__all__ = ["BITS_SINCE"]
-
 BITS_SINCE: Final = 11
 
 CHUNK_BYTES: Final = 1 << 16

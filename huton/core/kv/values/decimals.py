@@ -10,8 +10,6 @@ from huton.core.kv.redis.refusals import argument_error
 from huton.core.kv.results import NOT_A_NUMBER
 from huton.errors import CommandFailed
 
-__all__ = ["add_decimals", "is_decimal", "is_infinite", "number_error"]
-
 FLOAT_BYTES_MAX: Final = 5_000
 """The maximum length of a decimal number in bytes."""
 

@@ -12,16 +12,6 @@ from huton.core.kv.redis.refusals import argument_error
 from huton.core.kv.redis.replies import command_error
 from huton.core.kv.trees.tree import Tree
 
-__all__ = [
-    "SCAN_BYTES_MAX",
-    "collect",
-    "make_cursor",
-    "parse_cursor",
-    "parse_random_count",
-    "random_entries",
-    "scan_tree",
-]
-
 SCAN_BYTES_MAX: Final = 1 << 20
 """A scan command returns early once it has examined this many bytes."""
 

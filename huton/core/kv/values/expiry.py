@@ -18,16 +18,6 @@ from huton.core.kv.redis.replies import Reply, command_error
 from huton.core.kv.ttl import LONG_TTL_NS_MAX, pack_time
 from huton.core.kv.values.keys import Expire
 
-__all__ = [
-    "EXPIRY_OPTIONS",
-    "MILLISECOND_NS",
-    "SECOND_NS",
-    "TTL_COMMANDS",
-    "parse_expire",
-    "parse_ttl",
-    "ttl_reply",
-]
-
 SECOND_NS: Final = 1_000_000_000
 MILLISECOND_NS: Final = 1_000_000
 

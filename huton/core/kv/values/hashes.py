@@ -13,8 +13,6 @@ from huton.core.kv.values.decimals import add_decimals, is_decimal, is_infinite,
 from huton.core.kv.values.elements import parse_cursor, parse_random_count, random_entries, scan_tree
 from huton.errors import NotAnInteger
 
-__all__: list[str] = []
-
 
 @command("hash", b"HSET", -4, "Set fields", WRITE)
 def set_fields(call: CallContext, words: Words) -> Reply:

@@ -27,8 +27,6 @@ from huton.core.kv.values.random_keys import RANDOM_KEY_SAMPLES, choose_sample, 
 from huton.core.kv.work import KEY_SCAN_WORK, TOO_MUCH_WORK
 from huton.errors import CommandFailed
 
-__all__ = ["NO_SUCH_KEY", "SAME_OBJECT", "check_flush_mode", "parse_copy_options"]
-
 NO_SUCH_KEY: Final = "no such key"
 SAME_OBJECT: Final = "source and destination objects are the same"
 

@@ -12,8 +12,6 @@ from huton.core.kv.keyspace import record_expiry, record_revisions, record_value
 from huton.core.kv.limits import ExpireCondition
 from huton.core.kv.results import ChangeResult, DeleteResult, FoundKey, GetResult, RevisionResult, check_result_size
 
-__all__ = ["Clear", "Delete", "Expire", "Get", "MarkAbsent"]
-
 _NEVER: Final = 1 << 64
 """The stand-in expiry time for a key without a TTL, used in comparisons. It is later than any real expiry."""
 

@@ -21,8 +21,6 @@ from huton.core.kv.trees.collection import LIST
 from huton.core.kv.trees.tree import Tree
 from huton.core.kv.values.elements import collect, parse_random_count
 
-__all__ = ["ENDS"]
-
 ENDS: Final = (b"LEFT", b"RIGHT")
 
 

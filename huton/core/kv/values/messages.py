@@ -14,16 +14,6 @@ from huton.core.kv.redis.refusals import Unsupported
 from huton.core.kv.redis.replies import Reply
 from huton.core.kv.work import BYTES_PER_UNIT
 
-__all__ = [
-    "CHANNEL_BYTES_MAX",
-    "MESSAGES_NAMESPACE",
-    "PUBLISH",
-    "PUBLISH_COMMANDS",
-    "SHARD_CHANNELS_SINCE",
-    "SHARD_MESSAGES_NAMESPACE",
-    "SPUBLISH",
-]
-
 PUBLISH: Final = b"PUBLISH"
 SPUBLISH: Final = b"SPUBLISH"
 PUBLISH_COMMANDS: Final = (PUBLISH, SPUBLISH)

@@ -31,18 +31,6 @@ from huton.core.kv.work import WorkMeter
 from huton.core.statemachine import ApplyContext, StateWriter
 from huton.errors import CommandFailed
 
-__all__ = [
-    "BLOCKING_POPS",
-    "PLAIN_POPS",
-    "BlockingPop",
-    "Popped",
-    "PutBack",
-    "find_popped",
-    "parse_blocking_pop",
-    "parse_timeout",
-    "put_back",
-]
-
 BLOCKING_POPS: Final = tuple(b"BLMOVE BLMPOP BLPOP BRPOP BRPOPLPUSH BZMPOP BZPOPMAX BZPOPMIN".split())
 PLAIN_POPS: Final = tuple(name[1:] for name in BLOCKING_POPS)
 

@@ -9,8 +9,6 @@ from huton.core.kv import keyspace
 from huton.core.kv.entry import string_size
 from huton.core.statemachine import StateReader
 
-__all__ = ["RANDOM_KEY_SAMPLES", "choose_sample", "sample_key"]
-
 RANDOM_KEY_SAMPLES: Final = 8
 """The number of keys that RANDOMKEY samples before it picks one of them."""
 

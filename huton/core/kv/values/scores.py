@@ -15,17 +15,6 @@ from huton.core.kv.redis.replies import command_error
 from huton.core.kv.trees.pages import SCORE_BYTES
 from huton.core.kv.trees.scored import ScoredTree
 
-__all__ = [
-    "Span",
-    "pack_score",
-    "parse_lex_span",
-    "parse_rank_span",
-    "parse_score",
-    "parse_score_span",
-    "split_entry",
-    "unpack_score",
-]
-
 Span = Callable[[ScoredTree], tuple[int, int]]
 """A parsed range. It returns the ranks ``start <= rank < stop`` that the range selects in a sorted set."""
 

@@ -14,8 +14,6 @@ from huton.core.kv.trees.collection import SET
 from huton.core.kv.trees.tree import Tree
 from huton.core.kv.values.elements import collect, parse_cursor, parse_random_count, random_entries, scan_tree
 
-__all__ = ["parse_limit"]
-
 
 @command("set", b"SADD", -3, "Add members", WRITE)
 def add_members(call: CallContext, words: Words) -> Reply:

@@ -24,8 +24,6 @@ from huton.core.kv.values.scores import pack_score, parse_score, split_entry, un
 from huton.core.kv.values.sets import parse_limit
 from huton.core.kv.values.sorted_sets import GROUP, members_reply
 
-__all__: list[str] = []
-
 MEMBER_WORK: Final = 10
 """The units of work for decoding, weighting and sorting one member of an input."""
 

@@ -35,8 +35,6 @@ from huton.core.kv.values.scores import (
 )
 from huton.core.kv.work import KEY_SCAN_WORK
 
-__all__ = ["ENDS", "members_reply"]
-
 GROUP: Final = "sorted-set"
 
 ENDS: Final = (b"MIN", b"MAX")

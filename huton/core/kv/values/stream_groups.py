@@ -32,8 +32,6 @@ from huton.core.kv.values.streams import (
 )
 from huton.errors import CommandFailed
 
-__all__ = ["SUBCOMMANDS", "SUBCOMMAND_KEY", "ReplySize", "Stream", "help_reply", "option_error", "parse_subcommand"]
-
 SUBCOMMANDS: Final = {
     b"XGROUP": {
         b"CREATE": (-5, "<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]"),

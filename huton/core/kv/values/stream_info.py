@@ -21,8 +21,6 @@ from huton.core.kv.values.stream_groups import (
 )
 from huton.core.kv.values.streams import GROUPS_SINCE, format_id, pack_id, parse_bound
 
-__all__: list[str] = []
-
 FULL_COUNT_DEFAULT: Final = 10
 """The length of each list of entries in the reply to ``XINFO STREAM key FULL``."""
 

@@ -25,20 +25,6 @@ from huton.core.kv.trees.stream_metadata import ID_BYTES, ZERO_ID, StreamMetadat
 from huton.core.kv.trees.tree import Tree
 from huton.core.kv.values.elements import collect
 
-__all__ = [
-    "GROUPS_SINCE",
-    "ID_MAX",
-    "ReadRequest",
-    "decode_fields",
-    "entry_reply",
-    "format_id",
-    "last_id",
-    "pack_id",
-    "parse_bound",
-    "parse_id",
-    "parse_read",
-]
-
 GROUPS_SINCE: Final = 10
 """The data version that introduced consumer groups, and from which a stream counts its removed entries."""
 

@@ -23,8 +23,6 @@ from huton.core.kv.values.keys import Delete, Expire
 from huton.core.kv.values.strings import AddDecimal, Append, Increment, Overwrite, SetWithOptions
 from huton.errors import CommandFailed, CompareFailed
 
-__all__ = ["SetOptions", "parse_amount", "parse_offset", "parse_set_options", "substring"]
-
 REDIS_STRING_BYTES_MAX: Final = 512 << 20
 
 

@@ -17,19 +17,6 @@ from huton.core.kv.results import VALUE_TOO_LONG, IncrementResult, LengthResult,
 from huton.core.kv.values.decimals import add_decimals
 from huton.errors import CommandFailed, CompareFailed, NotAnInteger
 
-__all__ = [
-    "AddDecimal",
-    "Append",
-    "CompareAndSet",
-    "Increment",
-    "IncrementWithTtl",
-    "Overwrite",
-    "Set",
-    "SetMany",
-    "SetWithOptions",
-    "add_integer",
-]
-
 _DECIMAL: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 """Matches an integer in canonical decimal form, the only form that Redis accepts."""
 

@@ -10,8 +10,6 @@ from huton.core.lua.operators import check_writable, raw_equals, raw_get, raw_se
 from huton.core.lua.runtime import Runtime, metamethod
 from huton.core.lua.values import LuaError, Table, Value, is_true, type_name
 
-__all__ = ["BASE", "display", "protected_call"]
-
 BASE: Final = Library(_VERSION=b"Lua 5.1")
 
 _DIGITS: Final = re.compile(rb"\s*+([-+]?[0-9A-Za-z]{1,64})\s*")

@@ -12,8 +12,6 @@ from huton.core.lua.library.builtin import Library
 from huton.core.lua.runtime import Runtime
 from huton.core.lua.values import Value
 
-__all__ = ["BIT"]
-
 BIT: Final = Library()
 
 _MASK: Final = (1 << 32) - 1

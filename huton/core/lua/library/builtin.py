@@ -10,8 +10,6 @@ from huton.core.lua.operators import to_number, to_string
 from huton.core.lua.runtime import Function, Runtime
 from huton.core.lua.values import LuaError, Table, Value, type_name
 
-__all__ = ["RESULTS_MAX", "BadArgument", "Builtin", "Library", "convert_argument"]
-
 RESULTS_MAX: Final = 8000
 """The limit on a library function's arguments plus results, as in Lua. Dramatiq probes ``unpack`` for this limit."""
 

@@ -16,8 +16,6 @@ from huton.core.lua.numbers import parse_number
 from huton.core.lua.runtime import TABLE_FUEL, Runtime
 from huton.core.lua.values import LuaError, Table, Userdata, Value, type_name
 
-__all__ = ["CJSON", "DEFAULT_SETTINGS", "setting"]
-
 NULL: Final = Userdata()
 CJSON: Final = Library(null=NULL)
 

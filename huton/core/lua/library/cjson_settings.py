@@ -11,8 +11,6 @@ from huton.core.lua.library.cjson import CJSON, DEFAULT_SETTINGS, setting
 from huton.core.lua.runtime import Runtime
 from huton.core.lua.values import Table, Value, show
 
-__all__ = ["CONFIGURABLE_CJSON"]
-
 _SWITCH: Final = {b"off": False, b"on": True}
 _COUNT: Final = range(1 << 31)
 

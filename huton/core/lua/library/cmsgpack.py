@@ -14,8 +14,6 @@ from huton.core.lua.library.strings import join
 from huton.core.lua.runtime import TABLE_FUEL, Runtime
 from huton.core.lua.values import LuaError, Table, Value
 
-__all__ = ["CMSGPACK"]
-
 CMSGPACK: Final = Library(_NAME=b"cmsgpack", _VERSION=b"lua-cmsgpack 0.4.0")
 
 NESTING_MAX: Final = 16

@@ -12,8 +12,6 @@ from huton.core.lua.library.tables import TABLE
 from huton.core.lua.runtime import Runtime
 from huton.core.lua.values import Table, Value, show
 
-__all__ = ["standard_globals", "with_global_table"]
-
 
 def standard_globals() -> dict[bytes, Value]:
     """Return a new dictionary with the basic functions and the libraries."""

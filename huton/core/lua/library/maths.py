@@ -10,8 +10,6 @@ from huton.core.lua.library.builtin import BadArgument, Library
 from huton.core.lua.runtime import Runtime
 from huton.core.lua.values import Value
 
-__all__ = ["MATH"]
-
 MATH: Final = Library(pi=math.pi, huge=math.inf)
 
 _RANDOM_MAX: Final = (1 << 31) - 1

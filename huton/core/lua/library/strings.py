@@ -13,8 +13,6 @@ from huton.core.lua.patterns import Matcher
 from huton.core.lua.runtime import TABLE_FUEL, Function, Runtime
 from huton.core.lua.values import Table, Value, is_true, show, type_name
 
-__all__ = ["STRING", "join"]
-
 STRING: Final = Library()
 
 _SPECIAL: Final = re.compile(rb"[\^$*+?.(\[%-]")

@@ -11,8 +11,6 @@ from huton.core.lua.operators import check_writable, is_less, to_string
 from huton.core.lua.runtime import Function, Runtime
 from huton.core.lua.values import Table, Value, is_true, type_name
 
-__all__ = ["TABLE"]
-
 TABLE: Final = Library()
 
 _MOVES_PER_FUEL: Final = 128

@@ -25,8 +25,6 @@ from huton.core.replica.comparison.controller import Comparison
 from huton.core.replica.driver_interface import AutopilotConfig, Effect, Send
 from huton.core.wire.autopilot import Phase, PhaseApproved, PhaseReport
 
-__all__ = ["Autopilot"]
-
 NEXT_PHASE: Final = {Phase.STARTING: Phase.RUNNING, Phase.STOPPING: Phase.STOPPED}
 """The transitions that need the leader's approval."""
 

@@ -13,8 +13,6 @@ import attrs
 from huton.core.raft.types import Decision, DecisionKind, NodeId
 from huton.core.wire.bootstrap import MEMBERS_MAX
 
-__all__ = ["FAILED_TIMEOUTS", "ClusterView", "MemberView", "decide", "find_obstacle", "is_cluster_full", "may_stop"]
-
 FAILED_TIMEOUTS: Final = 5
 """A member counts as failed after this many election timeouts of silence."""
 

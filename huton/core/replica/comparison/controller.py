@@ -22,8 +22,6 @@ from huton.core.replica.comparison.scan import StateScan
 from huton.core.replica.driver_interface import DisputeChanged, Effect, ReplicaConfig, Send, StatesDiffer
 from huton.core.wire.comparison import COMPARISON_SINCE, ScanResult, StateReport
 
-__all__ = ["Comparison"]
-
 REPEAT_INTERVALS: Final = 5
 """An unchanged report is sent again after this many intervals."""
 

@@ -9,8 +9,6 @@ from huton.core.replica.applier import AppliedState
 from huton.core.statemachine import FIRST_KEY
 from huton.core.wire.comparison import ScanResult
 
-__all__ = ["SCAN_ENTRY", "StateScan"]
-
 SCAN_ENTRY: Final = b"\3\xdc\0\0"
 """The payload of the log entry at which all members start a scan.
 

@@ -18,8 +18,6 @@ from huton.core.raft.messages import AppendEntries
 from huton.core.raft.types import NodeId
 from huton.core.wire import PeerMessage, WriteAnswers
 
-__all__ = ["COMMIT_UPDATE_DELAY_NS", "CommitUpdates"]
-
 COMMIT_UPDATE_DELAY_NS: Final = 5_000_000
 """How long the leader delays an AppendEntries that only carries a new commit index."""
 

@@ -12,8 +12,6 @@ from huton.core.replica.outbox.commit_updates import CommitUpdates
 from huton.core.replica.outbox.thrifty import ThriftySender
 from huton.core.wire import PeerMessage
 
-__all__ = ["Outbox"]
-
 
 class Outbox:
     """Delays and batches a leader's outgoing messages. A follower's messages are never delayed.

@@ -24,8 +24,6 @@ from huton.core.raft.quorum import acknowledged_by_majority
 from huton.core.raft.types import Entry, Index, NodeId
 from huton.core.wire import ForwardReads, ForwardWrites, PeerMessage
 
-__all__ = ["APPEND_DELAY_NS", "FLUSH_INTERVAL_NS", "HELD_BYTES_MAX", "REQUESTER_PRIORITY_NS", "ThriftySender"]
-
 APPEND_DELAY_NS: Final = 5_000_000
 """When the leader batches messages for a follower, it holds the first message for at least this long."""
 

@@ -30,8 +30,6 @@ from huton.core.wire import (
     WriteOutcome,
 )
 
-__all__ = ["QUEUE_BYTES_FACTOR", "SENDERS_MAX", "ForwardedRequests", "is_forwarded"]
-
 SENDERS_MAX: Final = 4096
 """The maximum number of processes whose forwarded writes a leader tracks in one term.
 

@@ -15,8 +15,6 @@ from huton.core.raft.types import Index, RequestId
 from huton.core.replica.driver_interface import Answer
 from huton.errors import CommandFailed
 
-__all__ = ["APPLY_TIMEOUT_NS", "ReadYourWrites"]
-
 APPLY_TIMEOUT_NS: Final = 1_000_000_000
 """How long a result is held while this node catches up with the leader."""
 

@@ -18,8 +18,6 @@ from huton.core.replica.driver_interface import Answer, LocalReadReady, ReplicaC
 from huton.core.replica.requests.writes import Leadership
 from huton.errors import NoLeader, Overloaded
 
-__all__ = ["PendingReads"]
-
 CATCH_UP_ID_BASE: Final = 1 << (COUNT_BITS - 1)
 """Ids above this value identify the internal reads that serve the Raft core's ``CatchUp`` effect.
 

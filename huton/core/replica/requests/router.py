@@ -31,8 +31,6 @@ from huton.core.wire import (
     WriteOutcome,
 )
 
-__all__ = ["FORWARDING_MESSAGES", "RequestRouter"]
-
 FORWARDING_MESSAGES: Final = frozenset((ForwardWrites, ForwardReads, WriteAnswers, ReadAnswers))
 """The messages that replicas exchange in addition to Raft messages."""
 

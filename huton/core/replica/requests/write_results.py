@@ -18,8 +18,6 @@ from huton.errors import (
     command_failed,
 )
 
-__all__ = ["disk_full_error", "overtaken_error", "result_from_outcome", "session_expired_error", "timeout_error"]
-
 _DONE: Final = OutcomeStatus.DONE
 """An alias for ``OutcomeStatus.DONE``, which saves an enum lookup on every write."""
 

@@ -47,19 +47,6 @@ from huton.errors import (
     StorageFull,
 )
 
-__all__ = [
-    "COMMAND_OVERHEAD_BYTES",
-    "UNLIMITED_BYTES",
-    "Attempt",
-    "Leadership",
-    "NodeSession",
-    "PendingWrite",
-    "PendingWrites",
-    "SessionRegistration",
-    "WriteQueue",
-]
-
-
 _DONE: Final = OutcomeStatus.DONE
 """An alias for ``OutcomeStatus.DONE``, which saves an enum lookup on every write."""
 

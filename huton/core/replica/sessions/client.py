@@ -6,8 +6,6 @@ from typing import Final
 
 import attr
 
-__all__ = ["ClientSession", "decode_session_id"]
-
 RENEW_FACTOR: Final = 4
 """A node stops using a session once the session has been idle for 1/4 of the session timeout, by the local clock.
 

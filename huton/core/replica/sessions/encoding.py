@@ -15,23 +15,6 @@ import msgspec
 
 from huton.core.wire import OutcomeStatus, WriteOutcome
 
-__all__ = [
-    "NO_SESSION",
-    "OPEN_CLIENT_SESSION",
-    "REGISTER_SESSION",
-    "SessionCommands",
-    "all_commands_match",
-    "decode_commands",
-    "encode_batch",
-    "encode_close_client_session",
-    "encode_command",
-    "encode_open_client_session",
-    "is_client_session_command",
-    "last_sequences",
-    "pack_outcomes",
-    "unpack_outcomes",
-]
-
 REGISTER_SESSION: Final = b"\1"
 """The command that registers a session. Its result is the session id; see ``decode_session_id``."""
 

@@ -47,23 +47,6 @@ from huton.core.storage.overlay import Overlay
 from huton.core.wire import OutcomeStatus, WriteOutcome
 from huton.errors import CommandFailed, CorruptRecord, StorageError
 
-__all__ = [
-    "ALREADY_ACKED",
-    "CLIENT_SESSIONS_SINCE",
-    "CLIENT_SESSION_ID_BASE",
-    "RESULT_CACHE_FULL",
-    "SALTED_SESSIONS_SINCE",
-    "SESSION_OWNERS_SINCE",
-    "SHORT_RESULT_BYTES_MAX",
-    "Session",
-    "SessionTable",
-    "decode_session",
-    "encode_session",
-    "session_key",
-    "session_owner",
-]
-
-
 SHORT_RESULT_BYTES_MAX: Final = 256
 """Only results longer than this count towards ``CACHED_RESULTS_BYTES_MAX``."""
 

@@ -17,8 +17,6 @@ from huton.sim.rng import KeyedRandom
 from huton.sim.workloads.app.commands import packed_expiry
 from huton.sim.workloads.app.model import BUCKETS, KEYS, LONG_KEYS, NEVER, BucketModel, Stored, StoreModel
 
-__all__ = ["ARGUMENTS", "FIELDS", "Call", "Draw"]
-
 T = TypeVar("T")
 
 VALUES: Final = (b"", b"0", b"7", b"-3", b"07", b"1.50", b"%d" % INTEGER_MAX, b"%d" % (INTEGER_MAX + 1), b"x" * 60)

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["AmbiguousWrite", "AppProcess", "EncodingBackend", "PinnedReader"]
 
 R = TypeVar("R")
 

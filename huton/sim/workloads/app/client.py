@@ -48,16 +48,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = [
-    "ITERATORS",
-    "METHODS",
-    "READS",
-    "WRITES",
-    "AppClient",
-    "call_in_transaction",
-    "equal_with_ttls",
-    "without_messages",
-]
 
 METHODS: Final = tuple(name for name in vars(BucketModel) if not name.startswith("_"))
 """The bucket methods that the clients call."""

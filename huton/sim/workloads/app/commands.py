@@ -20,8 +20,6 @@ from huton.core.kv.ttl import LONG_TTL_SINCE, pack_time, unpack_time
 from huton.errors import CommandFailed, CompareFailed
 from huton.sim.workloads.app.model import NEVER, BucketModel, StoreModel
 
-__all__ = ["CONDITIONS", "OPERATIONS", "execute", "packed_expiry"]
-
 
 def packed_expiry(expiry: int) -> int:
     """Return the model's *expiry* time as commands and results encode it."""

@@ -11,8 +11,6 @@ import attrs
 from huton.errors import CommandFailed, LockLost
 from huton.sim.workloads.app.model import StoreModel
 
-__all__ = ["AppHistory", "Applied", "Failed", "Point", "Write", "outcome_of"]
-
 
 class Point(NamedTuple):
     """Identifies the state that a call saw. *now* is the time from which it measured remaining TTLs."""

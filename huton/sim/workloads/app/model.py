@@ -22,19 +22,6 @@ from huton.core.statemachine import StateReader
 from huton.errors import CommandFailed, CompareFailed, NotAnInteger
 from huton.sim.option_types import MS, SECOND
 
-__all__ = [
-    "BUCKETS",
-    "KEYS",
-    "LONG_KEYS",
-    "NEVER",
-    "BucketModel",
-    "StoreModel",
-    "Stored",
-    "TransactionModel",
-    "read_bucket",
-    "read_store",
-]
-
 BUCKETS: Final = (b"app1", b"app2")
 
 KEYS: Final = (b"a", b"a\0", b"ab", b"b", b"b\xff", b"\xff")

@@ -31,7 +31,6 @@ from huton.sim.workloads.app.model import NEVER, BucketModel
 if TYPE_CHECKING:
     from huton._runtime.backend.submit import WatchBackend
 
-__all__ = ["REDIS_COMMANDS", "RedisCall", "comparable", "draw_redis_calls", "execute_redis"]
 
 UNIX_TIME_NS: Final = 1_700_000_000 * SECOND
 """The server's wall clock, which does not advance."""

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
     from huton.sim.workloads.app.arguments import Draw
 
-__all__ = ["RemoteWriter"]
 
 REPLY_TIMEOUTS_NS: Final = (2 * MS, 10 * MS, 40 * MS, 300 * MS, SECOND, 1_500 * MS)
 """How long the client waits for a reply before it retries at another member."""

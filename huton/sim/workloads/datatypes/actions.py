@@ -26,8 +26,6 @@ from huton.sim.workloads.datatypes.invalid import MALFORMED_COMMANDS
 from huton.sim.workloads.datatypes.observer import check_command, check_reply, read_value
 from huton.sim.workloads.datatypes.store import STATE, Mismatch, Store
 
-__all__ = ["GROUPS", "Actor"]
-
 GROUPS: Final = (
     "hash",
     "list",

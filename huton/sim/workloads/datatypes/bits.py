@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from huton.sim.workloads.datatypes.store import NEVER, ModelCall, Value, at_least, models
 
-__all__: list[str] = []
-
 
 def _digits(call: ModelCall, key: bytes) -> str:
     return "".join([f"{byte:08b}" for byte in call.read(key, "string")])

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["ValueModelCheck"]
 
 _ERRORS: Final = {error.__name__.encode(): error for error in (ValueTooLarge, WrongType)}
 """The errors for which a Redis client gets another code than ``ERR``."""

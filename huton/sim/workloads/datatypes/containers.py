@@ -8,8 +8,6 @@ from huton.core.kv.redis.replies import NULL_ARRAY, PairsReply, SetReply
 from huton.sim.workloads.datatypes.store import ModelCall, Refused, at_least, has, models, option, span, split_keys
 from huton.sim.workloads.datatypes.strings import add_decimal, add_integer
 
-__all__: list[str] = []
-
 
 @models("HLEN LLEN SCARD ZCARD")
 def _length(call: ModelCall, key: bytes) -> object:

@@ -16,8 +16,6 @@ from typing import Final, NamedTuple, TypeVar
 
 from huton.sim.workloads.datatypes.invalid import INVALID_COMMANDS
 
-__all__ = ["BUCKETS", "JUNK", "KEYS", "SYNTAX", "UNIX_TIME_NS", "CommandGenerator", "command_names"]
-
 T = TypeVar("T")
 
 BUCKETS: Final = (b"types1", b"types2")

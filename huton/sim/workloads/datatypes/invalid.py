@@ -7,8 +7,6 @@ from typing import Final
 
 from huton.core.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX, KEY_BYTES_MAX
 
-__all__ = ["INVALID_COMMANDS", "MALFORMED_COMMANDS", "REFUSED_COMMANDS"]
-
 _LONG_KEY: Final = "HSET " + "k" * (KEY_BYTES_MAX + 1) + " field value"
 
 _BY_MESSAGE: Final = {

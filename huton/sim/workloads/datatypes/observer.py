@@ -53,8 +53,6 @@ from huton.sim.workloads.datatypes.store import (
     Value,
 )
 
-__all__ = ["ModelObserver", "check_command", "check_reply", "read_value"]
-
 _PARSED_LATE: Final = ("LINDEX", "HSCAN", "SSCAN", "ZSCAN", "XDEL", "XACK", "BITCOUNT", "BITPOS")
 """The commands that, as in Redis, do not parse all their arguments if their key or group is absent."""
 

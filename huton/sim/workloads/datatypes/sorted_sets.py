@@ -8,8 +8,6 @@ from math import isnan
 from huton.core.kv.redis.replies import NULL_ARRAY, PairsReply
 from huton.sim.workloads.datatypes.store import ModelCall, Refused, at_least, has, models, option, span, split_keys
 
-__all__: list[str] = []
-
 Scores = dict[bytes, float]
 
 

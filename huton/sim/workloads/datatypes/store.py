@@ -16,27 +16,6 @@ import msgspec
 
 from huton.sim.workloads.datatypes.generator import BUCKETS
 
-__all__ = [
-    "LAST_ID",
-    "MODELS",
-    "NEVER",
-    "STATE",
-    "GroupState",
-    "Id",
-    "Mismatch",
-    "ModelCall",
-    "Refused",
-    "Store",
-    "StreamState",
-    "Value",
-    "at_least",
-    "has",
-    "models",
-    "option",
-    "span",
-    "split_keys",
-]
-
 T = TypeVar("T")
 
 NEVER: Final = 1 << 128

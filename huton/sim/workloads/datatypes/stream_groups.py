@@ -22,8 +22,6 @@ from huton.sim.workloads.datatypes.store import (
 )
 from huton.sim.workloads.datatypes.streams import entry_ids, entry_replies, id_filter, open_state, parse_id
 
-__all__: list[str] = []
-
 _UNIX_MS: Final = UNIX_TIME_NS // MS
 
 

@@ -22,8 +22,6 @@ from huton.sim.workloads.datatypes.store import (
     option,
 )
 
-__all__ = ["entry_ids", "entry_replies", "id_filter", "open_state", "parse_id"]
-
 _PART_MAX: Final = (1 << 64) - 1
 _SPECIAL_IDS: Final = {b"-": (0, 0), b"+": (_PART_MAX, _PART_MAX)}
 

@@ -12,8 +12,6 @@ from huton.sim.option_types import MS, SECOND
 from huton.sim.workloads.datatypes.generator import UNIX_TIME_NS
 from huton.sim.workloads.datatypes.store import NEVER, ModelCall, Refused, Value, at_least, has, models, option
 
-__all__ = ["add_decimal", "add_integer"]
-
 _INTEGERS: Final = range(-(1 << 63), 1 << 63)
 
 

@@ -29,8 +29,6 @@ from huton.sim.workloads.queues.commands import FENCED_BUCKET, QUEUE_NAMES, Queu
 from huton.sim.workloads.queues.consumer import SimConsumer, SimJob
 from huton.sim.workloads.queues.lease_check import JobLeaseCheck
 
-__all__ = ["ApiUser"]
-
 DEAD_PAGE: Final = 3
 
 POISON_EVERY: Final = 7

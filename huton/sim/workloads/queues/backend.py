@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["FOREVER_NS", "JobBackend", "JobProcess"]
 
 R = TypeVar("R")
 

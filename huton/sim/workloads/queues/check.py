@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["EFFECTS_BUCKET", "JobsCheck"]
 
 EFFECTS_BUCKET: Final = b"effects"
 """The transaction that finishes a job adds 1 to the key in this bucket that is the job's id."""

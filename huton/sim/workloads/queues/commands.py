@@ -22,8 +22,6 @@ from huton.sim.workloads.queues.backend import JobBackend, JobProcess
 from huton.sim.workloads.queues.check import EFFECTS_BUCKET
 from huton.sim.workloads.queues.limits import LIMITED_QUEUE, random_limit_command
 
-__all__ = ["FENCED_BUCKET", "QUEUE_NAMES", "CommandUser", "QueueUser", "wait_for_jobs"]
-
 T = TypeVar("T")
 
 QUEUE_NAMES: Final = (b"mail", b"mail", b"mail", b"mail/bulk", b"video")

@@ -21,8 +21,6 @@ from huton.errors import RequestError
 from huton.sim.workloads.locks import run_in_background
 from huton.sim.workloads.queues.backend import FOREVER_NS, JobProcess
 
-__all__ = ["SimConsumer", "SimJob"]
-
 
 class SimConsumer:
     """Takes the jobs of the queue *name* for the callers in *process*, and renews and settles their leases.

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["JobLeaseCheck"]
-
 
 class JobLeaseCheck(Check):
     """A worker's lease ends on its own clock before it ends in the cluster, and its acknowledgement is reported truly.

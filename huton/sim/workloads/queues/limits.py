@@ -23,8 +23,6 @@ from huton.core.kv.queues.state import DEAD, DELAYED, LEASED, READY, JobRecord, 
 from huton.core.statemachine import StateReader
 from huton.sim.options import MS
 
-__all__ = ["LIMITED_QUEUE", "LimitPromises", "random_limit_command"]
-
 T = TypeVar("T")
 
 LIMITED_QUEUE: Final = b"limited"

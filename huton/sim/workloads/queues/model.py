@@ -31,8 +31,6 @@ from huton.core.statemachine import ApplyContext
 from huton.errors import CommandFailed
 from huton.sim.limits import LimitOptions
 
-__all__ = ["ExpiryModel", "JobModel", "QueueModel", "QueuesModel"]
-
 TAKEN_BYTES: Final = 4 << 20
 MOVED_BY_TAKE: Final = 64
 """The production limits of one take: the size of its values, and how many leases and delays it ends each."""

@@ -16,8 +16,6 @@ from huton.core.statemachine import StateReader
 from huton.sim.workloads.queues.limits import LIMITED_QUEUE
 from huton.sim.workloads.queues.model import ExpiryModel, JobModel, QueueModel, QueuesModel
 
-__all__ = ["differences", "stored_queues", "without_admissions"]
-
 
 def stored_queues(state: StateReader) -> QueuesModel:
     """Return the queues in *state*. This function reads the records of the jobs, and not their indexes."""

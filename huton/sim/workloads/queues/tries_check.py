@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
-__all__ = ["JobTriesCheck"]
 
 Cause = Literal["its own error", "its own crash", "a refusal", "another job's crash"]
 

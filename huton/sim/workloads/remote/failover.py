@@ -49,7 +49,6 @@ if TYPE_CHECKING:
     from huton.sim.model.member import RequestOutcome, SimMember
     from huton.sim.tcp.streams import SimSocket, SimTcp
 
-__all__ = ["ClientProgressCheck"]
 
 PROBE_INTERVAL_NS: Final = 500 * MS
 """Interval between the probe writes that test whether the cluster is healthy.

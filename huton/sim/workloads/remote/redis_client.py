@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
     from huton.sim.tcp.streams import SimSocket, SimTcp
 
-__all__ = ["RedisClient", "RespReply", "RespReplyParser", "encode_command"]
 
 # The client side of the Redis protocol (RESP): encode commands and parse replies.
 

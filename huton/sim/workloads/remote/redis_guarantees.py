@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
     from huton.sim.tcp.streams import SimSocket, SimTcp
 
-__all__ = ["BUCKET", "RedisGuaranteesClient"]
 
 BUCKET: Final = b"guarantees"
 

@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
     from huton.sim.tcp.streams import SimSocket, SimTcp
 
-__all__ = ["SimRpcClient"]
 
 SHARED_KEY_COUNT: Final = 3
 """Number of keys that the remote clients share."""

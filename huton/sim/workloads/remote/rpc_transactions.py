@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
     from huton.sim.workloads.remote.rpc import SimRpcClient
 
-__all__ = ["RpcTransactionBackend"]
 
 R = TypeVar("R")
 

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from huton.contrib.django.task_backend.backend import HutonTaskBackend
     from huton.contrib.django.task_backend.worker import BackendTasks
 
-__all__ = ["Command"]
 
 log = logging.getLogger("huton.contrib.django.worker")
 
