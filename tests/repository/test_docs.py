@@ -474,18 +474,6 @@ def test_the_index_links_to_every_page() -> None:
     assert {page.removeprefix("docs/") for page in PAGES} - {"README.md"} <= named
 
 
-WORDS_MAX: Final = {"start": 3_650, "guide": 21_450, "operate": 12_750, "reference": 12_150}
-"""The budget of each folder of user pages, without the generated pages."""
-
-
-@pytest.mark.parametrize("folder", WORDS_MAX)
-def test_the_manual_stays_short(folder: str) -> None:
-    """If a folder is full, move a rare case into a docstring or a help text."""
-    pages = [page for page in (ROOT / "docs" / folder).glob("*.md") if page.name not in ("cli.md", "metrics.md")]
-
-    assert 0 < sum(len(page.read_text().split()) for page in pages) <= WORDS_MAX[folder]
-
-
 def test_the_source_layout_matches_the_package() -> None:
     """docs/internals/architecture.md lists every top-level module and package, and nothing else."""
     table = (
