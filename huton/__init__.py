@@ -10,7 +10,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from huton import _moved  # noqa: F401  # it keeps the old module names importable
+from huton import _moved
 
 if TYPE_CHECKING:
     from huton import aio as aio
@@ -272,7 +272,7 @@ import_module("huton._util.system.exit_handlers")  # It registers its handler be
 if not TYPE_CHECKING:  # Hidden from type checkers, so that they reject names that are not imported above.
 
     def __getattr__(name: str) -> object:
-        if name in _FACADES:
+        if name in _FACADES or f"huton.{name}" in _moved.MOVED:
             return import_module(f"huton.{name}")
         if name == "__version__":
             from importlib import metadata

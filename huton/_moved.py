@@ -5,7 +5,8 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec
-from types import ModuleType
+from importlib.util import find_spec
+from types import CodeType, ModuleType
 
 MOVED = {
     "huton.access": "huton.core.access",
@@ -125,21 +126,40 @@ def _new_name(name: str) -> str | None:
 
 
 class OldNames:
-    """The last finder of ``sys.meta_path``. Python asks it only for modules that do not exist."""
+    """The finder and loader that make each old name an alias of the new module.
+
+    It comes first in ``sys.meta_path``. An upgrade can leave an old package's ``__pycache__`` behind, and Python's own
+    finder would take the folder for a namespace package.
+    """
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        return ModuleSpec(name, self) if _new_name(name) else None  # type: ignore[arg-type]
+        if not name.startswith("huton.") or (new := _new_name(name)) is None:
+            return None
+        # Python holds its global import lock, so an import could deadlock. Without a row, the new parent is loaded.
+        if name not in MOVED and find_spec(new) is None:
+            return None
+        return ModuleSpec(name, self, loader_state=new)  # type: ignore[arg-type]  # importlib.abc is slow to import
 
-    def create_module(self, spec: ModuleSpec) -> None:
-        return None
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        """Return a module that forwards to the new one. Another thread may see it before ``exec_module`` has run."""
+        new, old = import_module(spec.loader_state), ModuleType(spec.name)
+
+        def forward(name: str) -> object:
+            return import_module(moved) if (moved := f"{spec.name}.{name}") in MOVED else getattr(new, name)
+
+        vars(old).update(__doc__=new.__doc__, __getattr__=forward, __dir__=lambda: dir(new))
+        if hasattr(new, "__path__"):
+            spec.submodule_search_locations = []  # Only this finder may load the package's modules.
+        return old
 
     def exec_module(self, old: ModuleType) -> None:
-        new = import_module(str(_new_name(old.__name__)))
-        if hasattr(new, "__path__"):
-            # An empty path keeps Python from loading the package's modules a second time, under their old names.
-            vars(old).update(__path__=[], __getattr__=lambda name: getattr(new, name))
-        else:
-            sys.modules[old.__name__] = new
+        # A package keeps its forwarding module, because its modules may have moved to several packages.
+        if not hasattr(old, "__path__"):
+            sys.modules[old.__name__] = import_module(str(_new_name(old.__name__)))
+
+    def get_code(self, name: str) -> CodeType:
+        """Return the code that ``python -m`` runs. No module that has moved does anything as a script."""
+        return compile(f"import {_new_name(name)}", name, "exec")
 
 
-sys.meta_path.append(OldNames())
+sys.meta_path.insert(0, OldNames())

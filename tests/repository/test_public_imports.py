@@ -52,7 +52,7 @@ PUBLIC_MODULES = ("huton", "huton.aio", "huton.sync", "huton.config", "huton.err
 
 @pytest.mark.parametrize("module", PUBLIC_MODULES)
 def test_public_classes_report_a_public_module(module: str) -> None:
-    """A class that is defined elsewhere needs the decorator ``huton.base.public.public``."""
+    """A class that is defined elsewhere needs the decorator ``huton._util.public.public``."""
     imported = import_module(module)
     for cls in filter(inspect.isclass, [getattr(imported, name) for name in imported.__all__]):
         assert cls.__module__ in PUBLIC_MODULES, cls

@@ -1,0 +1,72 @@
+"""The module names of releases up to 0.6 are aliases of the new modules."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+
+import pytest
+
+import huton
+from huton._moved import MOVED
+
+PACKAGE = Path(huton.__file__).parent
+
+
+def run(*arguments: str) -> None:
+    subprocess.run([sys.executable, *arguments], check=True)
+
+
+@pytest.mark.slow
+def test_each_old_name_yields_the_new_module_and_no_file_is_loaded_twice() -> None:
+    for old, new in MOVED.items():
+        assert import_module(old).__file__ == import_module(new).__file__
+        assert import_module(old) is import_module(new) or import_module(old).__path__ == []
+
+    modules = {module for name, module in sys.modules.copy().items() if name.startswith("huton.")}
+    files = [file for module in modules if (file := vars(module).get("__file__"))]
+    assert len(files) == len(set(files))
+
+
+def test_no_old_name_hides_a_module() -> None:
+    paths = [PACKAGE.joinpath(*old.split(".")[1:]) for old in MOVED]
+
+    assert [path for path in paths if path.with_suffix(".py").exists() or (path / "__init__.py").exists()] == []
+
+
+@pytest.mark.parametrize("name", ["huton.raft.missing", "huton.storage.missing", "huton.node.backups.missing"])
+def test_an_unknown_module_of_an_old_package_is_not_found(name: str) -> None:
+    assert find_spec(name) is None
+    with pytest.raises(ModuleNotFoundError, match=f"No module named '{name}'") as caught:
+        import_module(name)
+    assert caught.value.name == name
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    "program",
+    [
+        "import huton.raft.types; assert huton.raft.types.Member is huton.core.raft.types.Member",
+        "from huton import raft; assert raft.Raft and 'types' in dir(raft)",
+        "from huton.storage import lmdb, memory; assert lmdb.LmdbStorage and memory.MemoryStorage",
+        "import huton.replica; assert huton.storage.interface.Birth",
+        "from huton.statemachine import *; assert StateMachine",
+        "from importlib.util import find_spec; assert find_spec('huton.raft.effects')",
+        "import runpy; runpy.run_module('huton.server.shared_process', run_name='__main__')",
+    ],
+)
+def test_each_form_of_import_works_in_a_new_process(program: str) -> None:
+    run("-c", program)
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+def test_a_leftover_folder_does_not_hide_an_old_package(tmp_path: Path) -> None:
+    """Neither git nor every installer removes the ``__pycache__`` of a package that has moved."""
+    (tmp_path / "replica/__pycache__").mkdir(parents=True)
+
+    run("-c", "import huton, sys; huton.__path__.append(sys.argv[1]); from huton.replica import Replica", str(tmp_path))
