@@ -30,7 +30,8 @@ from huton._util.security.keys import (
 )
 from huton._util.security.tls import Tls, load_client_tls, load_server_tls, load_tls
 from huton._util.settings_table import BACKUP_INTERVAL_S_MAX, MAP_SIZE_BYTES_MIN, SETTINGS, Kind, settings_of_kind
-from huton._util.text import clean_path, clean_setting
+from huton._util.text import clean_setting
+from huton._util.user_files import clean_path
 from huton.core.kv.limits import describe_value, to_builtin
 from huton.errors import ConfigError
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from huton._util.durations import Seconds, to_seconds
-from huton._util.text import clean_path
+from huton._util.user_files import clean_path
 from huton.core.kv.limits import describe_value
 from huton.errors import ConfigError
 

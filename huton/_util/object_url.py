@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Sequence
 from datetime import UTC, datetime  # noqa: TID251  # only parses a given time
-from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
@@ -32,11 +30,6 @@ def shorten_archive(parts: Sequence[str]) -> list[str]:
     """Return the *parts* of a path, with an ``archive_name`` in place of a timeline's folder at the end."""
     match = re.fullmatch(r"huton-timelines/[0-9]{20}-([0-9a-f]{32})\.archive", "/".join(parts[-2:]))
     return [*parts[:-2], archive_name(match[1])] if match else list(parts)
-
-
-def is_backup_folder(path: Path) -> bool:
-    """Return whether *path* is a directory, or selects an archive in one."""
-    return os.path.isdir(path.parent if ARCHIVE_NAME.fullmatch(path.name) else path)  # noqa: PTH112  # hides all errors
 
 
 @attrs.frozen

@@ -13,7 +13,8 @@ from typing import Any, Final
 import click
 
 from huton._util.object_url import is_url, parse_object_url
-from huton._util.text import clean_path, clean_setting
+from huton._util.text import clean_setting
+from huton._util.user_files import clean_path
 from huton.config import Address, parse_address
 from huton.errors import ConfigError
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import Final, Self
 
 from huton._util.cli_output import set_status_line
-from huton._util.text import CHUNK_BYTES, open_chunks
+from huton._util.user_files import CHUNK_BYTES, open_chunks
 
 DELAY_S: Final = 0.5
 """A transfer that ends sooner shows nothing. The first estimate is based on this much time."""

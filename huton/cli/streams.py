@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import TextIO, cast
 
 from huton._util.cli_output import exit_with_error
-from huton._util.text import encoding_from_bom, open_decompressed
+from huton._util.text import encoding_from_bom
+from huton._util.user_files import open_decompressed
 from huton.cli.options import EXIT_USAGE
 from huton.cli.progress import Progress
 

@@ -29,7 +29,7 @@ from typing import Any, Final
 
 import attrs
 
-from huton._util.text import read_text
+from huton._util.user_files import read_text
 
 PROFILES_DIR: Final = files("huton.sim") / "profiles"
 

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from huton._util.text import decode_text, read_text
+from huton._util.text import decode_text
+from huton._util.user_files import read_text
 
 TEXT = "größer\nals 7 €\n"
 

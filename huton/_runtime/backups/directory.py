@@ -26,7 +26,7 @@ from trio.to_thread import run_sync  # noqa: TID251  # Env.offload cannot abando
 from huton._lmdb.directory import SNAPSHOTS_DIRECTORY
 from huton._util.system import files
 from huton._util.system.fsync import sync_directory, sync_file
-from huton._util.text import open_chunks, open_decompressed
+from huton._util.user_files import open_chunks, open_decompressed
 from huton.config import Config
 from huton.core.archive.formats import compression_level
 from huton.core.kv.backup import BackupReader

@@ -35,7 +35,7 @@ from huton._runtime.node.restore import (
 from huton._runtime.object_store import REQUESTS_MAX, ObjectStore
 from huton._util.object_url import ARCHIVE_NAME, BACKUP_SUFFIXES, parse_object_url
 from huton._util.system import files
-from huton._util.text import open_chunks
+from huton._util.user_files import open_chunks
 from huton.config import Config, restores_on_start
 from huton.core.archive.catalog import BASE, FORK, Archived, Catalog, format_time
 from huton.core.archive.lineage import ListedBackup, list_backups

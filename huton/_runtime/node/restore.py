@@ -14,10 +14,9 @@ import msgspec
 
 from huton._lmdb.directory import is_data_directory
 from huton._runtime.object_store import is_temporary, require_obstore
-from huton._util.object_url import is_backup_folder
 from huton._util.system.files import is_stream, open_file, open_from_start
 from huton._util.system.fsync import sync_directory, sync_file
-from huton._util.text import open_decompressed
+from huton._util.user_files import is_backup_folder, open_decompressed
 from huton.config import Config
 from huton.core.archive.history import History
 from huton.core.archive.lineage import ListedBackup

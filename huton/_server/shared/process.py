@@ -46,11 +46,11 @@ from huton._runtime.shared.legacy import find_legacy_group
 from huton._server.process_tuning import exit_at_once, tune_interpreter
 from huton._server.shared.handover import AttachedPrograms, Predecessor, Successor, wait_for_handover
 from huton._server.shared.watchdog import Heartbeat, Watchdog, load_timeout
+from huton._util.log_format import EscapingFormatter
 from huton._util.system.files import remove_file
 from huton._util.system.local_sockets import Listener, count_hung_up, for_trio
 from huton._util.system.processes import ForkedProcess, can_fork_safely, descriptor_of, fork, kill_group
 from huton._util.system.signals import exit_after
-from huton._util.text import EscapingFormatter
 from huton.config import Config, restores_on_start
 from huton.core.raft.types import DATA_VERSION
 from huton.core.wire.rpc import ClientKeepAlive, ClientRefusal, encode_client_frame

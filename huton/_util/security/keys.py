@@ -20,7 +20,8 @@ from typing import Any, Final, Self
 
 from huton._util.security.secret_files import read_regular_file
 from huton._util.system.files import private_file
-from huton._util.text import MARKDOWN_FENCE, clean_path, clean_setting, decode_text
+from huton._util.text import MARKDOWN_FENCE, clean_setting, decode_text
+from huton._util.user_files import clean_path
 from huton.errors import ConfigError
 
 CLUSTER_KEY: Final = "cluster_key"

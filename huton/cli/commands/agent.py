@@ -12,10 +12,11 @@ import attrs
 import click
 
 from huton._util.cli_output import exit_with_error, set_status_line
+from huton._util.log_format import EscapingFormatter
 from huton._util.security.secret_files import warn_if_readable_by_others
 from huton._util.settings_table import SETTINGS
 from huton._util.system.files import STDIN_PATH
-from huton._util.text import EscapingFormatter, clean_setting
+from huton._util.text import clean_setting
 from huton.cli.config_file import config_option, print_settings
 from huton.cli.options import EXIT_FAILED, EXIT_REMOVED, EXIT_USAGE, env_option
 from huton.cli.progress import show_file_progress

@@ -19,11 +19,12 @@ from typing import Any, BinaryIO
 import click
 
 from huton._util.cli_output import exit_with_error, set_status_line
-from huton._util.object_url import ARCHIVE_NAME, ObjectUrl, is_backup_folder, parse_object_url
+from huton._util.object_url import ARCHIVE_NAME, ObjectUrl, parse_object_url
 from huton._util.system import IS_WINDOWS, files
 from huton._util.system.fsync import sync_directory, sync_file
 from huton._util.system.signals import TERMINATION_SIGNALS
-from huton._util.text import escape_controls, open_chunks, open_decompressed
+from huton._util.text import escape_controls
+from huton._util.user_files import is_backup_folder, open_chunks, open_decompressed
 from huton.cli.client.http_client import NodeClient
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType
 from huton.cli.output import json_option, print_result

@@ -11,15 +11,10 @@ from typing import Final
 import click
 
 from huton._util.cli_output import exit_with_error
-from huton._util.object_url import (
-    ARCHIVE_NAME,
-    BACKUP_SUFFIXES,
-    is_backup_folder,
-    parse_object_url,
-    parse_time,
-)
+from huton._util.object_url import ARCHIVE_NAME, BACKUP_SUFFIXES, parse_object_url, parse_time
 from huton._util.system.files import STDIN_PATH
-from huton._util.text import clean_setting, escape_controls, open_decompressed
+from huton._util.text import clean_setting, escape_controls
+from huton._util.user_files import is_backup_folder, open_decompressed
 from huton.cli.options import EXIT_UNAVAILABLE, EXIT_USAGE, BackupType, PathType, env_option, parse_duration
 from huton.cli.output import format_table, json_option, print_json, print_result, print_warning
 from huton.cli.progress import show_file_progress

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from huton._util.text import read_text
+from huton._util.user_files import read_text
 from huton.sim.options import TIERS, OptionsError, coerce_int, parse_duration
 
 EXIT_OK: Final = 0

@@ -8,7 +8,7 @@ from pathlib import Path
 import attrs
 import click
 
-from huton._util.text import read_text
+from huton._util.user_files import read_text
 from huton.sim.campaign import CampaignConfig
 from huton.sim.mix import fresh_settings
 from huton.sim.options import SECOND, format_duration

@@ -21,7 +21,7 @@ from typing import Final
 import attrs
 
 from huton._util.system.boot_clock import process_time
-from huton._util.text import read_text
+from huton._util.user_files import read_text
 from huton.sim.campaign import CampaignConfig, reduce_gc_frequency
 from huton.sim.mix import fresh_schedule, fresh_settings
 from huton.sim.mutation.mutants import PACKAGE_DIR, Mutant, mutated_package, read_mutant

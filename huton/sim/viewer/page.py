@@ -8,7 +8,7 @@ from html import escape
 from importlib.resources import files
 from typing import Any
 
-from huton._util.text import read_text
+from huton._util.user_files import read_text
 
 
 def render_page(data: dict[str, Any]) -> str:

@@ -22,7 +22,7 @@ from click.testing import CliRunner, Result
 import huton
 from huton._runtime.backups.archive_store import DirectoryStore
 from huton._server.http.diagnostics import _diagnose_backups
-from huton._util.text import EscapingFormatter
+from huton._util.log_format import EscapingFormatter
 from huton.cli.commands.backup import backup
 from huton.cli.commands.restore import _parse_seconds, restore
 from huton.core.archive import replay
