@@ -149,7 +149,7 @@ class OldNames:
 
         vars(old).update(__doc__=new.__doc__, __getattr__=forward, __dir__=lambda: dir(new))
         if hasattr(new, "__path__"):
-            spec.submodule_search_locations = []  # Only this finder may load the package's modules.
+            old.__path__ = spec.submodule_search_locations = []  # Only this finder may load the package's modules.
         return old
 
     def exec_module(self, old: ModuleType) -> None:
