@@ -40,6 +40,7 @@ MOVED = {
     "huton.peers": "huton.core.peers",
     "huton.raft": "huton.core.raft",
     "huton.replica": "huton.core.replica",
+    "huton.replica.census": "huton.core.replica.subscriber_count",
     "huton.rpc": "huton._runtime.rpc",
     "huton.rpc.deployments": "huton._runtime.shared.deployments",
     "huton.rpc.early_launch": "huton._runtime.shared.early_launch",
@@ -114,6 +115,7 @@ MOVED = {
     "huton.testing.cooperative_thread": "huton.testing.runtime.cooperative_thread",
     "huton.testing.progress": "huton.testing.search.progress",
     "huton.wire": "huton.core.wire",
+    "huton.wire.census": "huton.core.wire.subscriber_count",
 }
 """Maps each old name to the new one. The longest matching prefix applies."""
 

@@ -64,7 +64,7 @@ class LimitOptions:
     # Publish and subscribe
     subscriber_bytes: int = _limit("QUEUED_BYTES_MAX", "core.replica.subscribers")
     batch_messages: int = _limit("BATCH_MESSAGES", "_runtime.backend.waiting.message_cursor")
-    census_page_bytes: int = _limit("PAGE_BYTES", "core.replica.census")
+    census_page_bytes: int = _limit("PAGE_BYTES", "core.replica.subscriber_count")
     # Work queues
     take_bytes: int = _limit("TAKE_BYTES_MAX", "core.kv.queues.commands")
     take_due_jobs: int = _limit("TAKE_DUE_JOBS_MAX", "core.kv.queues.commands")

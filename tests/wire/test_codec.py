@@ -92,10 +92,10 @@ from huton.core.wire import (
 )
 from huton.core.wire.admin import Compact, CompactionStatus, RedisPort
 from huton.core.wire.autopilot import Phase, PhaseApproved, PhaseReport
-from huton.core.wire.census import CensusKind, CensusQuery, CensusReply
 from huton.core.wire.comparison import ScanResult, StateReport
 from huton.core.wire.forwarding import LongWork
 from huton.core.wire.shipping import ShippedNotice
+from huton.core.wire.subscriber_count import CensusKind, CensusQuery, CensusReply
 from huton.errors import FrameError
 from huton.sim.model.corrupt_messages import find_int_fields
 

@@ -1,4 +1,4 @@
-"""Wait for counts of the cluster's subscribers; see ``huton.core.replica.census``."""
+"""Wait for counts of the cluster's subscribers; see ``huton.core.replica.subscriber_count``."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from contextlib import suppress
 from huton._runtime.backend.submit import WatchBackend, linearizable_state, require_version
 from huton._runtime.worker_channels import CHANNELS_PATTERN, Announcement
 from huton.core.kv.values.messages import CHANNEL_BYTES_MAX
-from huton.core.replica.census import QUERY_NAMES_MAX, Count, required_version
+from huton.core.replica.subscriber_count import QUERY_NAMES_MAX, Count, required_version
 from huton.core.wire import member_name
-from huton.core.wire.census import CensusKind
+from huton.core.wire.subscriber_count import CensusKind
 from huton.errors import NoLeader, RequestError
 
 
@@ -23,10 +23,10 @@ async def count_subscribers(backend: WatchBackend, kind: CensusKind, names: Sequ
         RequestError: a member that may have subscribers did not reply.
     """
     await linearizable_state(backend)  # A node that lags may not know all members.
-    census, names = backend.watchers.census, [name for name in names if len(name) <= CHANNEL_BYTES_MAX]
+    counter, names = backend.watchers.subscriber_counter, [name for name in names if len(name) <= CHANNEL_BYTES_MAX]
     totals: dict[bytes, int] = {}
     for at in range(0, len(names) or 1, QUERY_NAMES_MAX):
-        count = census.start(kind, names[at : at + QUERY_NAMES_MAX])
+        count = counter.start(kind, names[at : at + QUERY_NAMES_MAX])
         if not count.is_finished:
             await backend.confirm_read()  # The replica sends the queries along with this request.
             await _wait(backend, count)
@@ -59,7 +59,7 @@ class ReceiverEstimate:
         self._channel = channel[:CHANNEL_BYTES_MAX]  # The write refuses a longer channel.
         self._count: Count | None
         try:
-            self._count = backend.watchers.census.start_estimate(self._channel, is_sharded=is_sharded)
+            self._count = backend.watchers.subscriber_counter.start_estimate(self._channel, is_sharded=is_sharded)
         except NoLeader:
             self._count = None  # The node is not in a cluster yet.
 

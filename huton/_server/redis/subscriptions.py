@@ -46,7 +46,7 @@ class Subscriptions:
         self._backend = backend
         self._watchers = self._backend.watchers
         self._is_open = True
-        self._pause_count = self._watchers.census.pause_count
+        self._pause_count = self._watchers.subscriber_counter.pause_count
         self.subscriber: Final = Subscriber(self._watchers, per_match=True)
         call_when_done(self._backend.wait_for_wakeup(self.subscriber.watcher), self._on_wakeup)
 
@@ -58,7 +58,7 @@ class Subscriptions:
     def forward(self) -> None:
         """Queue a push message on the session for each message that the node has applied so far."""
         session, subscriber = self._session, self.subscriber
-        if self._pause_count != self._watchers.census.pause_count:
+        if self._pause_count != self._watchers.subscriber_counter.pause_count:
             self._disconnect("this member was paused for so long that PUBSUB may have left out its subscribers")
             return
         self._watchers.catch_up()

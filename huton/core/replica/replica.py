@@ -30,7 +30,6 @@ from huton.core.raft.types import (
 )
 from huton.core.replica.applier import AppliedState
 from huton.core.replica.autopilot.controller import Autopilot
-from huton.core.replica.census import Census
 from huton.core.replica.comparison.controller import Comparison
 from huton.core.replica.comparison.scan import SCAN_ENTRY
 from huton.core.replica.contact import ContactTracker
@@ -56,15 +55,16 @@ from huton.core.replica.maintenance import LeaderMaintenance
 from huton.core.replica.requests.router import FORWARDING_MESSAGES, RequestRouter
 from huton.core.replica.sessions.encoding import all_commands_match, is_client_session_command
 from huton.core.replica.sole_member import SoleMember, Unanswered
+from huton.core.replica.subscriber_count import SubscriberCounter
 from huton.core.replica.watchers import Watchers
 from huton.core.statemachine import StateMachine, StateReader
 from huton.core.storage.interface import LiveState
 from huton.core.wire import OutcomeStatus, PeerMessage, WriteOutcome
 from huton.core.wire.autopilot import PhaseApproved, PhaseReport
-from huton.core.wire.census import CensusQuery, CensusReply
 from huton.core.wire.comparison import StateReport
 from huton.core.wire.forwarding import LongWork
 from huton.core.wire.shipping import SHIPPED_NOTICE_SINCE, ShippedNotice
+from huton.core.wire.subscriber_count import CensusQuery, CensusReply
 
 __all__ = ["Replica"]
 
@@ -165,8 +165,10 @@ class Replica:
         self.reads: Final = self._requests.reads
         self.sole_member: Final = SoleMember(config, self.raft, applied, self.writes, lambda: bool(self._effects))
         self.long_entries: Final = LongEntries(config, self.raft, applied, self._requests, self.contact)
-        self._census = Census(self.raft, self.contact, self.watchers.channels, self._requests.reachable, epoch)
-        self.watchers.census = self._census
+        self._subscriber_counter = SubscriberCounter(
+            self.raft, self.contact, self.watchers.channels, self._requests.reachable, epoch
+        )
+        self.watchers.subscriber_counter = self._subscriber_counter
         self.comparison: Final = Comparison(config, self.raft, applied, self._requests.reachable)
         self.autopilot: Final = Autopilot(config.autopilot, self.raft, self.comparison, self._requests.reachable, epoch)
         self.shipped: tuple[NodeId, str] | None = None
@@ -250,9 +252,9 @@ class Replica:
         requests = self._requests.deadline()
         if requests is not None and requests < deadline:
             deadline = requests
-        census = self._census.deadline()
-        if census is not None and census < deadline:
-            deadline = census
+        count_due_at = self._subscriber_counter.deadline()
+        if count_due_at is not None and count_due_at < deadline:
+            deadline = count_due_at
         long_entry = self.long_entries.due_at
         if long_entry is not None and long_entry < deadline:
             deadline = long_entry
@@ -283,8 +285,8 @@ class Replica:
             raise RuntimeError("the node has halted after a disk failure; restart it")
         if now > self.raft.clock.suspended_after and self.raft.role is LEADER:
             self._step_raft(now, core_events.Timeout())  # The leader may step down, so route no request before this.
-        if now >= self._census.due_at:
-            self._census.advance(now, self._effects)
+        if now >= self._subscriber_counter.due_at:
+            self._subscriber_counter.advance(now, self._effects)
         # Every write causes these three events, and ``match`` is several times slower.
         if type(event) is Receive:
             if type(event.message) in FORWARDING_MESSAGES:
@@ -346,11 +348,11 @@ class Replica:
 
     def _handle_auxiliary_message(self, now: int, sender: NodeId, message: PeerMessage) -> None:
         if type(message) is CensusQuery:
-            self._effects.append(Send(sender, self._census.answer(now, message)))
+            self._effects.append(Send(sender, self._subscriber_counter.answer(now, message)))
         elif type(message) is LongWork:
             self._requests.patience.on_notice(now)
         elif type(message) is CensusReply:
-            self._census.on_reply(now, sender, message, self._effects)
+            self._subscriber_counter.on_reply(now, sender, message, self._effects)
         elif type(message) is PhaseReport:
             self.autopilot.on_report(now, sender, message, self._effects)
         elif type(message) is PhaseApproved:
@@ -389,7 +391,7 @@ class Replica:
                 self._requests.on_peer_reachable(event.peer)
                 self.comparison.on_peer_reachable(now, event.peer)
             case core_events.PeerUnreachable():
-                self._census.on_peer_unreachable(now, event.peer)
+                self._subscriber_counter.on_peer_unreachable(now, event.peer)
                 self.contact.record()
                 self._step_raft(now, event)
                 self._requests.on_peer_unreachable(event.peer)
@@ -448,7 +450,7 @@ class Replica:
                 if effect.role is Role.LEADER:
                     self._maintenance.on_elected()
                     self.contact.record()
-                    self._census.on_elected(now)
+                    self._subscriber_counter.on_elected(now)
                 self._effects.append(effect)
             case core.ChangeFinished() if effect.id == INTERNAL_REQUEST_ID:
                 if effect.reason is None:

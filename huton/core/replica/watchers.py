@@ -34,8 +34,8 @@ from huton.core.replica.change_history import ChangeBatch, ChangeHistory
 from huton.core.replica.channels import ChannelIndex
 
 if TYPE_CHECKING:
-    from huton.core.replica.census import Census
     from huton.core.replica.contact import ContactTracker
+    from huton.core.replica.subscriber_count import SubscriberCounter
 
 
 QUEUED_BATCHES_MAX: int = 1024
@@ -250,10 +250,10 @@ class Watchers:
         batch_cache: a cache in which consumers share their decoded form of recent batches. They limit its size.
         wait_queues: the queues in which callers wait for elements; see ``huton._runtime.backend.waiting.waiters``.
         channels: the subscribers to published messages; see ``huton.core.replica.subscribers``.
-        census: counts the subscribers on all members; set by the replica.
+        subscriber_counter: counts the subscribers on all members; set by the replica.
     """
 
-    census: Census
+    subscriber_counter: SubscriberCounter
 
     def __init__(
         self,
@@ -441,7 +441,7 @@ class Watchers:
     def suspend(self) -> None:
         """Keep the watchers, without contact, while a removed member joins its cluster again with a new replica."""
         self.is_suspended, self.in_contact = True, False
-        self.census.abandon_counts()
+        self.subscriber_counter.abandon_counts()
         for watcher in self._all:
             watcher.stop_coalescing()
             watcher.wake()
@@ -449,8 +449,12 @@ class Watchers:
     def move_to(self, unused: Watchers) -> None:
         """Take the place of the *unused* watchers of the new replica. To consumers, this is a restored snapshot."""
         history = self._history = unused._history
-        self._get_revision, self._contact, self.census = unused._get_revision, unused._contact, unused.census
-        self.census.use_index(self.channels)
+        self._get_revision, self._contact, self.subscriber_counter = (
+            unused._get_revision,
+            unused._contact,
+            unused.subscriber_counter,
+        )
+        self.subscriber_counter.use_index(self.channels)
         self._next, self._restore_count, self.revision = history.end, history.restore_count, self._get_revision()
         self.is_suspended, self.in_contact, self._contact_expiry = False, unused.in_contact, 0
         self.batch_cache.clear()

@@ -14,9 +14,9 @@ from huton.core.raft.messages import (
 )
 from huton.core.raft.types import Index, RequestId, Term
 from huton.core.wire.autopilot import PhaseApproved, PhaseReport
-from huton.core.wire.census import CensusQuery, CensusReply
 from huton.core.wire.comparison import StateReport
 from huton.core.wire.shipping import ShippedNotice
+from huton.core.wire.subscriber_count import CensusQuery, CensusReply
 
 
 class OutcomeStatus(enum.IntEnum):

@@ -23,7 +23,6 @@ from huton.core.raft.messages import (
 from huton.core.raft.types import CONFIGURATION, Entry
 from huton.core.raft.validation import COUNT_BITS, NUMBER_BITS
 from huton.core.wire.autopilot import PhaseApproved, PhaseReport
-from huton.core.wire.census import CensusQuery, CensusReply
 from huton.core.wire.codec import Codec
 from huton.core.wire.comparison import StateReport
 from huton.core.wire.forwarding import (
@@ -37,6 +36,7 @@ from huton.core.wire.forwarding import (
     WriteOutcome,
 )
 from huton.core.wire.shipping import ShippedNotice
+from huton.core.wire.subscriber_count import CensusQuery, CensusReply
 
 __all__ = [
     "RELAYED_APPLIED_SINCE",
@@ -180,7 +180,7 @@ def _read_replies_in_range(message: ReadAnswers) -> bool:
     return _fit_number_bits(message.epoch) and _fit_count_bits(bits)
 
 
-def _census_reply_in_range(message: CensusReply) -> bool:
+def _count_reply_in_range(message: CensusReply) -> bool:
     bits = message.id
     for _, count in message.counts:
         bits |= count
@@ -241,7 +241,7 @@ _CODEC: Final = Codec[PeerMessage](
         TimeoutNow: lambda message: _fit_number_bits(message.term),
         Stored: lambda message: _fit_number_bits(message.term) and _fit_count_bits(message.index),
         CensusQuery: lambda message: _fit_number_bits(message.epoch) and _fit_count_bits(message.id),
-        CensusReply: _census_reply_in_range,
+        CensusReply: _count_reply_in_range,
         StateReport: _state_report_in_range,
         PhaseReport: lambda message: _fit_number_bits(message.epoch | message.expect),
         PhaseApproved: _approval_in_range,

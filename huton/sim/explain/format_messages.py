@@ -19,10 +19,10 @@ from huton.core.raft.messages import (
 from huton.core.raft.types import Configuration, Entry, EntryKind, Index, Member, MemberRole
 from huton.core.wire import ForwardReads, ForwardWrites, OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
 from huton.core.wire.autopilot import PhaseApproved, PhaseReport
-from huton.core.wire.census import CensusQuery, CensusReply
 from huton.core.wire.comparison import StateReport
 from huton.core.wire.forwarding import LongWork
 from huton.core.wire.shipping import ShippedNotice
+from huton.core.wire.subscriber_count import CensusQuery, CensusReply
 from huton.sim.explain.format_commands import format_entry_data, format_list, format_name
 
 

@@ -13,7 +13,7 @@ from typing import Final
 from huton._runtime.backend.subscriber_counts import ReceiverEstimate, count_subscribers
 from huton._runtime.eventloop.coroutines import CallbackFuture
 from huton._server.redis.subscriptions import Subscriptions
-from huton.core.wire.census import CensusKind
+from huton.core.wire.subscriber_count import CensusKind
 from huton.errors import RequestError
 from huton.sim.options import MS
 from huton.sim.tcp.redis_server import SimBackend

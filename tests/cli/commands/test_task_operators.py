@@ -96,7 +96,7 @@ async def test_warning_needs_an_idle_queue_without_an_announced_worker(tmp_path,
         return {}
 
     monkeypatch.setattr(workers, "OBSERVATION_S", 0)
-    monkeypatch.setattr(workers, "CENSUS_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(workers, "COUNT_TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr(workers, "WAITED_S", 10**6)
     async with open_servers(tmp_path) as servers:
         for name in (b"tasks/mail", b"other/sms"):
@@ -187,7 +187,7 @@ async def test_page_warns_lists_and_searches(tmp_path, monkeypatch):
 
     monkeypatch.setattr(workers, "_idle_queues", lambda _, bucket: [workers.UnservedQueue(bucket, "sms", 2, 60, 0)])
     monkeypatch.setattr(workers, "OBSERVATION_S", 0)
-    monkeypatch.setattr(workers, "CENSUS_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(workers, "COUNT_TIMEOUT_S", DEADLINE_S)
     async with open_servers(tmp_path) as servers, await add_markup(servers):
         await add_tree(servers)
         assert "no worker serves the queue 'sms'" in (await run(servers, "workers")).stderr

@@ -9,7 +9,7 @@ import trio
 
 from huton._server.redis import session
 from huton._server.redis.commands import pubsub
-from huton.core.replica import census, subscribers
+from huton.core.replica import subscriber_count, subscribers
 from tests.access.harness import log_in, open_secured, resp
 from tests.server.harness import make_server_context, open_servers, read_until
 
@@ -57,7 +57,7 @@ async def test_subscribed_mode_in_resp2(tmp_path: Path) -> None:
 
 
 async def test_counts_cover_the_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(census, "ESTIMATE_TIMEOUT_NS", 10**10)
+    monkeypatch.setattr(subscriber_count, "ESTIMATE_TIMEOUT_NS", 10**10)
     async with (
         open_servers(tmp_path, 3) as servers,
         await servers.connect_resp("n1") as a,
@@ -76,7 +76,7 @@ async def test_counts_cover_the_cluster(tmp_path: Path, monkeypatch: pytest.Monk
 async def test_member_disconnects_its_subscribers_after_a_long_pause(tmp_path: Path) -> None:
     async with open_servers(tmp_path) as servers, await servers.connect_resp() as client:
         await expect(client, "SUBSCRIBE x", frame("subscribe", "x", 1))
-        make_server_context(servers.node).reactor_backend.watchers.census.pause_count += 1
+        make_server_context(servers.node).reactor_backend.watchers.subscriber_counter.pause_count += 1
         await servers.node.publish("x", b"1")
         assert await read_until(client) == b""
 
@@ -143,7 +143,7 @@ async def test_limited_credential_uses_only_the_channels_of_its_buckets(tmp_path
 async def test_shard_channels_are_separate_and_cover_the_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(census, "ESTIMATE_TIMEOUT_NS", 10**10)
+    monkeypatch.setattr(subscriber_count, "ESTIMATE_TIMEOUT_NS", 10**10)
     async with (
         open_servers(tmp_path, 3) as servers,
         await servers.connect_resp("n1") as a,

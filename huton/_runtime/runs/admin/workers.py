@@ -14,7 +14,7 @@ from huton._runtime.backend.submit import WatchBackend
 from huton._runtime.backend.subscriber_counts import count_subscribers
 from huton._runtime.worker_channels import CHANNELS_PATTERN, Announcement
 from huton.core.kv.queues.reads import list_queues
-from huton.core.wire.census import CensusKind
+from huton.core.wire.subscriber_count import CensusKind
 from huton.errors import RequestError
 
 WAITED_S: Final = 10.0
@@ -25,7 +25,7 @@ OBSERVATION_S: Final = 1.0
 
 QUEUES_MAX: Final = 100
 
-CENSUS_TIMEOUT_S: Final = 1.0
+COUNT_TIMEOUT_S: Final = 1.0
 """The status page must not wait for a silent member."""
 
 
@@ -53,7 +53,7 @@ async def list_workers(backend: WatchBackend, bucket: str) -> list[dict[str, obj
 
 async def find_unserved_queues(backend: WatchBackend, buckets: Iterable[str]) -> list[UnservedQueue]:
     """Return the queues of *buckets* whose jobs wait for a worker. Return none if the members cannot all be asked."""
-    with trio.move_on_after(CENSUS_TIMEOUT_S + OBSERVATION_S), suppress(RequestError):
+    with trio.move_on_after(COUNT_TIMEOUT_S + OBSERVATION_S), suppress(RequestError):
         if idle := [each for bucket in buckets for each in _idle_queues(backend, bucket)]:
             channels = await count_subscribers(backend, CensusKind.CHANNELS, [CHANNELS_PATTERN])
             buckets = {each.bucket for each in idle}

@@ -19,7 +19,7 @@ from huton.core.access.policy import Role
 from huton.core.kv.redis.command_table import CALLS_SINCE, TABLE
 from huton.core.kv.redis.patterns import compile_pattern
 from huton.core.kv.values.messages import CHANNEL_BYTES_MAX, PUBLISH, PUBLISH_COMMANDS, SHARD_CHANNELS_SINCE, SPUBLISH
-from huton.core.wire.census import CensusKind
+from huton.core.wire.subscriber_count import CensusKind
 from huton.errors import InvalidRequest, NoLeader, Overloaded
 
 PUBSUB: Final = CommandGroup("pubsub")

@@ -3,9 +3,9 @@
 import pytest
 
 from huton.core.raft.events import PeerUnreachable
-from huton.core.replica import census
+from huton.core.replica import subscriber_count
 from huton.core.replica.subscribers import Subscriber
-from huton.core.wire.census import CensusKind, CensusQuery
+from huton.core.wire.subscriber_count import CensusKind, CensusQuery
 from tests.replica.cluster import Cluster
 
 
@@ -20,7 +20,7 @@ def subscribed_cluster(version=10):
 
 
 def start(cluster, name):
-    return cluster.nodes[name].watchers.census.start(CensusKind.CHANNELS, [])
+    return cluster.nodes[name].watchers.subscriber_counter.start(CensusKind.CHANNELS, [])
 
 
 def seconds_until_finished(cluster, count, members):
@@ -33,7 +33,7 @@ def seconds_until_finished(cluster, count, members):
 
 
 def test_many_counts_with_several_pages_cover_all_members(monkeypatch):
-    monkeypatch.setattr(census, "PAGE_BYTES", 1)
+    monkeypatch.setattr(subscriber_count, "PAGE_BYTES", 1)
     cluster, members = subscribed_cluster()
     counts = [start(cluster, members[1]) for _ in range(10)]
     assert seconds_until_finished(cluster, counts[-1], members) < 0.5
@@ -63,14 +63,17 @@ def test_connected_but_silent_member_leaves_the_count_incomplete():
 def test_silent_member_delays_only_the_first_estimate():
     cluster, members = subscribed_cluster()
     for seconds_max in (0.4, 0.2):
-        count = cluster.nodes[members[0]].watchers.census.start_estimate(b"a")
+        count = cluster.nodes[members[0]].watchers.subscriber_counter.start_estimate(b"a")
         assert seconds_until_finished(cluster, count, members[:2]) < seconds_max
         assert count.totals == {b"a": 2}
 
 
 def test_older_members_get_no_queries():
     cluster, members = subscribed_cluster(9)
-    count, estimate = start(cluster, members[0]), cluster.nodes[members[0]].watchers.census.start_estimate(b"a")
+    count, estimate = (
+        start(cluster, members[0]),
+        cluster.nodes[members[0]].watchers.subscriber_counter.start_estimate(b"a"),
+    )
     cluster.tick(200)
     assert (len(count.missing), estimate.totals) == (2, {b"a": 1})
     assert not any(isinstance(effect.message, CensusQuery) for _, effect in cluster.sent)
@@ -79,6 +82,6 @@ def test_older_members_get_no_queries():
 @pytest.mark.parametrize(("size", "pauses"), [(1, 0), (3, 1)])
 def test_long_pause_matters_only_with_other_members(size, pauses):
     cluster = Cluster(size)
-    counter = cluster.nodes[cluster.elect()].watchers.census
+    counter = cluster.nodes[cluster.elect()].watchers.subscriber_counter
     cluster.tick(60_000)
     assert counter.pause_count == pauses

@@ -1,4 +1,4 @@
-"""The messages with which members count each other's subscribers; see ``huton.core.replica.census``."""
+"""The messages with which members count each other's subscribers; see ``huton.core.replica.subscriber_count``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import attrs
 
 from huton.core.raft.types import NodeId
 
-CENSUS_SINCE: Final = 10
+SUBSCRIBER_COUNT_SINCE: Final = 10
 """The first data version at which all members accept these messages. An older member would disconnect."""
 
 

@@ -21,7 +21,7 @@ from huton.core.raft.types import LEADER, NodeId
 from huton.core.replica.channels import ChannelIndex
 from huton.core.replica.contact import ContactTracker
 from huton.core.replica.driver_interface import Effect, Send
-from huton.core.wire.census import CENSUS_SINCE, CensusKind, CensusQuery, CensusReply
+from huton.core.wire.subscriber_count import SUBSCRIBER_COUNT_SINCE, CensusKind, CensusQuery, CensusReply
 
 QUERY_NAMES_MAX: Final = 1_000
 """The maximum number of channels in one query. More channels need several counts."""
@@ -44,7 +44,7 @@ _SHARD_KINDS: Final = (CensusKind.SHARD_SUBSCRIBERS, CensusKind.SHARD_CHANNELS)
 
 def required_version(kind: CensusKind) -> int:
     """Return the first data version at which all members accept a query of this *kind*."""
-    return SHARD_CHANNELS_SINCE if kind in _SHARD_KINDS else CENSUS_SINCE
+    return SHARD_CHANNELS_SINCE if kind in _SHARD_KINDS else SUBSCRIBER_COUNT_SINCE
 
 
 class Count:
@@ -69,7 +69,7 @@ class Count:
         self.expires_at = 0
 
 
-class Census:
+class SubscriberCounter:
     """Runs the counts of one replica, and answers the queries of other members.
 
     Args:
