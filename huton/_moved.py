@@ -41,6 +41,7 @@ MOVED = {
     "huton.raft": "huton.core.raft",
     "huton.replica": "huton.core.replica",
     "huton.replica.census": "huton.core.replica.subscriber_count",
+    "huton.replica.patience": "huton.core.replica.timeout_extension",
     "huton.rpc": "huton._runtime.rpc",
     "huton.rpc.deployments": "huton._runtime.shared.deployments",
     "huton.rpc.early_launch": "huton._runtime.shared.early_launch",

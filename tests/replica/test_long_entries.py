@@ -18,8 +18,8 @@ from huton.core.raft.events import PeerUnreachable
 from huton.core.raft.types import COMMAND, Entry, NodeId
 from huton.core.replica import ApplySlice, LocalReadReady, LongRequest, Submit
 from huton.core.replica.long_entries import Lookahead
-from huton.core.replica.patience import LARGE_ENTRY_BYTES
 from huton.core.replica.sessions.encoding import REGISTER_SESSION, encode_batch
+from huton.core.replica.timeout_extension import LARGE_ENTRY_BYTES
 from huton.core.statemachine import ApplyContext, StateWriter
 from huton.core.wire.forwarding import LongWork
 from huton.errors import OutcomeUnknown

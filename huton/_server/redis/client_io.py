@@ -19,7 +19,7 @@ from huton._runtime.eventloop.slices import report_long_work
 from huton._server.common.listener import RECEIVE_BYTES, send
 from huton._server.common.reply_budget import SMALL_MESSAGE_BYTES
 from huton._server.common.request_budget import get_request_budget
-from huton.core.replica.patience import LARGE_ENTRY_BYTES
+from huton.core.replica.timeout_extension import LARGE_ENTRY_BYTES
 
 if TYPE_CHECKING:
     from huton._runtime.eventloop.polled_stream import PolledStream

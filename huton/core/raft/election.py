@@ -87,7 +87,7 @@ def campaign(state: RaftState, now: int, event: Timeout) -> None:
     """Start a pre-vote if the election timer has expired."""
     if now < state.election_deadline:
         return
-    if event.patience_ns and state.leader is not None and now - state.leader_contact_at < event.patience_ns:
+    if event.extension_ns and state.leader is not None and now - state.leader_contact_at < event.extension_ns:
         state.reset_heartbeat_timer(now)
         return
     state.reset_election_timer(now)
@@ -282,14 +282,14 @@ def _vote_for(state: RaftState, now: int, candidate: NodeId) -> None:
 def tick_leader(state: RaftState, now: int, event: Timeout) -> None:
     """Leader: send heartbeats when they are due, and step down if this node can no longer make progress."""
     if now >= state.quorum_deadline:
-        if _must_step_down(state, now, event.patience_ns) or is_commit_blocked_by_full_disks(state):
+        if _must_step_down(state, now, event.extension_ns) or is_commit_blocked_by_full_disks(state):
             state.become_follower(now, state.current_term, None)
             return
         state.quorum_deadline = now + state.config.election_timeout_ns
         for progress in state.progress.values():
             progress.active = False
         transfer_if_disk_full(state, now)
-        if event.patience_ns:
+        if event.extension_ns:
             state.durability.write_latency_ns = 0  # The measurements include the long work.
         transfer_if_disk_slow(state, now)
     if state.transfer is not None and now >= state.transfer.deadline:
@@ -302,10 +302,10 @@ def tick_leader(state: RaftState, now: int, event: Timeout) -> None:
         replicate(state, heartbeat=True)
 
 
-def _must_step_down(state: RaftState, now: int, patience_ns: int) -> bool:
+def _must_step_down(state: RaftState, now: int, extension_ns: int) -> bool:
     """Return whether the leader is blocking the cluster and must therefore step down.
 
-    That is the case if either of these conditions has lasted for an election timeout, and for *patience_ns*:
+    That is the case if either of these conditions has lasted for an election timeout, and for *extension_ns*:
 
     - A majority has been silent, so the leader cannot commit entries (thesis §6.2).
     - The local disk has stalled, so the leader cannot apply entries, while its heartbeats keep suppressing elections.
@@ -313,10 +313,10 @@ def _must_step_down(state: RaftState, now: int, patience_ns: int) -> bool:
     active = {peer: progress.active for peer, progress in state.progress.items()}
     for peer, progress in state.progress.items():
         # Until a follower has replied, its ``last_contact_at`` is only the time at which tracking began.
-        if patience_ns and progress.match_index and state.cluster_time - progress.last_contact_at < patience_ns:
+        if extension_ns and progress.match_index and state.cluster_time - progress.last_contact_at < extension_ns:
             active[peer] = True
     active[state.id] = True
     pending_since = state.durability.oldest_pending_since()
-    stalled = pending_since is not None and now - pending_since >= max(state.config.election_timeout_ns, patience_ns)
+    stalled = pending_since is not None and now - pending_since >= max(state.config.election_timeout_ns, extension_ns)
     stalled = stalled and bool(state.other_voters)  # No other member could replace a sole voter.
     return stalled or vote_result(state.quorums, active) is not True

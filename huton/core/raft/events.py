@@ -39,10 +39,10 @@ class Timeout:
     """The time returned by ``Raft.deadline()`` has passed. It is harmless to send this event early or late.
 
     Attributes:
-        patience_ns: for at least this long, silence of the leader, the followers or the disk is not a failure.
+        extension_ns: for at least this long, silence of the leader, the followers or the disk is not a failure.
     """
 
-    patience_ns: int = attrs.field(default=0, repr=False)
+    extension_ns: int = attrs.field(default=0, repr=False)
 
 
 @fast_struct

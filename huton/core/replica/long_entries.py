@@ -59,7 +59,7 @@ class LongEntries:
         self._started_at = self._postponed_at = self._checkpoint_deadline = 0
         self._was_current = False
         self._delayed_at: int | None = None
-        requests.patience.listener = self._pause_timeouts
+        requests.timeout_extension.listener = self._pause_timeouts
 
     def is_delaying(self, now: int) -> bool:
         """Return whether long work on any member delays requests, and this member is in contact with its cluster."""
@@ -102,13 +102,15 @@ class LongEntries:
             requests.reads.postpone(now, now - self._postponed_at)
         self._postponed_at = now
         if applied.paused is None and not (applied.is_blocked_on_checkpoint and now < self._checkpoint_deadline):
-            self.due_at = now + self._config.raft.heartbeat_interval_ns if requests.patience.is_active(now) else None
+            self.due_at = (
+                now + self._config.raft.heartbeat_interval_ns if requests.timeout_extension.is_active(now) else None
+            )
             self._lookahead = None
             requests.is_delayed, requests.writes.queue.committed_bytes = False, 0
         elif now >= self.due_at:
             self.due_at = now + self._config.raft.heartbeat_interval_ns
             if now - self._started_at >= self._config.raft.heartbeat_interval_ns:
-                requests.patience.announce(now, out)
+                requests.timeout_extension.announce(now, out)
             if requests.has_writes and not self._raft.is_restoring:
                 self._answer_early()
 

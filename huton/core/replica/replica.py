@@ -350,7 +350,7 @@ class Replica:
         if type(message) is CensusQuery:
             self._effects.append(Send(sender, self._subscriber_counter.answer(now, message)))
         elif type(message) is LongWork:
-            self._requests.patience.on_notice(now)
+            self._requests.timeout_extension.on_notice(now)
         elif type(message) is CensusReply:
             self._subscriber_counter.on_reply(now, sender, message, self._effects)
         elif type(message) is PhaseReport:
@@ -368,7 +368,7 @@ class Replica:
             case SubmitReads():
                 self.reads.add(now, event.requests)
             case LongRequest():
-                self._requests.patience.announce(now, self._effects)
+                self._requests.timeout_extension.announce(now, self._effects)
             case ApplySlice():
                 self._apply_slice(now)
             case CheckpointPersisted():
@@ -378,7 +378,7 @@ class Replica:
                 self._step_raft(now, Persisted(event.seq))
             case core_events.Timeout():
                 self.contact.record()
-                self._step_raft(now, core_events.Timeout(self._requests.patience.duration_ns(now)))
+                self._step_raft(now, core_events.Timeout(self._requests.timeout_extension.duration_ns(now)))
                 self._broadcast_pre_vote()
                 self.long_entries.on_timeout(now, self._effects)
                 self._requests.expire(now)

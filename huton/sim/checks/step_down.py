@@ -30,7 +30,7 @@ HEARTBEATS_MAX: Final = 30
 This equals three election timeouts. A leader checks its own health once per election timeout.
 """
 
-PATIENT_HEARTBEATS_MAX: Final = HEARTBEATS_MAX + 20
+EXTENDED_HEARTBEATS_MAX: Final = HEARTBEATS_MAX + 20
 """The same limit during long work, when a leader waits for three election timeouts instead of one."""
 
 NOTICE_HEARTBEATS: Final = 50
@@ -155,7 +155,7 @@ class LeaderStepsDown(Check):
         if beats <= HEARTBEATS_MAX:
             return False
         since_long_work = self._beats_since_long_work.get(member.name)
-        if since_long_work is None or since_long_work > NOTICE_HEARTBEATS + beats or beats > PATIENT_HEARTBEATS_MAX:
+        if since_long_work is None or since_long_work > NOTICE_HEARTBEATS + beats or beats > EXTENDED_HEARTBEATS_MAX:
             return True
         self.run_state.count_exemption("long_work")
         return False

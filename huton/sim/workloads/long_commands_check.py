@@ -11,7 +11,7 @@ from huton.core.raft.messages import PreVote
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import Index, NodeId, RecoveredState, Role
 from huton.core.replica import Event, PeerReachable, Replica, Send
-from huton.core.replica.patience import NOTICE_TIMEOUTS, PATIENCE_TIMEOUTS
+from huton.core.replica.timeout_extension import EXTENSION_TIMEOUTS, NOTICE_TIMEOUTS
 from huton.core.statemachine import ApplyContext
 from huton.core.wire.forwarding import LONG_WORK_SINCE, LongWork
 from huton.sim.base_check import Check
@@ -94,7 +94,7 @@ class LongCommandsCheck(Check):
 
 
 class _LongWork:
-    """The rules for when one process announces long work, pauses its timeouts, and is patient with its leader."""
+    """The rules for when one process announces long work, pauses its timeouts, and waits longer for its leader."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -114,7 +114,7 @@ class _LongWork:
         elif type(event) is LongWork:
             self._heard_at = now
         elif type(event) is Timeout and not step.is_first:
-            self._check_patience(step, campaigns=PreVote in sent)
+            self._check_extension(step, campaigns=PreVote in sent)
             self._check_timeout(step, announces=LongWork in sent)
         if LongWork in sent:
             require(
@@ -152,17 +152,18 @@ class _LongWork:
             is_paused = long_entries.due_at is not None
             require(is_paused == (self._heard_at > valid_since), "timeouts pause exactly while a notice is valid")
 
-    def _check_patience(self, step: RaftStep, *, campaigns: bool) -> None:
+    def _check_extension(self, step: RaftStep, *, campaigns: bool) -> None:
         old, timeout_ns = step.old, step.state.config.election_timeout_ns
         if old.role is not Role.FOLLOWER or step.now < old.election_deadline or not step.state.other_voters:
             return
         valid_since = step.now - NOTICE_TIMEOUTS * timeout_ns
         may_wait = (
-            old.leader in self._reachable and step.now < step.state.leader_contact_at + PATIENCE_TIMEOUTS * timeout_ns
+            old.leader in self._reachable and step.now < step.state.leader_contact_at + EXTENSION_TIMEOUTS * timeout_ns
         )
         if may_wait and self._heard_at > valid_since:
-            require(not campaigns, "a follower must be patient during long work")
+            require(not campaigns, "a follower must extend its timeout during long work")
         elif (not may_wait or self._worked_at <= valid_since) and step.state.id in step.state.voters:
             require(
-                campaigns, "patience needs long work, and a leader that is connected and has not been silent for long"
+                campaigns,
+                "a timeout extension needs long work, and a connected leader that has not been silent for long",
             )

@@ -14,13 +14,13 @@ from huton.core.raft import events as core_events
 from huton.core.raft.types import Entry, Index, NodeId, RequestId, Role
 from huton.core.replica.applier import AppliedState
 from huton.core.replica.driver_interface import Effect, ReplicaConfig, Send
-from huton.core.replica.patience import LARGE_ENTRY_BYTES, Patience
 from huton.core.replica.requests.forwarded import ForwardedRequests, is_forwarded
 from huton.core.replica.requests.read_your_writes import ReadYourWrites
 from huton.core.replica.requests.reads import PendingReads
 from huton.core.replica.requests.writes import UNLIMITED_BYTES, Leadership, PendingWrites
 from huton.core.replica.sessions.encoding import REGISTER_SESSION, pack_outcomes
 from huton.core.replica.sessions.table import ALREADY_ACKED
+from huton.core.replica.timeout_extension import LARGE_ENTRY_BYTES, TimeoutExtension
 from huton.core.wire import (
     ForwardReads,
     ForwardWrites,
@@ -66,7 +66,7 @@ class RequestRouter:
         forwarded: the requests forwarded by other members.
         is_leader: whether this node is the leader.
         reachable: the connected peers, whether members or not.
-        patience: announces long work, such as a large write.
+        timeout_extension: announces long work, such as a large write.
         is_delayed: whether requests are waiting for a long entry, or for the checkpoint of its changes.
         long_index: the latest long entry, while the leader may still be applying it; otherwise 0.
     """
@@ -93,7 +93,7 @@ class RequestRouter:
         self.is_leader = False
         self._leader: Leadership | None = None
         self.reachable: Final[dict[NodeId, None]] = {}
-        self.patience: Final = Patience(raft, self.reachable)
+        self.timeout_extension: Final = TimeoutExtension(raft, self.reachable)
         # Whether forwarded writes go before local ones the next time there is capacity.
         self._forwarded_first = False
         # The applied index at the last check for writes that this follower has committed itself.
@@ -181,7 +181,7 @@ class RequestRouter:
         follower_commit = self._config.follower_commit and len(self.writes) <= FOLLOWER_COMMIT_WRITES_MAX
         for requests in _split_batches(self._pop_proposals(now, leader), self._config.raft.append_bytes_max):
             if len(requests[0][1]) > LARGE_ENTRY_BYTES:
-                self.patience.announce(now, out)
+                self.timeout_extension.announce(now, out)
             message = ForwardWrites(term=leader[1], epoch=self._epoch, requests=requests, shortcut=follower_commit)
             out.append(Send(leader[0], message))
         if reads:
@@ -216,7 +216,7 @@ class RequestRouter:
                 return
             for _, data in proposals:
                 if len(data) > LARGE_ENTRY_BYTES:
-                    self.patience.announce(now, out)
+                    self.timeout_extension.announce(now, out)
             self._step_raft(now, core_events.Propose(proposals, self.forwarded.pop_requesters() if forwarded else ()))
 
     def _capacity_bytes(self) -> int:

@@ -1,7 +1,7 @@
 """Let members wait longer for each other while one of them works on a large request.
 
 Some steps cannot pause, such as sending or decoding a large entry, or a garbage collection. Without notice, the silence
-would cause an election. Patience affects only timeouts, so it cannot affect safety.
+would cause an election. The extension affects only timeouts, so it cannot affect safety.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from huton.core.wire.forwarding import LONG_WORK_SINCE, LongWork
 LARGE_ENTRY_BYTES: Final = 1 << 19
 """Forwarding or proposing an entry above this size is long work."""
 
-PATIENCE_TIMEOUTS: Final = 3
+EXTENSION_TIMEOUTS: Final = 3
 """The number of election timeouts for which a member may be silent during long work."""
 
 NOTICE_TIMEOUTS: Final = 5
 """The number of election timeouts for which an announcement of long work is valid."""
 
 
-class Patience:
+class TimeoutExtension:
     """Announces long work to the peers of *raft*, and tracks their announcements. *reachable* peers are connected.
 
     Attributes:
@@ -60,8 +60,8 @@ class Patience:
         return self._noticed_at is not None and now - self._noticed_at < valid_ns
 
     def duration_ns(self, now: int) -> int:
-        """Return ``Timeout.patience_ns``. A leader whose connection has broken gets none."""
+        """Return ``Timeout.extension_ns``. A leader whose connection has broken gets none."""
         raft, timeout_ns = self._raft, self._raft.config.election_timeout_ns
         if not self.is_active(now):
             return 0
-        return PATIENCE_TIMEOUTS * timeout_ns if raft.role is LEADER or raft.leader in self._reachable else 0
+        return EXTENSION_TIMEOUTS * timeout_ns if raft.role is LEADER or raft.leader in self._reachable else 0
