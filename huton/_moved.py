@@ -110,7 +110,7 @@ MOVED = {
     "huton.tasks.timeouts": "huton.tasks._workflows.timeouts",
     "huton.tasks.unfollowed": "huton.tasks._workflows.unfollowed",
     "huton.tasks.unwinding": "huton.tasks._calls.unwinding",
-    "huton.tasks.upkeep": "huton.tasks._worker.upkeep",
+    "huton.tasks.upkeep": "huton.tasks._worker.maintenance",
     "huton.tasks.values": "huton.tasks._calls.values",
     "huton.tasks.worker": "huton.tasks._worker.worker",
     "huton.testing.cooperative_thread": "huton.testing.runtime.cooperative_thread",

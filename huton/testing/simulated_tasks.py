@@ -57,7 +57,7 @@ QUEUES_MAX: Final = 10_000
 MONITOR: Final = "Supervisor._monitor"
 """A thread runs this function while any function of a task does."""
 
-POLLS: Final = (MONITOR, "upkeep.<locals>.check_regularly", "_stop_thread", "_wait_in_thread", "_join")
+POLLS: Final = (MONITOR, "maintenance.<locals>.check_regularly", "_stop_thread", "_wait_in_thread", "_join")
 """The clock skips the timers of these functions of a worker."""
 
 POLLS_WITH_DEADLINE: Final = (Supervisor._call.__code__, StepTries._back_off.__code__)

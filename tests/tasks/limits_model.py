@@ -33,8 +33,8 @@ MARGIN_S = 0.1
 PATIENCE_S = 3
 """How long a run may wait without a reason."""
 
-UPKEEP_S = 25
-"""Covers a lease and two rounds of the workers' upkeep, which a crash or a move between queues needs."""
+MAINTENANCE_S = 25
+"""Covers a lease and two rounds of the workers' maintenance, which a crash or a move between queues needs."""
 
 TICK_S, TIMEOUT_S, LEASE_S, BACKOFF_S = 0.5, 2, 3, 1
 QUEUES = ("a", "b")
@@ -139,7 +139,7 @@ class Model:
         if old.terms == code.terms:
             return
         self.changed_at, self.starts = self.cluster.now, []
-        self.disturb(UPKEEP_S if old.queue != code.queue and self.runs else old.rate[1] if old.rate else 0)
+        self.disturb(MAINTENANCE_S if old.queue != code.queue and self.runs else old.rate[1] if old.rate else 0)
 
     def peers(self, bound, run):
         group = self.code.group(bound, run)
@@ -359,7 +359,7 @@ class Application:
         if not self._workers:
             self.deploy()
         runs = [run for run in model.runs if run.id]
-        deadline = self._cluster.now + 2 * UPKEEP_S + 15 * len(runs)
+        deadline = self._cluster.now + 2 * MAINTENANCE_S + 15 * len(runs)
         while any(run.is_open or run.is_active for run in runs) and self._cluster.now < deadline and not model.broken:
             model.tick()
         while not model.broken and (unfinished := self._call(self._unfinished)):
@@ -383,11 +383,11 @@ class Application:
     def _outage(self):
         """Surround a time in which the cluster's clock may stand still, and may lose its last second."""
         began = self._cluster.now - 1
-        self.model.disturb(UPKEEP_S)
+        self.model.disturb(MAINTENANCE_S)
         for run in self.model.runs:
-            run.again_at += UPKEEP_S
+            run.again_at += MAINTENANCE_S
             if run.delay and run.due[1] > began:
-                run.due = run.due[0], run.due[1] + UPKEEP_S
+                run.due = run.due[0], run.due[1] + MAINTENANCE_S
         yield
 
     def _unfinished(self):

@@ -381,7 +381,7 @@ class _Execution:
 
     async def _conclude(self, call: Call, state: State, error: BaseException | None) -> None:
         if self.attempt.has_children:
-            with suppress(huton.RequestError):  # ``upkeep`` then does it.
+            with suppress(huton.RequestError):  # ``maintenance`` then does it.
                 await trees.propagate(self.attempt.connection.access(self._runtime), self._id)
         self._application.on_finished(self._id, call, state, error)
 
@@ -450,7 +450,7 @@ class _Execution:
 
         try:
             state = await attempt.commit(self._runtime, change)
-        except huton.LeaseLost:  # The run may be unfinished, so a dead job must stay until ``upkeep`` has seen it.
+        except huton.LeaseLost:  # The run may be unfinished, so a dead job must stay until ``maintenance`` has seen it.
             attempt.is_lost, state, outcome = True, None, Outcome("retry", outcome.reason)
         if outcome.action in ("retry", "fail"):
             self._log.error("%s failed in attempt %d of %d", attempt, *numbers, exc_info=exc_info(error))

@@ -24,7 +24,7 @@ from huton.tasks._calls.runtimes import ASYNCIO, BLOCKING, TRIO, Runtime, comple
 from huton.tasks._calls.supervisor import HANDOVER_S, POLL_S, STRAYS_MIN, Supervisor
 from huton.tasks._worker.application import Application, Delivery, Outcome
 from huton.tasks._worker.execution import abandon, aexecute, execute, settle
-from huton.tasks._worker.upkeep import upkeep
+from huton.tasks._worker.maintenance import maintenance
 from huton.tasks.errors import TaskError
 from huton.tasks.options import Seconds
 
@@ -79,7 +79,7 @@ class Worker:
         self._queues: Final = queues
         self._full_names: Final = [f"{application.connection.bucket}/{name}" for name in queues]
         self._options: Final[dict[str, Any]] = {"concurrency": concurrency, "grace": grace, "burst": burst}
-        self._upkeep: Final = partial(upkeep, application, queues, concurrency, is_burst=burst)
+        self._maintenance: Final = partial(maintenance, application, queues, concurrency, is_burst=burst)
         self._lock: Final = threading.Lock()
         self._running: Final[dict[Delivery, None]] = {}
         self._paused_at: Final[dict[str, float]] = {}  # When each queue was last seen to be paused.
@@ -238,7 +238,7 @@ class Worker:
         """Call the application's hooks, and look after the queues. Entering and leaving block the thread."""
         lifespan = self._application.lifespan(self.supervisor) if self.runs_tasks else nullcontext()
         try:
-            with lifespan, self._upkeep():
+            with lifespan, self._maintenance():
                 yield
         finally:
             self.finished.set()

@@ -60,7 +60,7 @@ IGNORED_ERRORS: Final = (huton.RequestError, ValueError, TypeError)
 
 
 @contextmanager
-def upkeep(application: Application, queues: Sequence[str], concurrency: int, *, is_burst: bool) -> Iterator[None]:
+def maintenance(application: Application, queues: Sequence[str], concurrency: int, *, is_burst: bool) -> Iterator[None]:
     """Look after *queues* in the background for the duration of the block. Entering it blocks the thread."""
     schedules = Schedules(application, queues)
     keeper, stop = _Keeper(application, queues, schedules), threading.Event()
@@ -84,7 +84,7 @@ def upkeep(application: Application, queues: Sequence[str], concurrency: int, *,
                 keep_limits()
                 keeper.look(is_first=False)
 
-    thread = threading.Thread(target=check_regularly, name="huton-tasks-upkeep", daemon=True)
+    thread = threading.Thread(target=check_regularly, name="huton-tasks-maintenance", daemon=True)
     with ExitStack() as stack:
         stack.enter_context(presence(application, queues, concurrency))
         stack.callback(schedules.close)
