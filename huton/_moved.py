@@ -28,6 +28,7 @@ MOVED = {
     "huton.base.tls": "huton._util.security.tls",
     "huton.bootstrap": "huton.core.bootstrap",
     "huton.bridge": "huton._api.bridge",
+    "huton.bridge.guesses": "huton._api.bridge.speculation",
     "huton.eventloop": "huton._runtime.eventloop",
     "huton.kv": "huton.core.kv",
     "huton.lua": "huton.core.lua",

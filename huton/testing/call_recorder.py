@@ -23,8 +23,8 @@ import trio.testing
 
 from huton import aio, sync
 from huton._api import iteration
-from huton._api.bridge.guesses import Guess
 from huton._api.bridge.late_modules import SYNC_MODULES
+from huton._api.bridge.speculation import SpeculativeTransaction
 from huton._api.bridge.trio_thread import LoopCall
 from huton._api.collections import pages
 from huton._api.interrupt_cleanup import _GuardedExit
@@ -130,7 +130,7 @@ def _replacements() -> Iterator[tuple[object, str, object]]:
             elif isfunction(value) and (name in SPECIAL_METHODS or not (name[0] == "_" or name in IGNORED_METHODS)):
                 yield cls, name, _recorded_method(value, name)
     for name in ("commit", "acommit"):  # These replace the transactions of tasks.
-        yield Guess, name, _recorded_method(vars(Guess)[name], name)
+        yield SpeculativeTransaction, name, _recorded_method(vars(SpeculativeTransaction)[name], name)
     initialize = LoopCall.__init__
 
     def pass_on_current_call(self: LoopCall[Any], function: Callable[[], Awaitable[Any]], wake: Any) -> None:

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from huton._api.bridge.guesses import Guess
+from huton._api.bridge.speculation import SpeculativeTransaction
 from huton._api.bridge.trio_thread import run_in_task
 from huton._api.transactions import Transaction
 from huton._runtime.backend.submit import require_version
@@ -25,8 +25,8 @@ R = TypeVar("R")
 
 
 def add_change(transaction: Any, queue: str, change: LimitChange) -> None:
-    """Make *change* a part of a *transaction* of any API, or of a ``Guess``."""
-    if isinstance(transaction, Guess):
+    """Make *change* a part of a *transaction* of any API, or of a ``SpeculativeTransaction``."""
+    if isinstance(transaction, SpeculativeTransaction):
         transaction.change_limit(queue.encode(), change)
     elif isinstance(transaction, Transaction):
         transaction._buffer.change_limit(queue.encode(), change)
@@ -52,8 +52,8 @@ def _query(node: Any, query: Query[R]) -> R:
 
 
 def backend_of(source: Any) -> Any:
-    """Return the backend of a node, a transaction or a ``Guess``."""
-    inner = source if isinstance(source, Guess | Transaction) else source._inner
+    """Return the backend of a node, a transaction or a ``SpeculativeTransaction``."""
+    inner = source if isinstance(source, SpeculativeTransaction | Transaction) else source._inner
     return (inner._buffer if isinstance(inner, Transaction) else inner)._backend
 
 
@@ -64,7 +64,7 @@ def may_use_gates(source: Any, bucket: str) -> bool | None:
     """
     backend = backend_of(source)
     if not isinstance(source, Transaction):
-        loop = (source._node if isinstance(source, Guess) else source)._loop
+        loop = (source._node if isinstance(source, SpeculativeTransaction) else source)._loop
         return run_in_task(loop, partial(_may_use_gates, backend, bucket), None, None)
     if backend.data_version < LIMITS_SINCE:
         return False

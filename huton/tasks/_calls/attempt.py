@@ -224,20 +224,22 @@ class Attempt:
                 self.was_delayed |= not isinstance(error, huton.Conflict)
             await runtime.sleep(RETRY_INTERVAL_S)
 
-    async def commit(self, runtime: Runtime, change: Callable[[RunStore], T], *, may_guess: bool = True) -> T:
+    async def commit(self, runtime: Runtime, change: Callable[[RunStore], T], *, may_speculate: bool = True) -> T:
         """Commit *change*, which must be idempotent, or raise ``LeaseLost``. See ``Connection.transact``."""
-        known = self.known if may_guess else None
+        known = self.known if may_speculate else None
         request = partial(self.connection.transact, runtime, change, self.token, known)
         try:
             return await self.persist(runtime, request)
         finally:
-            if not may_guess:
+            if not may_speculate:
                 self.known.forget()
 
-    async def commit_from_task(self, runtime: Runtime, change: Callable[[RunStore], T], *, may_guess: bool = True) -> T:
+    async def commit_from_task(
+        self, runtime: Runtime, change: Callable[[RunStore], T], *, may_speculate: bool = True
+    ) -> T:
         """Like ``commit``, but unwind the task's function if the run is lost."""
         try:
-            return await self.commit(runtime, change, may_guess=may_guess)
+            return await self.commit(runtime, change, may_speculate=may_speculate)
         except huton.LeaseLost:
             self.is_over = self.is_lost = True
             raise Suspended from None

@@ -19,7 +19,16 @@ import attrs
 import huton
 import huton.sync
 from huton._api.bridge.gates import add_change, backend_of, get_holders, may_use_gates
-from huton._api.bridge.guesses import KEYS_MAX, CannotGuess, Guess, Known, LeaseHolder, Proposal, commit_proposal, peek
+from huton._api.bridge.speculation import (
+    KEYS_MAX,
+    CannotSpeculate,
+    Known,
+    LeaseHolder,
+    Proposal,
+    SpeculativeTransaction,
+    commit_proposal,
+    peek,
+)
 from huton._runtime.runs.gates import Gate, HolderInfo, as_waiting
 from huton._runtime.runs.records import State, keys_of, step_key
 from huton._runtime.runs.store import RunStore
@@ -29,11 +38,11 @@ __all__ = [
     "RETRY_INTERVAL_S",
     "TEMPORARY_ERRORS",
     "Connection",
-    "Guess",
     "Hooks",
     "Known",
     "Location",
     "Proposal",
+    "SpeculativeTransaction",
     "commit_proposal",
     "is_simulated",
     "worker_name",
@@ -54,8 +63,8 @@ POLL_PAUSES_S: Final = tuple(0.0005 * 1.2**number for number in range(16))
 POLL_FAILURES_MAX: Final = 1
 """If more reads than this fail in a row, the node offers no direct reads."""
 
-GUESS_RUNS_MAX: Final = 4
-"""How often a guess runs its change. Through ``connect``, each read of unknown keys takes a further run."""
+SPECULATIVE_RUNS_MAX: Final = 4
+"""How often a change runs speculatively. Through ``connect``, each read of unknown keys takes a further run."""
 
 UPGRADE_CHECK_S: Final = 2.0
 """How often a process that uses the old line asks whether the upgrade is complete."""
@@ -215,14 +224,17 @@ class Connection:
         """Call *change* in a transaction, as ``Node.transact`` does.
 
         Args:
-            known: first try a ``Guess`` based on this. *change* must then keep its transaction to itself.
+            known: first try a ``SpeculativeTransaction`` based on this. *change* must then keep its transaction to
+                itself.
         """
         node = await self.node_for(runtime)
         if known is not None:
-            guess, is_committed = Guess(node, self.bucket, known, holding), False
+            speculative, is_committed = SpeculativeTransaction(node, self.bucket, known, holding), False
             try:
-                if (prepared := await self._prepare(runtime, node, guess, known, change)) is not None:
-                    commit = guess.acommit if runtime is ASYNCIO else partial(guess.commit, self.lease_holder)
+                if (prepared := await self._prepare(runtime, node, speculative, known, change)) is not None:
+                    commit = (
+                        speculative.acommit if runtime is ASYNCIO else partial(speculative.commit, self.lease_holder)
+                    )
                     if is_committed := await runtime.call(commit):
                         return prepared[0]
             finally:
@@ -232,16 +244,21 @@ class Connection:
         return result
 
     async def _prepare(  # Any: see ``Runtime.adapt``
-        self, runtime: Runtime, node: Any, guess: Guess, known: Known, change: Callable[[RunStore], T]
+        self,
+        runtime: Runtime,
+        node: Any,
+        speculative: SpeculativeTransaction,
+        known: Known,
+        change: Callable[[RunStore], T],
     ) -> tuple[T] | None:
-        """Run *change* in *guess*, and fetch what that cannot read directly. Return the result unless it gives up."""
-        for _ in range(GUESS_RUNS_MAX):
+        """Run *change* in *speculative*, and fetch what that cannot read. Return the result unless it gives up."""
+        for _ in range(SPECULATIVE_RUNS_MAX):
             try:
-                return (guess.run(lambda each: change(self.store(each))),)
-            except CannotGuess as error:
+                return (speculative.run(lambda each: change(self.store(each))),)
+            except CannotSpeculate as error:
                 keys, needs_scan = error.keys, error.needs_scan
             if keys:
-                guess.supply(keys, await runtime.call(node.bucket(self.bucket).get_many, keys))
+                speculative.supply(keys, await runtime.call(node.bucket(self.bucket).get_many, keys))
             elif needs_scan:
                 known.replace(await runtime.call(node.bucket(self.bucket).scan, known.prefix, limit=KEYS_MAX + 1))
             else:

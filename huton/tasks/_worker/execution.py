@@ -25,7 +25,7 @@ from huton._runtime.runs.records import Call, State, busy_key, describe_error, e
 from huton._runtime.runs.store import RunStore
 from huton._runtime.runs.tracebacks import exc_info
 from huton.tasks._calls.attempt import Attempt, leaves
-from huton.tasks._calls.connection import Connection, Guess
+from huton.tasks._calls.connection import Connection, SpeculativeTransaction
 from huton.tasks._calls.overruns import KilledStep, Overrun
 from huton.tasks._calls.retries import may_retry, requested_retry, unwrapped
 from huton.tasks._calls.runtimes import ASYNCIO, BLOCKING, Runtime, complete
@@ -486,12 +486,12 @@ class _Execution:
 
 
 def _end_job(store: RunStore, outcome: Outcome) -> None:
-    """If the transaction is a guess, let its command do what ``settle`` would, and take the next job beside it."""
-    if isinstance(guess := store.transaction, Guess):
+    """If the transaction is speculative, let its command do what ``settle`` would, and take the next job too."""
+    if isinstance(speculative := store.transaction, SpeculativeTransaction):
         if outcome.action == "ack":
-            guess.end_job()
+            speculative.end_job()
         elif outcome.action in ("retry", "fail"):
-            guess.end_job(outcome.action, outcome.reason, outcome.delay if outcome.action == "retry" else None)
+            speculative.end_job(outcome.action, outcome.reason, outcome.delay if outcome.action == "retry" else None)
 
 
 def _or_first(delay: float | None, state: State) -> float:

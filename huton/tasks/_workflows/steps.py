@@ -242,7 +242,7 @@ class BaseContext:
         """Read the history again if one of *waits* has ended."""
         attempt = self._attempt
         if attempt.new_steps is None and await attempt.commit_from_task(
-            runtime, lambda it: it.has_ended(self.id, attempt.own(it.state(self.id)), waits), may_guess=False
+            runtime, lambda it: it.has_ended(self.id, attempt.own(it.state(self.id)), waits), may_speculate=False
         ):
             self._history.add(await attempt.persist(runtime, partial(attempt.connection.records, runtime, self.id)))
             attempt.deliveries = self._history.deliveries
@@ -317,7 +317,12 @@ class BaseContext:
         return None if began is None else round(time.monotonic() - began, 3)
 
     async def _save(
-        self, runtime: Runtime, kind: StepKind, name: str, produce: Callable[[RunStore], object], may_guess: bool = True
+        self,
+        runtime: Runtime,
+        kind: StepKind,
+        name: str,
+        produce: Callable[[RunStore], object],
+        may_speculate: bool = True,
     ) -> Step:
         """Save the result of *produce* together with its writes, unless an unconfirmed commit has done so."""
         attempt, branches = self._attempt, self._branches_for(runtime)
@@ -333,7 +338,7 @@ class BaseContext:
             return step
 
         with nullcontext() if branches is None else branches.saving() as order:
-            return await attempt.commit_from_task(runtime, change, may_guess=may_guess)
+            return await attempt.commit_from_task(runtime, change, may_speculate=may_speculate)
 
     def _is_progress(self, name: str) -> bool:
         """Return whether the step *name* follows all saved ones. If names change in each try, none does."""
@@ -453,7 +458,7 @@ class BaseContext:
 
         async def operation() -> Step:
             try:
-                return await self._save(runtime, "transact", name, produce, may_guess=False)
+                return await self._save(runtime, "transact", name, produce, may_speculate=False)
             except Exception as error:
                 raise _step_failed(name, error) from error
 

@@ -22,7 +22,7 @@ from django.utils.json import normalize_json
 import huton
 import huton.aio
 import huton.sync
-from huton._api.bridge.guesses import CannotGuess, Guess, Known
+from huton._api.bridge.speculation import CannotSpeculate, Known, SpeculativeTransaction
 from huton._runtime.backend.simulation_hook import report_failure_read
 from huton._runtime.runs.records import RUN_ID, Call, State, keys_of
 from huton._runtime.runs.store import RunStore
@@ -95,7 +95,7 @@ class HutonTaskBackend(BaseTaskBackend):
         result_id, call = uuid.uuid4().hex, self._to_call(task, args, kwargs)
         node = self.get_node()
         try:
-            if (guess := self._guess(node, result_id, call)) is None or not guess.commit():
+            if (speculative := self._speculate(node, result_id, call)) is None or not speculative.commit():
                 with node.transaction() as transaction:
                     self._store(transaction, result_id, call)
         except huton.StorageFull as error:
@@ -110,7 +110,7 @@ class HutonTaskBackend(BaseTaskBackend):
         result_id, call = uuid.uuid4().hex, self._to_call(task, args, kwargs)
         node = await self.aget_node()
         try:
-            if (guess := self._guess(node, result_id, call)) is None or not await guess.acommit():
+            if (speculative := self._speculate(node, result_id, call)) is None or not await speculative.acommit():
                 async with node.transaction() as transaction:
                     self._store(transaction, result_id, call)
         except huton.StorageFull as error:
@@ -185,14 +185,16 @@ class HutonTaskBackend(BaseTaskBackend):
                 if defined != path:
                     raise ImproperlyConfigured(f"OPTIONS: {option}: expected the path {defined}, got {path}")
 
-    def _guess(self, node: huton.sync.Node | huton.aio.Node, result_id: str, call: Call) -> Guess | None:
-        """Return a guess that stores *call*, or None if that needs an ordinary transaction."""
-        guess = Guess(node, self.huton_options.bucket, Known(f"{result_id}/"))
+    def _speculate(
+        self, node: huton.sync.Node | huton.aio.Node, result_id: str, call: Call
+    ) -> SpeculativeTransaction | None:
+        """Return a speculative transaction that stores *call*, or None if that needs an ordinary one."""
+        speculative = SpeculativeTransaction(node, self.huton_options.bucket, Known(f"{result_id}/"))
         try:
-            guess.run(lambda each: self._store(each, result_id, call))
-        except CannotGuess:
+            speculative.run(lambda each: self._store(each, result_id, call))
+        except CannotSpeculate:
             return None
-        return guess
+        return speculative
 
     def _store(self, transaction: object, result_id: str, call: Call) -> None:
         options = self.huton_options

@@ -1,8 +1,8 @@
-"""``Guess``: a transaction of ``huton.tasks`` that guesses what it reads, and lets its commit check that.
+"""``SpeculativeTransaction``: a transaction of ``huton.tasks`` that predicts what it reads. Its commit checks that.
 
-It needs no request before the commit, which it shares with other guesses
-(``huton._runtime.backend.transactions.groups``). A wrong guess writes nothing. The caller then uses an ordinary
-transaction, as it does in any unusual case.
+It needs no request before the commit, which it shares with other speculative transactions
+(``huton._runtime.backend.transactions.groups``). If a prediction is wrong, the commit writes nothing. The caller then
+uses an ordinary transaction, as it does in any unusual case.
 """
 
 from __future__ import annotations
@@ -33,13 +33,22 @@ from huton.core.kv.queues.fields import QUEUES_SINCE
 from huton.core.kv.queues.limit_changes import LimitChange
 from huton.errors import OutcomeUnknown
 
-__all__ = ["KEYS_MAX", "CannotGuess", "Guess", "Known", "LeaseHolder", "Proposal", "commit_proposal", "peek"]
+__all__ = [
+    "KEYS_MAX",
+    "CannotSpeculate",
+    "Known",
+    "LeaseHolder",
+    "Proposal",
+    "SpeculativeTransaction",
+    "commit_proposal",
+    "peek",
+]
 
 T = TypeVar("T")
 
 KEYS_MAX: Final = 100
 BYTES_MAX: Final = 32 << 10
-"""A guess reads and writes at most this many keys each, and this many bytes in all. Its command carries the values."""
+"""The most keys that one transaction reads, and writes, and its most bytes in all. Its command carries the values."""
 
 LeaseHolder: TypeAlias = Callable[[Proposal], tuple[bool, Exception | None]]
 """Has the process that holds a job commit the proposal that ends it. Returns its ``is_committed`` and ``error``."""
@@ -76,7 +85,7 @@ def peek(node: Any, bucket: str, key: bytes) -> bytes | None:
     return value if isinstance(value, bytes) else None
 
 
-class CannotGuess(Exception):
+class CannotSpeculate(Exception):
     """The function needs an ordinary transaction, unless the caller reads *keys*, or all known keys if *needs_scan*."""
 
     def __init__(self, keys: Sequence[bytes] = (), *, needs_scan: bool = False) -> None:
@@ -113,7 +122,7 @@ class Known:
         self.values, self.is_complete, self.absent = {}, False, ()
 
 
-class Guess:
+class SpeculativeTransaction:
     """One transaction on *bucket*. It has the methods of a transaction, bucket and queue that most changes to runs use.
 
     Args:
@@ -136,26 +145,26 @@ class Guess:
         """Call *function* with this object, and return its result. That is valid only if the commit succeeds.
 
         Raises:
-            CannotGuess: also if *function* raises or writes nothing, because only a commit checks what it has read.
+            CannotSpeculate: also if *function* raises or writes nothing, because only a commit checks what it has read.
         """
         if self._backend.data_version < QUEUES_SINCE or is_in_transact():
-            raise CannotGuess
+            raise CannotSpeculate
         try:
             proposal = self._proposal = Proposal(_bucket_name(self.name), token := self._holding)
             if token is not None:
                 proposal.conditions.append(LeaseHeld(token.name, token.id, token.fence))
             self._bytes_left = min(BYTES_MAX, self._backend.value_bytes_max)
             result = function(self)
-        except CannotGuess:
+        except CannotSpeculate:
             raise
         except Exception:
-            raise CannotGuess from None
+            raise CannotSpeculate from None
         if not 0 < len(proposal.writes) <= KEYS_MAX or len(proposal.reads) > KEYS_MAX or self._bytes_left < 0:
-            raise CannotGuess
+            raise CannotSpeculate
         return result
 
     def supply(self, keys: Sequence[bytes], entries: Sequence[KeyValue | None]) -> None:
-        """Provide the *entries* that ``CannotGuess`` has asked for. Then call ``run`` again."""
+        """Provide the *entries* that ``CannotSpeculate`` has asked for. Then call ``run`` again."""
         for key, entry in zip(keys, entries, strict=True):
             self._fetched[key] = None if entry is None else entry.value
 
@@ -185,7 +194,7 @@ class Guess:
         proposal, prefix, values = self._proposal, self._known.prefix, self._known.values
         if proposal.error is not None:
             raise copy(proposal.error)  # Each caller of the group adds its own traceback.
-        if proposal.is_committed and proposal.token is not None and proposal.ending is None:  # Another guess follows.
+        if proposal.is_committed and proposal.token is not None and proposal.ending is None:  # More commits follow.
             for key, write in proposal.writes.items():
                 if write is None:
                     values.pop(key, None)
@@ -197,7 +206,7 @@ class Guess:
 
     def bucket(self, name: str) -> Self:
         if name != self.name:
-            raise CannotGuess
+            raise CannotSpeculate
         return self
 
     def get_many(self, keys: Iterable[str]) -> list[_Entry | None]:
@@ -215,7 +224,7 @@ class Guess:
                 if value is not None and key.startswith(known.prefix):
                     known.values[key] = value
         if missing:
-            raise CannotGuess(missing)
+            raise CannotSpeculate(missing)
         return list(map(self._entry, encoded))
 
     def _read(self, key: bytes) -> bytes | Declined | None:
@@ -228,9 +237,9 @@ class Guess:
         known, proposal, start = self._known, self._proposal, prefix.encode()
         values = known.values.copy()
         if start != known.prefix or len(values) > KEYS_MAX:
-            raise CannotGuess
+            raise CannotSpeculate
         if not known.is_complete:
-            raise CannotGuess(needs_scan=True)
+            raise CannotSpeculate(needs_scan=True)
         for key, value in values.items():
             if key not in proposal.reads:
                 self._assume(key, value)

@@ -1,4 +1,4 @@
-"""What tasks cost, and what happens when their merged commits guess wrongly, on virtual time."""
+"""What tasks cost, and what happens when a speculative transaction is wrong, on virtual time."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 import trio
 
 import huton
-from huton._api.bridge.guesses import BYTES_MAX, Guess, Known
+from huton._api.bridge.speculation import BYTES_MAX, Known, SpeculativeTransaction
 from huton._api.queues.worker import Slot
 from huton._runtime.backend.leases.job_ledger import Ledger
 from huton._runtime.backend.transactions import groups
@@ -30,14 +30,14 @@ def entries_of(tasks, work):
 
 
 def prepare(tasks, change, known=None):
-    guess = Guess(tasks.node, "b", known or Known("run/"))
-    guess.run(change)
-    return guess
+    speculative = SpeculativeTransaction(tasks.node, "b", known or Known("run/"))
+    speculative.run(change)
+    return speculative
 
 
-def commit_together(guesses):
+def commit_together(transactions):
     async def commit():
-        return await asyncio.gather(*[each.acommit() for each in guesses], return_exceptions=True)
+        return await asyncio.gather(*[each.acommit() for each in transactions], return_exceptions=True)
 
     return asyncio.run(commit())
 
@@ -141,23 +141,23 @@ def test_a_commit_checks_every_key_of_a_scan(tasks, stored, is_right):
     bucket = tasks.node.bucket("b")
     bucket.set_many({"other": b"", **{f"run/{key}": value for key, value in stored.items()}})
 
-    guess = prepare(tasks, lambda it: it.set("count", b"%d" % len(it.scan("run/"))), knowing(a=b"1"))
+    speculative = prepare(tasks, lambda it: it.set("count", b"%d" % len(it.scan("run/"))), knowing(a=b"1"))
 
-    assert (guess.commit(), bucket.get("count")) == (is_right, b"1" if is_right else None)
+    assert (speculative.commit(), bucket.get("count")) == (is_right, b"1" if is_right else None)
 
 
 @pytest.mark.parametrize("read", [lambda it: it.get_many(["run/a"]), lambda it: it.scan("run/")])
 @simulated
-def test_a_group_refuses_only_its_wrong_and_dependent_guesses(tasks, read):
+def test_a_group_refuses_only_its_wrong_and_dependent_transactions(tasks, read):
     tasks.node.bucket("b").set("first", b"")
-    guesses = [
+    transactions = [
         prepare(tasks, lambda it: it.set("run/a", b"")),
         prepare(tasks, lambda it: (read(it), it.set("dependent", b"")), knowing()),
         prepare(tasks, lambda it: (it.get_many(["run/b"]), it.set("wrong", b"")), knowing(b=b"")),
         prepare(tasks, lambda it: it.set("last", b"")),
     ]
 
-    assert commit_together(guesses) == [True, False, False, True]
+    assert commit_together(transactions) == [True, False, False, True]
     assert list(tasks.node.bucket("b")) == [b"first", b"last", b"run/a"]
 
 
