@@ -27,6 +27,7 @@ import huton.tasks._worker.command
 from huton.cli import main
 from huton.cli.client.http_client import NodeClient
 from huton.cli.client.local_node import LocalNodeClient
+from tests.support.files import find_files
 
 SOURCE: Final = Path(huton.__file__).parent
 PORTS: Final = {"redis-cli": "7421", "curl": "7422"}
@@ -131,7 +132,7 @@ def test_messages_mention_only_existing_options_and_commands() -> None:
     """Advice in messages must work. In particular, redis-cli without a port would reach an unrelated Redis."""
     # These packages have their own command lines, or mention the options of Django and pytest.
     skipped = ("sim", "bench", "contrib", "testing")
-    modules = [path for path in SOURCE.rglob("*.py") if path.relative_to(SOURCE).parts[0] not in skipped]
+    modules = [path for path in find_files(SOURCE, "**/*.py") if path.relative_to(SOURCE).parts[0] not in skipped]
     assert len(modules) > 100
     for path in modules:
         for text in texts(path):

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.test_without_linux import LIKE_MACOS
+from tests.support.files import find_files
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S
 
@@ -109,7 +110,7 @@ def test_a_worker_a_process_pool_and_the_command_line(run_like_macos: Callable[.
 def test_the_workflows_tests_need_no_proc(run_like_macos: Callable[..., str], tmp_path: Path) -> None:
     """The macOS job runs ``nox``. This runs its tests in each module that names ``/proc`` or a helper that reads it."""
     reads_proc = re.compile(r"/proc\b|node_processes|wait_for_node_exit|kill_node|open_files|LossySyncOs")
-    modules = [path for path in sorted(ROOT.glob("tests/**/test_*.py")) if reads_proc.search(path.read_text())]
+    modules = [path for path in find_files(ROOT, "tests/**/test_*.py") if reads_proc.search(path.read_text())]
     options = f"--basetemp={tmp_path / 'inner'}", "-pno:cacheprovider"
     # The namespace has only one user, so root cannot give a file away.
     selection = "-m", "not slow and not long", "-k", "not (real_time and not api) and not created_by_root"

@@ -67,6 +67,7 @@ from huton.core.kv.results import (
 )
 from huton.core.raft.types import DATA_VERSION
 from huton.errors import CommandFailed, InvalidRequest, RemoteError
+from tests.support.files import find_files
 
 names = st.binary(min_size=1, max_size=64)
 keys = st.binary(min_size=1, max_size=400)
@@ -265,7 +266,7 @@ def test_released_versions_keep_their_commands_and_tags() -> None:
 
 def test_every_module_with_operations_is_loaded() -> None:
     """huton does not know the operations and commands of a module that ``huton.core.kv.values`` does not import."""
-    paths = Path(value_modules.__file__).parent.glob("*.py")
+    paths = find_files(Path(value_modules.__file__).parent, "*.py")
 
     declaring = [path.stem for path in paths if "(Operation, " in path.read_text() or "@command(" in path.read_text()]
     assert sorted(declaring) == value_modules.__all__

@@ -14,6 +14,7 @@ import huton.core.raft
 from huton.core.raft.events import Timeout
 from tests.raft.harness import BOOTED_AT, ELECTION_NS, NOW, make_raft
 from tests.raft.random_runs import digest
+from tests.support.files import find_files
 
 RAFT_DIR = Path(huton.core.raft.__file__).parent
 REPO_ROOT = Path(__file__).parents[2]
@@ -23,7 +24,7 @@ ALLOWED_IMPORTS = {"__future__", "attr", "attrs", "bisect", "collections", "enum
 ALLOWED_HUTON_IMPORTS = {"huton.errors", "huton._util.lazy_exports", "huton._util.version"}
 
 
-@pytest.mark.parametrize("module", sorted(RAFT_DIR.glob("*.py")), ids=lambda path: path.stem)
+@pytest.mark.parametrize("module", find_files(RAFT_DIR, "*.py"), ids=lambda path: path.stem)
 def test_core_imports_no_time_randomness_or_io(module: Path) -> None:
     """The core must stay pure and deterministic."""
     for node in ast.walk(ast.parse(module.read_text())):

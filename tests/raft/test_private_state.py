@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 import huton
+from tests.support.files import find_files
 
 PACKAGE = Path(huton.__file__).parent
 
@@ -14,7 +15,7 @@ PRIVATE = re.compile(r"raft\.state\b|\bRaftState\b")
 
 
 def test_only_the_core_and_the_simulator_use_the_raft_state() -> None:
-    names = [path.relative_to(PACKAGE).as_posix() for path in sorted(PACKAGE.rglob("*.py"))]
+    names = [path.relative_to(PACKAGE).as_posix() for path in find_files(PACKAGE, "**/*.py")]
     assert "core/replica/replica.py" in names
     uses = [
         f"{name}:{number}"

@@ -47,11 +47,12 @@ from huton.errors import FormatTooNew, SessionExpired
 from tests.node.cluster import LocalCluster, free_address, single_node_config, wait_caught_up
 from tests.released.wall_clock import DAY_S, set_wall_clock
 from tests.support.archives import extract
+from tests.support.files import find_files
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
 
-FORMATS = sorted(Path(__file__).parent.glob("format-*"))
+FORMATS = find_files(Path(__file__).parent, "format-*")
 
 EXPECTED: dict[Path, dict[str, Any]] = {path: json.loads((path / "expected.json").read_bytes()) for path in FORMATS}
 

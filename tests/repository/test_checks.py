@@ -5,6 +5,7 @@ from pathlib import Path
 
 from huton.sim.mix import MIX, ROTATIONS
 from noxfile import COMMIT_MINUTES, SESSIONS
+from tests.support.files import find_files
 from tools.checks.__main__ import level_jobs, searches
 
 ROOT = Path(__file__).parents[2]
@@ -38,7 +39,7 @@ def test_the_rounds_of_a_search_cover_all_mutants_and_new_seeds():
 
     tested = {name for number in range(1003, 1011) for name in mutants(number).command}
 
-    assert {file.stem for file in ROOT.glob("tests/mutants/*.toml")} <= tested
+    assert {file.stem for file in find_files(ROOT, "tests/mutants/*.toml")} <= tested
     assert [mix(number).command[-1] for number in (2, 3)] == ["1000..1499", "1500..1999"]
 
 
@@ -68,7 +69,9 @@ def test_only_the_coverage_reports_and_the_unoptimized_wheel_run_at_no_level():
 
 def test_the_docs_name_existing_sessions_and_checks():
     known = SESSIONS | {"wheel": {}, "generate": {}}
-    pages = [page for pattern in ("*.md", "docs/*.md", "sim/*.md", "specs/*.md") for page in ROOT.glob(pattern)]
+    pages = [
+        page for pattern in ("*.md", "docs/**/*.md", "sim/*.md", "specs/*.md") for page in find_files(ROOT, pattern)
+    ]
 
     assert not [
         (page.name, session, label)

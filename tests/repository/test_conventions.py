@@ -21,10 +21,11 @@ from typing import Final, TypeGuard, get_origin
 import pytest
 
 import huton
+from tests.support.files import find_files
 
 ROOT: Final = Path(__file__).parents[2]
 PACKAGE: Final = ROOT / "huton"
-MODULES: Final = sorted(PACKAGE.rglob("*.py"))
+MODULES: Final = find_files(PACKAGE, "**/*.py")
 
 IO_MODULES: Final = (
     # The simulator has its own storage.
@@ -40,7 +41,7 @@ IO_MODULES: Final = (
         "_util/cli_output.py",
     ),
     *("_util/settings_table.py", "_util/durations.py", "_util/version.py"),
-    *(f"_util/system/{path.name}" for path in (PACKAGE / "_util/system").glob("*.py")),
+    *(f"_util/system/{path.name}" for path in find_files(PACKAGE / "_util/system", "*.py")),
     *("_util/object_url.py", "_util/security/keys.py", "_util/security/secret_files.py"),
     # The socket code for Redis and HTTP clients: again only the types are used.
     *(
@@ -162,7 +163,7 @@ SIMULATED: Final = sorted(
             "_runtime/eventloop/coroutines.py",
         ),
     )
-    for path in (sorted((PACKAGE / place).rglob("*.py")) or [PACKAGE / place])
+    for path in find_files(PACKAGE, place if place.endswith(".py") else f"{place}/**/*.py")
     if path.relative_to(PACKAGE).as_posix() not in IO_MODULES
 )
 """The simulator's files, and all files that it runs."""

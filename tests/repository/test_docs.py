@@ -42,12 +42,13 @@ from huton.core.raft.core import HANDLERS
 from huton.errors import HutonError
 from huton.sim.exhaust.scopes import SCOPES
 from tests.support.agents import free_addresses
+from tests.support.files import find_files
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
 from tools import command_tables
 
 ROOT: Final = Path(__file__).parents[2]
-MANUAL: Final = sorted(page.relative_to(ROOT).as_posix() for page in ROOT.glob("docs/**/*.md"))
+MANUAL: Final = sorted(page.relative_to(ROOT).as_posix() for page in find_files(ROOT, "docs/**/*.md"))
 
 PAGES: Final = ["README.md", *(page for page in MANUAL if not page.startswith("docs/reference/python/"))]
 """The pages whose examples are run."""
@@ -530,7 +531,7 @@ def test_the_page_on_new_commands_has_all_places() -> None:
     named = re.findall(r"`(huton/[\w/]+\.py)`", page)
     places = [
         path.relative_to(ROOT).as_posix()
-        for path in (ROOT / "huton").rglob("*.py")
+        for path in find_files(ROOT / "huton", "**/*.py")
         if re.search(r"\bClear\(|FLUSHDB", path.read_text())
     ]
 

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.repository.test_conventions import MODULES, PACKAGE, parse
+from tests.support.files import find_files
 
 FRAMES = re.compile(
     r"f_(back|builtins|code|globals|lasti|lineno|locals|trace)|(tb|cr|gi|ag)_frame|(cr|ag)_await|gi_yieldfrom"
@@ -56,7 +57,7 @@ def test_only_the_listed_modules_use_frames_or_private_names():
     trees = {path.relative_to(PACKAGE).as_posix(): parse(path) for path in MODULES}
     trees = {name: tree for name, tree in trees.items() if not name.startswith("testing/runtime/")}
     own = {name for tree in trees.values() for name in defined_names(tree)}
-    own |= {path.stem for path in PACKAGE.rglob("_*")}
+    own |= {path.stem for path in find_files(PACKAGE, "**/_*")}
 
     found = {f"{name}: {' '.join(names)}" for name, tree in trees.items() if (names := tricks(tree, own))}
 

@@ -9,6 +9,7 @@ from importlib import import_module
 import pytest
 
 from huton.cli.main import env_var_names, main
+from tests.support.files import find_files
 from tools.reference import ROOT, pages
 from tools.reference_api import prose
 
@@ -31,7 +32,7 @@ def test_the_cli_reference_has_every_command_and_environment_variable() -> None:
 
 
 def api_text() -> str:
-    return "".join(page.read_text() for page in sorted(ROOT.glob("docs/reference/python/*.md")))
+    return "".join(page.read_text() for page in find_files(ROOT, "docs/reference/python/*.md"))
 
 
 def exports(name: str) -> dict[str, object]:

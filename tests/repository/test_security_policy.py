@@ -15,6 +15,7 @@ from huton import open_node
 from huton._util.address import parse_address
 from huton.cli import main
 from tests.node.cluster import single_node_config
+from tests.support.files import find_files
 
 ROOT: Final = Path(__file__).parents[2]
 
@@ -191,7 +192,7 @@ def test_nothing_is_unpickled() -> None:
         ROOT / "huton" / name
         for name in ("_api/codecs.py", "contrib/django/encoding.py", "tasks/_calls/values.py", "testing/call_format.py")
     ]
-    for path in (ROOT / "huton").rglob("*.py"):
+    for path in find_files(ROOT / "huton", "**/*.py"):
         allowed = {"pickle"} if path in exceptions else set()
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.files import find_files
+
 ROOT = Path(__file__).parents[2]
 
 SLEEP = re.compile(r"((time|trio|asyncio|anyio)\.)?sleep")
@@ -39,7 +41,7 @@ def is_all_real_time(path, source):
 
 @pytest.mark.slow
 def test_real_time_tests_have_no_fixed_sleeps_and_no_deadlines_of_their_own():
-    sources = {path: path.read_text() for path in sorted(ROOT.glob("tests/**/*.py")) if path != Path(__file__)}
+    sources = {path: path.read_text() for path in find_files(ROOT, "tests/**/*.py") if path != Path(__file__)}
 
     found = [
         f"{path.relative_to(ROOT)}:{line}"

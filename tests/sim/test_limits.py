@@ -14,6 +14,7 @@ import huton
 from huton.core.kv import expiry
 from huton.sim.limits import CONSTANTS, LimitOptions, lowered_limits
 from huton.sim.profile import load_profile
+from tests.support.files import find_files
 
 PACKAGE: Final = Path(huton.__file__).parent
 
@@ -89,7 +90,9 @@ def test_lowered_constants_exist_and_are_not_final() -> None:
 def test_every_size_limit_can_be_lowered() -> None:
     """A new limit in the core, the replica or the state machine needs an option or a reason."""
     paths = [
-        path for name in ("raft", "replica", "kv", "statemachine") for path in (PACKAGE / "core" / name).rglob("*.py")
+        path
+        for name in ("raft", "replica", "kv", "statemachine")
+        for path in find_files(PACKAGE / "core" / name, "**/*.py")
     ]
     limits = {name for path in paths for name in LIMIT.findall(path.read_text())}
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from specs.models import find_models
 from specs.tlc import SPECS_DIR
+from tests.support.files import find_files
 
 ROOT = Path(__file__).parents[2]
 RAFT = (SPECS_DIR / "Raft.tla").read_text()
@@ -15,7 +16,7 @@ RAFT = (SPECS_DIR / "Raft.tla").read_text()
 
 def test_every_action_is_a_handler() -> None:
     """Each lowercase action in Raft.tla has a function of the same name in huton/core/raft/."""
-    code = "\n".join(path.read_text() for path in (ROOT / "huton/core/raft").glob("*.py"))
+    code = "\n".join(path.read_text() for path in find_files(ROOT / "huton/core/raft", "*.py"))
     actions = re.findall(r"^([a-z][a-z_]+)\(n\b.*\) ==$", RAFT, re.MULTILINE)
 
     assert len(actions) >= 12
@@ -49,7 +50,7 @@ def test_every_module_has_bugs_to_refute() -> None:
     bugs = [model for model in find_models(full=False) if model.expected_violation and "witness" not in model.name]
     counts = Counter(model.module for model in bugs)
 
-    assert [path.name for path in SPECS_DIR.glob("*Mutants.tla") if counts[path] < 2] == []
+    assert [path.name for path in find_files(SPECS_DIR, "*Mutants.tla") if counts[path] < 2] == []
 
 
 def test_the_readme_lists_every_model() -> None:

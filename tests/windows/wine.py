@@ -15,6 +15,8 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
+from tests.support.files import find_files
+
 ROOT = Path(__file__).parents[2]
 
 TRIO_WORKAROUND = """
@@ -57,7 +59,7 @@ def python_under_wine(directory: Path) -> Iterator[list[str]]:
             with (packages / "trio/_core/_io_windows.py").open("a") as file:
                 file.write(TRIO_WORKAROUND)
         command = [*THROUGH_PIPE, *env, wine, str(venv / "Scripts/python.exe")]
-        changed_at = max(path.stat().st_mtime for path in ROOT.glob("huton/**/*.py"))
+        changed_at = max(path.stat().st_mtime for path in find_files(ROOT, "huton/**/*.py"))
         if not cache.exists() or cache.stat().st_mtime < changed_at:
             cache.unlink(missing_ok=True)
             script = shutil.copy(Path(__file__).with_name("import_cache.py"), packages / "sitecustomize.py")

@@ -16,6 +16,7 @@ from huton.core.lua.library.cjson_settings import CONFIGURABLE_CJSON
 from huton.core.lua.library.cmsgpack import CMSGPACK
 from huton.core.lua.library.globals import standard_globals
 from huton.core.lua.values import Table
+from tests.support.files import find_files
 
 PACKAGE = Path(huton.__file__).parent
 REPLICATED = ("core/kv", "core/lua", "core/statemachine", "core/replica/sessions")
@@ -40,7 +41,7 @@ def constants() -> dict[str, Path]:
     limits = PACKAGE / "core/kv" / "limits.py"
     named = re.findall(r"(?m)^    (\w+): int = [A-Z]", limits.read_text())
     found = {f"limits.{name}": limits for name in attrs.fields_dict(Limits) if name not in named}
-    for path in sorted(path for package in REPLICATED for path in (PACKAGE / package).rglob("*.py")):
+    for path in sorted(path for package in REPLICATED for path in find_files(PACKAGE / package, "**/*.py")):
         for name in re.findall(r"(?m)^([A-Z_0-9]+)(?:: \S+)? = ", path.read_text()):
             module = import_module(".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts))
             if type(getattr(module, name)) is int:

@@ -41,6 +41,7 @@ from huton.sim.explain.format_steps import FAULT_TEMPLATES, format_fault
 from huton.sim.fault_kinds import FAULTS, Fault
 from huton.sim.liveness import LIVENESS_CHECKS
 from huton.sim.schedule import read_schedule
+from tests.support.files import find_files
 
 SIMULATOR = Path(__file__).parents[3] / "huton/sim"
 
@@ -134,7 +135,7 @@ def test_every_check_and_fault_has_a_description() -> None:
     )
     for check in CHECKS:
         assert guarantee_of(check.name, check).endswith(f" ({check.source})")
-    sources = "".join(path.read_text() for path in SIMULATOR.rglob("*.py"))
+    sources = "".join(path.read_text() for path in find_files(SIMULATOR, "**/*.py"))
     others = re.findall(r'Violation\("([a-z-]+)"', sources)
     assert [name for name in (*LIVENESS_CHECKS, *others) if guarantee_of(name) == name] == []
 

@@ -22,6 +22,7 @@ from huton.sim.scripted_events import client_exists
 from huton.sim.shrink.simplify_options import with_option
 from huton.sim.workload_table import WORKLOADS, Workload
 from huton.sim.world import World
+from tests.support.files import find_files
 
 ROOT = Path(__file__).parents[3]
 
@@ -45,7 +46,9 @@ def test_every_option_has_a_row() -> None:
 
 
 def test_every_check_is_registered() -> None:
-    modules = [import_module(f"huton.sim.checks.{path.stem}") for path in ROOT.glob("huton/sim/checks/[a-z]*.py")]
+    modules = [
+        import_module(f"huton.sim.checks.{path.stem}") for path in find_files(ROOT, "huton/sim/checks/[a-z]*.py")
+    ]
     classes = {value for module in modules for value in vars(module).values() if isinstance(value, type)}
 
     assert {kind for kind in classes if issubclass(kind, Check) and kind is not Check} == set(CHECKS)

@@ -12,6 +12,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+from tests.support.files import find_files
+
 HERE = Path(__file__).parent
 DECORATOR = '@simulate(faults="all")'
 
@@ -36,7 +38,7 @@ def require(condition: object, problem: str, result: subprocess.CompletedProcess
 
 def main() -> None:
     """Run each application without faults, with faults, and with faults after its fix."""
-    names = sorted(path.parent.name for path in HERE.glob("*/app.py"))
+    names = sorted(path.parent.name for path in find_files(HERE, "*/app.py"))
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("search", nargs="?", type=int, default=100, help="the number of seeds to search for each bug")
     parser.add_argument("passing", nargs="?", type=int, default=200, help="the number of seeds that each fix must pass")
