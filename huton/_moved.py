@@ -91,7 +91,7 @@ MOVED = {
     "huton.tasks.frontiers": "huton.tasks._workflows.frontiers",
     "huton.tasks.functions": "huton.tasks._calls.functions",
     "huton.tasks.history": "huton.tasks._workflows.history",
-    "huton.tasks.journal": "huton.tasks._calls.journal",
+    "huton.tasks.journal": "huton.tasks._calls.replay_log",
     "huton.tasks.loops": "huton.tasks._calls.loops",
     "huton.tasks.overruns": "huton.tasks._calls.overruns",
     "huton.tasks.points": "huton.tasks._workflows.points",

@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, NoReturn
 import attrs
 
 import huton
-from huton._runtime.runs.records import TIMEOUT_NAME, UNFINISHED, Call, State, index_prefix, is_journal, is_timeout
+from huton._runtime.runs.records import TIMEOUT_NAME, UNFINISHED, Call, State, index_prefix, is_replay_log, is_timeout
 from huton.tasks._calls.attempt import Attempt, current_attempt, leaves
 from huton.tasks._calls.loops import start_alone
 from huton.tasks._calls.runtimes import BLOCKING, AsyncRuntime, Runtime, complete, start_thread
@@ -170,12 +170,12 @@ def _unreached(context: Context | AsyncContext, state: State, history: History) 
     for kind, name in history.records:
         if kind in ("step", "transact", "start", "sleep", "rejected") and name not in reached:
             found = history.find("sleep", name)
-            names += [] if found and is_journal(found[1]) else [name]
+            names += [] if found and is_replay_log(found[1]) else [name]
     if (awaited := _awaited(state)) is not None and awaited not in reached:
         names.append(awaited)
     native = [*history.timeouts, *(name for _, name, _ in state.timers or () if TIMEOUT_NAME.fullmatch(name))]
     names += [name for name in native if name not in attempt.matched_timeouts]
-    return list(dict.fromkeys([*names, *context._journal.unrepeated()]))
+    return list(dict.fromkeys([*names, *context._replay_log.unrepeated()]))
 
 
 def _describe(error: BaseException) -> str:

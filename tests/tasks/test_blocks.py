@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from huton.tasks import Retry, StepFailed, TaskFailed
-from huton.tasks._calls.journal import Journal
+from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import ASYNCIO, complete
 from huton.tasks._replay import Finding, Replayer
 from tests.tasks.random_workflows import concurrently, resolved
@@ -557,9 +557,9 @@ def test_a_block_expires_after_a_retry_has_bypassed_an_error_handler(tasks, styl
 
 @pytest.mark.parametrize("style", ["asyncio", "trio"])
 @simulated
-def test_concurrent_steps_share_a_commit_of_the_journal(tasks, style, monkeypatch):
-    saves, save = [], Journal.save
-    monkeypatch.setattr(Journal, "save", lambda *args: saves.append(None) or save(*args))
+def test_concurrent_steps_share_a_commit_of_the_replay_log(tasks, style, monkeypatch):
+    saves, save = [], ReplayLog.save
+    monkeypatch.setattr(ReplayLog, "save", lambda *args: saves.append(None) or save(*args))
 
     async def flow(context):
         with context.timeout("all", 60):

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from huton.tasks import Task, TaskFailed, Tasks
-from huton.tasks._calls.journal import Journal
+from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import ASYNCIO, TRIO, complete, current_runtime
 from huton.tasks._replay import Replayer
 from tests.tasks import random_deployments
@@ -127,10 +127,10 @@ def test_a_skipped_call_may_gain_fields(_tasks, style, limit, last):
 
 @pytest.mark.parametrize(("style", "limit"), [("asyncio", native), ("trio", sibling)])
 @simulated
-def test_a_run_without_a_journal_skips_the_call_again(_tasks, style, limit):
+def test_a_run_without_a_replay_log_skips_the_call_again(_tasks, style, limit):
     tasks = shop(style, limit, mails := [])
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Journal, "save", lambda _self, _store, state: state)  # As in version 0.5.
+        patch.setattr(ReplayLog, "save", lambda _self, _store, state: state)  # As in version 0.5.
         run = skip_shipping(tasks, style)
     finish(tasks, style, run)
 

@@ -140,12 +140,12 @@ def is_timeout(name: str) -> bool:
     return name.startswith("<timeout ") and name.endswith(">")
 
 
-def journal_name(number: int) -> str:
-    """Return the name of a page of a workflow's journal. It is stored as a sleep, which every version can read."""
+def replay_log_name(number: int) -> str:
+    """Return the name of a page of a workflow's replay log. It is stored as a sleep, which every version can read."""
     return f"<journal {number}>"
 
 
-def is_journal(step: Step) -> bool:
+def is_replay_log(step: Step) -> bool:
     return step.kind == "sleep" and step.value is not None
 
 
@@ -570,6 +570,6 @@ def run_info(run_id: str, entries: Iterable[Entry]) -> RunInfo | None:
         waiting_for=(state.waiting_for or state.waiting)[1] if state.waiting else None,
         wakes_at=state.wakes_at,
         parent=state.parent[0] if state.parent else None,
-        steps=sorted((step for step in steps if not is_journal(step)), key=lambda step: step.at),
+        steps=sorted((step for step in steps if not is_replay_log(step)), key=lambda step: step.at),
         errors=[text for _, text in state.errors],
     )

@@ -20,8 +20,8 @@ from huton._runtime.runs.legacy_limits import Limit
 from huton._runtime.runs.records import Call, State, Step, StepKind, busy_key, pause_key
 from huton._runtime.runs.store import RunStore
 from huton.tasks._calls.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection, Known
-from huton.tasks._calls.journal import Journal
 from huton.tasks._calls.overruns import Overrun, Watchdog
+from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import Runtime, start_thread
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks.options import RetryIf
@@ -102,7 +102,7 @@ class Attempt:
         waits: what a workflow must wait for; see ``Waits``.
         refusal: why the workflow, which has unwound, must fail or stop instead of waiting.
         must_replay: whether it has unwound too early, and must not wait.
-        journal: None outside a workflow.
+        replay_log: None outside a workflow.
         deadlines: each error that has left a block of ``Context.timeout``, with the deadline of that block.
         matched_timeouts: the names of the stored timeouts that the workflow still has.
         new_steps: in a dry run, the steps that it would have begun. Otherwise None.
@@ -145,7 +145,7 @@ class Attempt:
     waits: dict[tuple[StepKind, str], float | None] = attrs.Factory(dict)
     refusal: Exception | None = None
     must_replay: bool = False
-    journal: Journal | None = None
+    replay_log: ReplayLog | None = None
     deadlines: list[tuple[BaseException, float]] = attrs.Factory(list)
     matched_timeouts: set[str] = attrs.Factory(set)
     new_steps: list[str] | None = None

@@ -324,8 +324,8 @@ class _Execution:
             for step in attempt.failures:  # The workflow has caught these errors, so a replay must take the same path.
                 store.save_step(self._id, step)
             self._mark_stray(store, state)
-            if attempt.journal is not None:
-                state = attempt.journal.save(store, state)
+            if attempt.replay_log is not None:
+                state = attempt.replay_log.save(store, state)
             if attempt.must_replay:
                 store.wake(self._id, state)
             else:
@@ -400,8 +400,8 @@ class _Execution:
         call: Call | None = None
         numbers = delivery.attempt, delivery.tries
         deadlines = [deadline for raised, deadline in attempt.deadlines if any(raised is each for each in errors)]
-        if attempt.journal is not None:
-            attempt.journal.forget_cancellations()
+        if attempt.replay_log is not None:
+            attempt.replay_log.forget_cancellations()
 
         def change(store: RunStore) -> State | None:
             nonlocal outcome, call, numbers
@@ -409,8 +409,8 @@ class _Execution:
             if stored is not None and stored.fence == attempt.token.fence and stored.status in ("READY", "FAILED"):
                 return stored  # An earlier request has committed without a reply.
             state = attempt.own(stored)
-            if attempt.journal is not None:
-                state = attempt.journal.save(store, state)
+            if attempt.replay_log is not None:
+                state = attempt.replay_log.save(store, state)
             attempt.name, failed = state.name, state.with_description(description)
             self._mark_stray(store, state)
             is_last = is_final or not (self._tries_left(state) or state.has_progressed)

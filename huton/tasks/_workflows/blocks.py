@@ -22,7 +22,7 @@ import trio
 from huton._runtime.runs.records import Step, timeout_name
 from huton._runtime.runs.store import Waits
 from huton.tasks._calls.attempt import Attempt, leaves
-from huton.tasks._calls.journal import Journal, wait_name
+from huton.tasks._calls.replay_log import ReplayLog, wait_name
 from huton.tasks._calls.runtimes import TRIO, current_runtime
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.endings import mismatch
@@ -32,7 +32,7 @@ from huton.tasks._workflows.history import LAST, History, Order
 IN_TIME: Final = "in time"
 
 CALLS_MAX: Final = 10
-"""How many interrupted calls the journal lists for a block."""
+"""How many interrupted calls the replay log lists for a block."""
 
 
 class Expired(BaseException):
@@ -138,11 +138,11 @@ class Blocks:
         held_up: the names of ended waits before which a block was suspended. Its expiry there would stop the run.
     """
 
-    def __init__(self, attempt: Attempt, history: History, journal: Journal, timers: Mapping[str, float]) -> None:
+    def __init__(self, attempt: Attempt, history: History, replay_log: ReplayLog, timers: Mapping[str, float]) -> None:
         self.held_up: Final[list[str]] = []
         self._attempt: Final = attempt
         self._history: Final = history
-        self._journal: Final = journal
+        self._replay_log: Final = replay_log
         self._timers: Final = timers
         self._open: Final[dict[Block, None]] = {}
         self._fired: Final[dict[Block, None]] = {}  # Those with an expiry.
@@ -178,10 +178,10 @@ class Blocks:
             difference = f"the timeout {block.name!r} would now expire before the wait {wait_name(wait)!r}"
             self._attempt.refuse(mismatch(f"{difference}, which has already ended"))
         block.is_active, block.has_expired = False, True
-        self._journal.latest = step = block.expiry[1]
-        if self._journal.get(key := f"block/{block.name}") is None:
-            self._journal.put(key, [list(block.calls)[:CALLS_MAX], block.last_call], step)
-        self._journal.repeated.add(key)
+        self._replay_log.latest = step = block.expiry[1]
+        if self._replay_log.get(key := f"block/{block.name}") is None:
+            self._replay_log.put(key, [list(block.calls)[:CALLS_MAX], block.last_call], step)
+        self._replay_log.repeated.add(key)
         self._attempt.raised.append((TimeoutError(), step))  # Unless it is handled, ``Run.retry`` forgets it.
         if block.scope is not None:
             block.scope.cancel()
@@ -195,15 +195,15 @@ class Blocks:
 
     @contextmanager
     def enter(self, name: str, deadline: float, is_async: bool) -> Iterator[None]:
-        attempt, journal, key, timer = self._attempt, self._journal, f"block/{name}", timeout_name(name)
-        earlier = journal.get(key)
+        attempt, replay_log, key, timer = self._attempt, self._replay_log, f"block/{name}", timeout_name(name)
+        earlier = replay_log.get(key)
         landmarks = (earlier[0], earlier[1]) if isinstance(earlier, list) and earlier[1] else None
-        frontier = Frontier(name, self._history, journal, attempt.raised)
+        frontier = Frontier(name, self._history, replay_log, attempt.raised)
         block = Block(name, self._timers.get(timer, deadline), earlier != IN_TIME, landmarks, frontier)
         self._open[block] = None
         self._find_expiry(block)
         if (is_running := bool(timers_of([block]))) and timer not in self._timers:
-            journal.set_timer(timer, deadline)
+            replay_log.set_timer(timer, deadline)
         outer = enclosing.set((*enclosing.get(), block))
         try:
             with _catching(block, is_async) as caught:
@@ -227,10 +227,10 @@ class Blocks:
             if isinstance(earlier, list):
                 attempt.refuse(mismatch(f"the timeout {name!r} has expired, but its block would now end in time"))
                 raise Suspended
-            journal.put(key, IN_TIME)
-            journal.repeated.add(key)
+            replay_log.put(key, IN_TIME)
+            replay_log.repeated.add(key)
             if is_running:
-                journal.set_timer(timer, None)
+                replay_log.set_timer(timer, None)
 
     def _find_expiry(self, block: Block) -> None:
         block.expiry = self._history.find("event", timeout_name(block.name))

@@ -25,8 +25,8 @@ from huton._runtime.runs.records import Step
 from huton._runtime.runs.store import Waits
 from huton._util.system.observed_loop import ObservedLoop, Scheduled, observer
 from huton.tasks._calls.attempt import Attempt
-from huton.tasks._calls.journal import Journal
 from huton.tasks._calls.loops import Running, is_adopted
+from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import TRIO, Spawn, current_runtime
 from huton.tasks._calls.subtasks import awaits_future, is_busy, may_have_subtasks, subtasks, unwind_collector
 from huton.tasks._calls.unwinding import Suspended
@@ -80,7 +80,7 @@ class Branches:
         self,
         attempt: Attempt,
         history: History,
-        journal: Journal,
+        replay_log: ReplayLog,
         blocks: Blocks,
         timeouts: Timeouts,
         *,
@@ -90,9 +90,9 @@ class Branches:
         self._attempt: Final = attempt
         self._history: Final = history
         self._timeouts: Final = timeouts
-        self._journal: Final = journal
+        self._replay_log: Final = replay_log
         self._blocks: Final = blocks
-        self._unfollowed: Final = Unfollowed(attempt, history, journal)
+        self._unfollowed: Final = Unfollowed(attempt, history, replay_log)
         self._look: Final = look
         self._runtime: Final = current_runtime()
         self._spawn: Spawn
@@ -103,7 +103,7 @@ class Branches:
         self._replayed_steps = 0
         self._watchers = 0
         self._saving: Final[list[Order]] = []
-        self._journal_commits: Final[dict[Any, None]] = {}
+        self._replay_log_commits: Final[dict[Any, None]] = {}
         self._parked: Final[dict[Any, Waits]] = {}  # With the waits that have not ended.
         self._turns: Final[list[tuple[Order, int, Any]]] = []  # A heap, with entries that are no longer parked.
         self._numbers: Final = itertools.count()
@@ -176,19 +176,19 @@ class Branches:
             self._saving.remove(order)
 
     @contextmanager
-    def saving_journal(self) -> Iterator[None]:
-        """Surround a commit of the journal, for ``await_journal``."""
-        self._journal_commits[done := self._runtime.event()] = None
+    def saving_replay_log(self) -> Iterator[None]:
+        """Surround a commit of the replay log, for ``await_replay_log``."""
+        self._replay_log_commits[done := self._runtime.event()] = None
         try:
             yield
         finally:
-            del self._journal_commits[done]
+            del self._replay_log_commits[done]
             done.set()
 
-    async def await_journal(self, changes: int) -> None:
+    async def await_replay_log(self, changes: int) -> None:
         """Wait while other steps may be committing the first *changes*. Otherwise each would write the same pages."""
-        while self._journal_commits and changes > self._journal.saved_changes:
-            await next(iter(self._journal_commits)).wait()
+        while self._replay_log_commits and changes > self._replay_log.saved_changes:
+            await next(iter(self._replay_log_commits)).wait()
 
     @contextmanager
     def working(self) -> Iterator[None]:
@@ -321,14 +321,14 @@ class Branches:
         """
         if not self._doubtful:
             return
-        delay, waited = self._journal.get("suspend_delay") or 0, time.monotonic() - self._resting_since
+        delay, waited = self._replay_log.get("suspend_delay") or 0, time.monotonic() - self._resting_since
         if delay < BUSY_S and (not delay or waited > delay + 2 * BUSY_POLL_S):
-            self._journal.put("suspend_delay", min(max(SUSPEND_DELAY_MIN_S, 2 * waited), BUSY_S))
+            self._replay_log.put("suspend_delay", min(max(SUSPEND_DELAY_MIN_S, 2 * waited), BUSY_S))
             self._attempt.must_replay, self._doubtful = True, []
 
     def reach(self, step: Step) -> None:
         """Report that the workflow continues with the outcome *step*, whose turn has come."""
-        self._journal.latest = step
+        self._replay_log.latest = step
         self._timeouts.show(step.at)
 
     def _leave(self) -> NoReturn:
@@ -378,7 +378,7 @@ class Branches:
             await self._settle()
             if self._changed.is_set() or self._coroutines() != coroutines:
                 return
-        delay = BUSY_S if has_work else (self._journal.get("suspend_delay") or 0) if doubtful else 0
+        delay = BUSY_S if has_work else (self._replay_log.get("suspend_delay") or 0) if doubtful else 0
         self._resting_since = min(self._resting_since, time.monotonic())
         if time.monotonic() < self._resting_since + delay:
             await self._runtime.wait(self._changed, BUSY_POLL_S)
@@ -434,11 +434,11 @@ class Branches:
         """Give the subtasks that were awaiting futures the time to unwind, or to call ``note_straggler``."""
         if not any(map(awaits_future, self._doubtful)):
             return
-        idle, deadline = self._journal.get("idle") or 0, time.monotonic() + UNWIND_S
+        idle, deadline = self._replay_log.get("idle") or 0, time.monotonic() + UNWIND_S
         await self._settle()
         while (left := sum(map(awaits_future, self._doubtful))) > idle:
             if time.monotonic() >= deadline:  # They wait for other branches, which must not delay each suspension.
-                self._journal.put("idle", left)
+                self._replay_log.put("idle", left)
                 self._warn("awaits a future")
                 return
             await self._runtime.sleep(BUSY_POLL_S)

@@ -6,7 +6,7 @@ from typing import Final, NoReturn
 
 from huton._runtime.runs.records import TIMEOUT_NAME, Step, is_timeout
 from huton.tasks._calls.attempt import Attempt
-from huton.tasks._calls.journal import INTERRUPTED, Journal
+from huton.tasks._calls.replay_log import INTERRUPTED, ReplayLog
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks.errors import ReplayMismatch
 
@@ -27,12 +27,12 @@ class Ending:
         was_interrupted: whether a timeout or a cancellation has ended it before, so that it must return nothing.
     """
 
-    def __init__(self, attempt: Attempt, journal: Journal, method: str, name: str, number: int) -> None:
+    def __init__(self, attempt: Attempt, replay_log: ReplayLog, method: str, name: str, number: int) -> None:
         self.key: Final = f"wait/{method}/{name}/{number}"
         self.name: Final = name
         self._attempt: Final = attempt
-        self._journal: Final = journal
-        self._earlier: Final[str | None] = journal.get(self.key)
+        self._replay_log: Final = replay_log
+        self._earlier: Final[str | None] = replay_log.get(self.key)
         self.was_interrupted: Final = self._earlier == INTERRUPTED
 
     def expect(self, step: Step | None) -> None:
@@ -42,19 +42,19 @@ class Ending:
 
     def returned(self, step: Step, *, has_rivals: bool) -> None:
         """Note that the wait has ended with *step*, if it *has_rivals*: saved outcomes that could take its place."""
-        self._journal.repeated.add(self.key)
+        self._replay_log.repeated.add(self.key)
         if has_rivals:
-            self._journal.put(self.key, _describe(step), step)
+            self._replay_log.put(self.key, _describe(step), step)
 
     def interrupted(self) -> None:
         """Note that the workflow has stopped waiting, in reaction to the latest outcome."""
-        cause = self._journal.latest
-        self._journal.repeated.add(self.key)
+        cause = self._replay_log.latest
+        self._replay_log.repeated.add(self.key)
         if self._earlier is None:
-            self._journal.put(self.key, INTERRUPTED, cause)
+            self._replay_log.put(self.key, INTERRUPTED, cause)
         elif not self.was_interrupted:
             self._stop("be interrupted")
-        elif cause is not None and cause.name != (earlier := self._journal.cause(self.key)):
+        elif cause is not None and cause.name != (earlier := self._replay_log.cause(self.key)):
             # Two native timeouts can expire at the same moment, so either may be the cause.
             names = cause.name, earlier
             if all(map(is_timeout, names)) and not all(map(TIMEOUT_NAME.fullmatch, names)):
@@ -63,7 +63,7 @@ class Ending:
     def mismatch(self, now: str = "continue") -> ReplayMismatch:
         before = f"ended with {self._earlier}"
         if self.was_interrupted:
-            cause = self._journal.cause(self.key)
+            cause = self._replay_log.cause(self.key)
             before = f"was interrupted by {cause}" if is_timeout(cause) else "was cancelled"
         return mismatch(f"the wait {self.name!r} {before}, but would now {now}")
 

@@ -3,7 +3,7 @@
 Such a call is saved under a digest of its arguments. That changes if their classes gain or lose a field. So a call
 without a saved digest is compared with what the saved arguments are today.
 
-A timeout or another branch can interrupt a call before it is saved. The journal lists such calls, because a replay
+A timeout or another branch can interrupt a call before it is saved. The replay log lists such calls, because a replay
 makes them again, and they would look like saved ones whose arguments have changed.
 """
 
@@ -21,7 +21,7 @@ import trio
 from huton._runtime.runs.records import Call, Step, derive_id, evolve, is_timeout
 from huton.errors import InvalidRequest
 from huton.tasks._calls.attempt import Attempt
-from huton.tasks._calls.journal import Journal
+from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._workflows.blocks import Blocks, Expired, enclosing, first_due
 from huton.tasks._workflows.branches import Branches
 from huton.tasks._workflows.endings import Ending
@@ -32,7 +32,7 @@ KEPT_CHARACTERS_MAX: Final = 64 << 10
 """Larger arguments are not copied to the step. They can be compared only until the enqueued run expires."""
 
 LISTED_CHARACTERS_MAX: Final = 4 << 10
-"""Larger arguments are not copied to the journal, whose entries share a record."""
+"""Larger arguments are not copied to the replay log, whose entries share a record."""
 
 SKIPPED_MAX: Final = 10
 """With how many skipped calls a new one is compared, in case they were moved and not removed."""
@@ -43,14 +43,14 @@ SKIPPED_MAX: Final = 10
 class Enqueues:
     """The calls of one replay."""
 
-    def __init__(self, attempt: Attempt, history: History, journal: Journal, blocks: Blocks) -> None:
+    def __init__(self, attempt: Attempt, history: History, replay_log: ReplayLog, blocks: Blocks) -> None:
         self._attempt: Final = attempt
         self._history: Final = history
-        self._journal: Final = journal
+        self._replay_log: Final = replay_log
         self._blocks: Final = blocks
         self._interrupted: Final[dict[str, dict[str, Any]]] = {}  # The arguments of unrepeated calls, by task and name.
-        self._listed: Final[dict[str, int]] = {}  # The numbers of the journal's entries, by name.
-        while entry := journal.get(f"enqueue/{len(self._listed)}"):
+        self._listed: Final[dict[str, int]] = {}  # The numbers of the replay log's entries, by name.
+        while entry := replay_log.get(f"enqueue/{len(self._listed)}"):
             task, name, arguments = entry
             self._listed[name] = len(self._listed)
             if ("transact", name) not in history.records:
@@ -123,22 +123,22 @@ class Enqueues:
 
     @contextmanager
     def recording(self, task: Task[..., Any], call: Call, name: str) -> Iterator[None]:
-        """Surround the call *name*, and note in the journal if it is interrupted."""
-        journal, before = self._journal, self._journal.latest
+        """Surround the call *name*, and note in the replay log if it is interrupted."""
+        replay_log, before = self._replay_log, self._replay_log.latest
         try:
             yield
         except (asyncio.CancelledError, trio.Cancelled, Expired):
             if not self._attempt.is_over and ("transact", name) not in self._history.records:
                 number = self._listed.setdefault(name, len(self._listed))
-                journal.put(
+                replay_log.put(
                     f"enqueue/{number}", [task.name, name, arguments_to_keep(task, call, LISTED_CHARACTERS_MAX)]
                 )
-                if (cause := journal.latest) is not None and cause is not before and is_timeout(cause.name):
+                if (cause := replay_log.latest) is not None and cause is not before and is_timeout(cause.name):
                     self._ending(name).interrupted()
             raise
 
     def _ending(self, name: str) -> Ending:
-        return Ending(self._attempt, self._journal, "enqueue", name, 1)
+        return Ending(self._attempt, self._replay_log, "enqueue", name, 1)
 
     def _order_of(self, saved: str) -> Order:
         found = self._history.find("transact", saved)

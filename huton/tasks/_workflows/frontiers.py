@@ -1,6 +1,6 @@
 """``Frontier``: how far a run has come within a block of ``Context.timeout``.
 
-The journal lists every call in the block. A replay is *behind* until it has repeated those that have ended, and an
+The replay log lists every call in the block. A replay is *behind* until it has repeated those that have ended, and an
 unlisted call that it makes until then was *added* by a deployment. If the block expired there, the workflow would
 forget outcomes that it has seen. So an added step runs regardless of the deadline. An added wait or polling step could
 last forever, so the run stops if the block expires during it, before a wait that has ended.
@@ -20,7 +20,7 @@ from contextvars import ContextVar
 from typing import Final
 
 from huton._runtime.runs.records import Step
-from huton.tasks._calls.journal import Journal
+from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.retries import requested_retry
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.history import History
@@ -41,26 +41,30 @@ class Frontier:
     *raised* is ``Attempt.raised``.
     """
 
-    def __init__(self, block: str, history: History, journal: Journal, raised: Sequence[tuple[object, Step]]) -> None:
+    def __init__(
+        self, block: str, history: History, replay_log: ReplayLog, raised: Sequence[tuple[object, Step]]
+    ) -> None:
         self._key: Final = f"frontier/{block}"
-        self._journal: Final = journal
+        self._replay_log: Final = replay_log
         self._raised: Final = raised
         self._raised_before = len(raised)
         self._endings = 0  # Since the latest call began.
         self._errors: Final[dict[str, Step]] = {}
         self._earlier: Final[dict[str, str]] = {}
-        while entry := journal.get(f"{self._key}/{len(self._earlier)}"):
+        while entry := replay_log.get(f"{self._key}/{len(self._earlier)}"):
             self._earlier[entry[0]] = entry[1]
-        journal.truncate(self._key, len(self._earlier))
+        replay_log.truncate(self._key, len(self._earlier))
         self._numbers: Final = {call: number for number, call in enumerate(self._earlier)}
         begun = [call for call, state in self._earlier.items() if state == BEGUN]
         saved = [call for call in begun if _record_of(call, history) is not None]
         self._stops: Final = {call for call, state in self._earlier.items() if state in (BEGUN, CANCELLED)}
         self._history: Final = history
-        self._unrecorded: Final = dict.fromkeys(saved, ENDED)  # A step is saved before the journal learns of its end.
+        self._unrecorded: Final = dict.fromkeys(
+            saved, ENDED
+        )  # A step is saved before the replay log learns of its end.
         self._earlier.update(self._unrecorded)
         self._ahead: Final = {call: None for call, state in self._earlier.items() if state in (ENDED, CANCELLED)}
-        self._latest: Final = {journal.get(f"{self._key}/last"), *saved} - {None}  # Those of them that ended last.
+        self._latest: Final = {replay_log.get(f"{self._key}/last"), *saved} - {None}  # Those of them that ended last.
         self._added: Final[set[str]] = set()  # Only while they are in progress.
         self._reached_stops: Final[set[str]] = set()  # No added step can keep the replay from these any more.
         self._last: str | None = None
@@ -118,17 +122,17 @@ class Frontier:
         return record is not None and Step.decode(record[1]).error is not None
 
     def _record(self, call: str, state: str) -> None:
-        """Update the journal once the replay has caught up. Until then, the next one must find the same calls added."""
+        """Update the replay log once the replay has caught up. Until then, the next one must find the same calls added."""
         self._unrecorded[call] = state
         if not self._ahead:
             for each, its_state in self._unrecorded.copy().items():
                 self._put(each, its_state)
                 self._unrecorded.pop(each, None)
-            self._journal.put(f"{self._key}/last", self._last)
+            self._replay_log.put(f"{self._key}/last", self._last)
 
     def _put(self, call: str, state: str) -> None:
         number = self._numbers.setdefault(call, len(self._numbers))
-        self._journal.put(f"{self._key}/{number}", [call, state], self._errors.get(call))
+        self._replay_log.put(f"{self._key}/{number}", [call, state], self._errors.get(call))
 
 
 def _record_of(call: str, history: History) -> tuple[int, bytes] | None:

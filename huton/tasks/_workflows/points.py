@@ -17,7 +17,7 @@ TOLERANCE_S: Final = 1.0
 
 @attrs.frozen
 class Point:
-    """An entry of the journal.
+    """An entry of the replay log.
 
     Attributes:
         counts: the number of running timeouts, by the name of their function.

@@ -27,7 +27,7 @@ from huton._runtime.backend.simulation_hook import report_try
 from huton._runtime.runs.records import Call, Exact, State, Step, StepKind, describe_error, keys_of
 from huton._runtime.runs.store import CANCELLED_ERROR, RunStore, Waits
 from huton.tasks._calls.attempt import Attempt, report_error, running_step
-from huton.tasks._calls.journal import Journal
+from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.retries import DeadlinePassed, StepTries, requested_retry
 from huton.tasks._calls.runtimes import BLOCKING, TRIO, Runtime, complete, current_runtime
 from huton.tasks._calls.unwinding import Suspended, unwind
@@ -97,15 +97,15 @@ class BaseContext:
         self._awaited: Final[set[str]] = set()
         self._children: Final[dict[str, str]] = {}
         self._repeats: Final = Counter[str]()  # The calls of ``result`` after the first, by child.
-        self._journal: Final = Journal(attempt.id, history.find)
-        self._blocks: Final = Blocks(attempt, history, self._journal, self._timers)
-        self._enqueues: Final = Enqueues(attempt, history, self._journal, self._blocks)
+        self._replay_log: Final = ReplayLog(attempt.id, history.find)
+        self._blocks: Final = Blocks(attempt, history, self._replay_log, self._timers)
+        self._enqueues: Final = Enqueues(attempt, history, self._replay_log, self._blocks)
         self._block_names: Final[set[str]] = set()
         self._began: Final[dict[str, float]] = {}
         self._operations: Final[list[None]] = []
         self._branches: dict[threading.Thread, Branches] = {}
         attempt.deliveries = history.deliveries
-        attempt.journal = self._journal
+        attempt.replay_log = self._replay_log
         attempt.enqueue_once = self._enqueue
 
     @property
@@ -198,7 +198,7 @@ class BaseContext:
                     return await self._perform(runtime, kind, name, operation, may_cancel)
                 has_begun = False
                 if branches is not None:
-                    self._journal.put(f"last_try/{name}", list(branches.next_order()))
+                    self._replay_log.put(f"last_try/{name}", list(branches.next_order()))
                     await self._await_last_try(branches, name, blocks)
             (order, step), reacts_to = found, len(attempt.raised) if is_reaction else 0
             if branches is not None and step.error == list(STEP_CANCELLED):
@@ -214,7 +214,7 @@ class BaseContext:
 
     async def _await_last_try(self, branches: Branches, name: str, blocks: tuple[Block, ...]) -> None:
         """If a deadline has ended the tries of the step *name*, delay the expiry of *blocks* as long as they did."""
-        if (order := self._journal.get(f"last_try/{name}")) is not None:
+        if (order := self._replay_log.get(f"last_try/{name}")) is not None:
             with stepping(blocks):
                 await branches.turn(Order(*order), is_step=True)
 
@@ -257,7 +257,7 @@ class BaseContext:
         may_cancel: Callable[[], bool],
     ) -> Step:
         """Run the *operation* of a new step."""
-        attempt, branches, journal = self._attempt, self._branches_for(runtime), self._journal
+        attempt, branches, replay_log = self._attempt, self._branches_for(runtime), self._replay_log
         is_reaction = name in self._used
         failures = list(attempt.failures) if is_reaction else []
         if is_reaction:
@@ -265,21 +265,21 @@ class BaseContext:
 
         def save_path(store: RunStore) -> None:
             """Save what has led the workflow here, such as errors that it has caught. A replay must do the same."""
-            journal.save(store, attempt.own(store.state(self.id)))
+            replay_log.save(store, attempt.own(store.state(self.id)))
             for step in failures:
                 store.save_step(self.id, step)
 
         async def run() -> tuple[Step, Exception | None]:
             self._operations.append(None)
             try:
-                needed = journal.changes
+                needed = replay_log.changes
                 if branches is not None:
-                    await branches.await_journal(needed)
-                if needed > journal.saved_changes or failures:
-                    changes = journal.changes
-                    with nullcontext() if branches is None else branches.saving_journal():
+                    await branches.await_replay_log(needed)
+                if needed > replay_log.saved_changes or failures:
+                    changes = replay_log.changes
+                    with nullcontext() if branches is None else branches.saving_replay_log():
                         await attempt.commit_from_task(runtime, save_path)
-                    journal.saved_changes = max(journal.saved_changes, changes)
+                    replay_log.saved_changes = max(replay_log.saved_changes, changes)
                     attempt.failures = [step for step in attempt.failures if step not in failures]
                 self._began[name] = time.monotonic()
                 return await operation(), None
@@ -506,7 +506,7 @@ class BaseContext:
 
     async def _wait(self, runtime: Runtime, method: str, name: str, waits: Waits, number: int = 1) -> Step:
         """Return the step among *waits* that was saved first, for the call *number* of *method* with *name*."""
-        ending, blocks = Ending(self._attempt, self._journal, method, name, number), enclosing.get()
+        ending, blocks = Ending(self._attempt, self._replay_log, method, name, number), enclosing.get()
         order, step = self._history.first(waits)
         if not ending.was_interrupted:
             ending.expect(step)

@@ -7,8 +7,8 @@ replay makes the timeout expire in the timer's turn.
 
 While another branch runs a step, a timeout around a wait can also expire by itself. That leaves the same record.
 
-The journal describes each point, so that a replay of changed code can tell where it is, and which timeout is which; see
-``huton.tasks._workflows.points``. Version 0.5 stored only the names. Do not extend the search of frames to further
+The replay log describes each point, so that a replay of changed code can tell where it is, and which timeout is which;
+see ``huton.tasks._workflows.points``. Version 0.5 stored only the names. Do not extend the search of frames to further
 kinds of timeouts: ``huton.tasks._workflows.unfollowed`` refuses those.
 
 A replay restarts each timeout, so the deadline on the event loop's clock is later than the timer's. That keeps it
@@ -38,7 +38,7 @@ from huton._runtime.runs.records import TIMEOUT_NAME, Step
 from huton._runtime.runs.store import EVENT_TIMEOUT, Waits
 from huton.errors import InvalidRequest
 from huton.tasks._calls.attempt import Attempt
-from huton.tasks._calls.journal import Journal
+from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import TRIO, current_runtime
 from huton.tasks._calls.subtasks import is_busy, is_huton, lineage
 from huton.tasks._workflows.endings import Ending, mismatch
@@ -51,7 +51,7 @@ EXPIRED_MAX: Final = 500
 AT_WAITS: Final = "at waits"
 BEFORE_STEPS: Final = "before steps"
 TOO_LATE: Final = "too late"
-"""What the journal says of an expiry: all branches were waiting, some had steps, or its block had ended."""
+"""What the replay log says of an expiry: all branches were waiting, some had steps, or its block had ended."""
 
 CLOCK_RESOLUTION_S: Final = 0.02
 
@@ -113,12 +113,12 @@ class Timeouts:
         open_waits: the waits in progress by their keys, the oldest first.
     """
 
-    def __init__(self, attempt: Attempt, history: History, journal: Journal, timers: Mapping[str, float]) -> None:
+    def __init__(self, attempt: Attempt, history: History, replay_log: ReplayLog, timers: Mapping[str, float]) -> None:
         self.turn = LAST
         self.open_waits: Final[dict[str, Ending]] = {}
         self._lineages: Final[dict[str, list[object]]] = {}  # By the keys of ``open_waits``.
         self._attempt: Final = attempt
-        self._journal: Final = journal
+        self._replay_log: Final = replay_log
         self._history: Final = history
         self._latest: Final = timers  # Those of the latest suspension.
         self._stored: Final[dict[Order, dict[str, None]]] = {}  # The names of the running and the expired timers.
@@ -145,7 +145,7 @@ class Timeouts:
         if self._points[-1:] == [self.turn]:
             return self.turn.phase == SUSPENSION
         expiry = self._first_expired()[1]
-        return expiry is not None and self._journal.get(f"expiry/{expiry.name}") == AT_WAITS
+        return expiry is not None and self._replay_log.get(f"expiry/{expiry.name}") == AT_WAITS
 
     def begin_wait(self, ending: Ending) -> None:
         self.open_waits[ending.key] = ending
@@ -173,13 +173,13 @@ class Timeouts:
         self._timers = {each.subject: earlier[each.subject] for _, each in running if each.subject in earlier}
         if expiry is not None and order == self.turn:
             timer = next((each for each in self._timers.values() if each.name == expiry.name), None)
-            if self._journal.get(key := f"expiry/{expiry.name}") is None:
+            if self._replay_log.get(key := f"expiry/{expiry.name}") is None:
                 is_alone = not has_steps and order.phase != STEP
-                self._journal.put(key, TOO_LATE if timer is None else AT_WAITS if is_alone else BEFORE_STEPS, expiry)
+                self._replay_log.put(key, TOO_LATE if timer is None else AT_WAITS if is_alone else BEFORE_STEPS, expiry)
             if timer is not None:
                 del self._timers[timer.timeout.subject]
                 self._attempt.raised.append((TimeoutError(), expiry))  # Unless it is handled, ``Run.retry`` forgets it.
-                self._journal.latest = expiry
+                self._replay_log.latest = expiry
                 self.show(expiry.at)
                 timer.timeout.expire()
         self.update()
@@ -202,17 +202,19 @@ class Timeouts:
             if name in stored and self._name_of(timeout := running[position][1]) is None:
                 found = self._history.find("event", name)
                 at = self._latest[name] if found is None else found[1].at
-                is_obsolete = self._journal.get(f"expiry/{name}") == TOO_LATE
+                is_obsolete = self._replay_log.get(f"expiry/{name}") == TOO_LATE
                 self._timers[timeout.subject] = _Timer(name, timeout, at, at, timeout.deadline(), is_obsolete)
                 self._attempt.matched_timeouts.add(name)
                 del stored[name]
         for name in stored:
-            effect = self._journal.get(f"expiry/{name}")
+            effect = self._replay_log.get(f"expiry/{name}")
             if effect is None and running:
                 message = "%s cannot find %s in the changed code, so it may start again: use context.timeout"
                 self._attempt.logger.warning(message, self._attempt, name)
             # The timeout of ``asyncio.wait`` interrupts no wait, so no ``Ending`` would notice its loss.
-            elif effect not in (None, TOO_LATE) and name not in map(self._journal.cause, self._journal.interruptions()):
+            elif effect not in (None, TOO_LATE) and name not in map(
+                self._replay_log.cause, self._replay_log.interruptions()
+            ):
                 self._attempt.refuse(mismatch(f"{name} has expired, but huton cannot find it in the changed code"))
 
     def deadlines(self, coroutines: Iterable[Any]) -> list[float]:
@@ -272,8 +274,8 @@ class Timeouts:
                 step = Step(kind="event", name=name, at=time.time(), error=list(EVENT_TIMEOUT), order=order.stored())
                 self._attempt.failures.append(step)
                 self._write_point(order, point)
-                self._journal.put(f"expiry/{name}", BEFORE_STEPS, step)
-                self._journal.latest = step
+                self._replay_log.put(f"expiry/{name}", BEFORE_STEPS, step)
+                self._replay_log.latest = step
                 self._timers.pop(timeout.subject, None)
                 self._noted += 1
 
@@ -302,11 +304,11 @@ class Timeouts:
         return self._history.first(("event", timer.name) for timer in self._timers.values() if not timer.is_moved)
 
     def _read_point(self, order: Order) -> Point | None:
-        fields = self._journal.get(f"point/{_place(order)}")
+        fields = self._replay_log.get(f"point/{_place(order)}")
         return None if fields is None else Point(*fields)
 
     def _write_point(self, order: Order, point: Point) -> None:
-        self._journal.put(f"point/{_place(order)}", list(attrs.astuple(point, recurse=False)))
+        self._replay_log.put(f"point/{_place(order)}", list(attrs.astuple(point, recurse=False)))
 
     def _find(self, coroutines: Iterable[Any]) -> list[tuple[str, _Timeout]]:
         """Return the running timeouts, each with the name of its function."""

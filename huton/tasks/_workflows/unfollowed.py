@@ -12,7 +12,7 @@ from typing import Final
 from huton._runtime.runs.records import Step, StepKind
 from huton.errors import InvalidRequest
 from huton.tasks._calls.attempt import Attempt
-from huton.tasks._calls.journal import Journal
+from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._workflows.history import History
 
 ADVICE: Final = "use context.timeout(name, duration)"
@@ -25,11 +25,11 @@ class Unfollowed:
         waits: the timers that wake the run when they are due.
     """
 
-    def __init__(self, attempt: Attempt, history: History, journal: Journal) -> None:
+    def __init__(self, attempt: Attempt, history: History, replay_log: ReplayLog) -> None:
         self.waits: Final[dict[tuple[StepKind, str], float]] = {}
         self._attempt: Final = attempt
         self._history: Final = history
-        self._journal: Final = journal
+        self._replay_log: Final = replay_log
 
     def expiry(self, wait: str, number: int, seconds: float) -> Step | None:
         """Return the expiry of the timeout *number* at *wait*. If there is none, add a timer for *seconds*."""
@@ -49,11 +49,11 @@ class Unfollowed:
     def poll(self, step: str, seconds: float) -> InvalidRequest | None:
         """Note that *step* ends the try to poll, which restarts a timeout of *seconds*. Return an error once due."""
         key, place = f"polling/{step}", f"around the step {step!r}, which raises Retry"
-        if (deadline := self._journal.get(key)) is None:
-            self._journal.put(key, time.time() + seconds)
+        if (deadline := self._replay_log.get(key)) is None:
+            self._replay_log.put(key, time.time() + seconds)
             self._warn(place)
         elif deadline <= time.time():
-            self._journal.put(key, None)  # ``Run.retry`` starts it again.
+            self._replay_log.put(key, None)  # ``Run.retry`` starts it again.
             return _refusal(place)
         return None
 

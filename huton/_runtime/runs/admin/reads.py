@@ -32,7 +32,7 @@ from huton._runtime.runs.records import (
     debounce_key,
     derive_id,
     index_prefix,
-    is_journal,
+    is_replay_log,
     keys_of,
     pause_key,
     schedule_key,
@@ -468,7 +468,7 @@ def _add_steps(
             return key
         if key.count(b"/") > 1:
             step, size = _decode(Step, record), size + len(record)
-            if is_journal(step):
+            if is_replay_log(step):
                 continue
             steps.append(
                 {

@@ -1,19 +1,21 @@
-"""``Journal``: what earlier replays of a workflow have seen, where the saved steps alone do not determine that.
+"""``ReplayLog``: what earlier replays of a workflow have seen, where the saved steps alone do not determine that.
 
 A saved event does not say whether its wait had timed out by then. That follows from the code, which a deployment can
-change. So a replay notes such facts, and they are saved before its next step begins.
+change. So a replay notes such facts, and they are saved before its next step begins. The names in parentheses below
+are modules of ``huton.tasks._workflows``.
 
     key                  value
-    wait/KIND/NAME/N     the step that ended the N-th such wait, or "interrupted"; see
-    ``huton.tasks._workflows.endings`` block/NAME           how a block of ``Context.timeout`` ended; see
-    ``huton.tasks._workflows.blocks`` frontier/NAME/N      the N-th call or caught error in that block, and its state;
-    see ``huton.tasks._workflows.frontiers`` frontier/NAME/last   the one of those that has ended last last_try/STEP the
-    ``Order`` at which the deadline of a block ended the tries of a step enqueue/N            the task, name and
-    arguments of an interrupted call; see ``huton.tasks._workflows.enqueues`` point/PLACE          the native timeouts
-    that were running at a point; see ``huton.tasks._workflows.timeouts`` expiry/NAME          what the expiry of one of
-    those did polling/STEP         the deadline of a native timeout around a step that polls; see
-    ``huton.tasks._workflows.unfollowed`` suspend_delay        for how many seconds to wait for futures of unknown
-    origin; see ``huton.tasks._workflows.branches`` idle                 how many of those futures have never ended
+    wait/KIND/NAME/N     the step that ended the N-th such wait, or "interrupted" (``outcomes``)
+    block/NAME           how a block of ``Context.timeout`` ended (``blocks``)
+    frontier/NAME/N      the N-th call or caught error in that block, and its state (``replay_positions``)
+    frontier/NAME/last   the one of those that has ended last
+    last_try/STEP        the ``Order`` at which the deadline of a block ended the tries of a step
+    enqueue/N            the task, name and arguments of an interrupted call (``enqueues``)
+    point/PLACE          a snapshot of the native timeouts that were running there (``timeouts``)
+    expiry/NAME          what the expiry of one of those did
+    polling/STEP         the deadline of a native timeout around a step that polls (``unfollowed``)
+    suspend_delay        for how many seconds to wait for futures of unknown origin (``branches``)
+    idle                 how many of those futures have never ended
 
 An entry can have a *cause*, which is a saved step. It is void once ``Run.retry`` has deleted that step.
 """
@@ -24,7 +26,7 @@ from collections.abc import Callable, Iterator
 from itertools import count
 from typing import Any, Final
 
-from huton._runtime.runs.records import State, Step, StepKind, evolve, is_timeout, journal_name, timeout_name
+from huton._runtime.runs.records import State, Step, StepKind, evolve, is_timeout, replay_log_name, timeout_name
 from huton._runtime.runs.store import RunStore
 
 INTERRUPTED: Final = "interrupted"
@@ -40,8 +42,8 @@ def wait_name(key: str) -> str:
     return key.split("/", 2)[2].rpartition("/")[0]
 
 
-class Journal:
-    """The journal of the run *run_id* in one replay. *find* is ``History.find``.
+class ReplayLog:
+    """The replay log of the run *run_id* in one replay. *find* is ``History.find``.
 
     Attributes:
         latest: the last outcome or expiry that the workflow has seen.
@@ -59,7 +61,7 @@ class Journal:
         self._changed_at: Final[dict[int, int]] = {}
         self._timers: Final[dict[str, float | None]] = {}
         for number in count():
-            if (found := find("sleep", journal_name(number))) is None:
+            if (found := find("sleep", replay_log_name(number))) is None:
                 break
             self._pages.append(found[1].value)
         self._numbers: Final = {key: number for number, page in enumerate(self._pages) for key in page}
@@ -123,7 +125,7 @@ class Journal:
         for number, changed_at in list(self._changed_at.items()):
             if changed_at > self.saved_changes:
                 # The read makes the commits of two branches conflict, so an older copy cannot replace a newer one.
-                stored = store.state_and_step(self._id, "sleep", name := journal_name(number))[1]
+                stored = store.state_and_step(self._id, "sleep", name := replay_log_name(number))[1]
                 if (page := self._pages[number].copy()) != (stored and stored.value):
                     store.save_step(self._id, Step(kind="sleep", name=name, at=store.now, value=page))
         changes = self._timers.copy()
