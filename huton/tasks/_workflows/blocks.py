@@ -25,9 +25,9 @@ from huton.tasks._calls.attempt import Attempt, leaves
 from huton.tasks._calls.replay_log import ReplayLog, wait_name
 from huton.tasks._calls.runtimes import TRIO, current_runtime
 from huton.tasks._calls.unwinding import Suspended
-from huton.tasks._workflows.endings import mismatch
-from huton.tasks._workflows.frontiers import Frontier
 from huton.tasks._workflows.history import LAST, History, Order
+from huton.tasks._workflows.outcomes import mismatch
+from huton.tasks._workflows.replay_positions import ReplayPosition
 
 IN_TIME: Final = "in time"
 
@@ -60,7 +60,7 @@ class Block:
     deadline: float
     is_active: bool
     landmarks: tuple[list[str], str] | None
-    frontier: Frontier
+    position: ReplayPosition
     expiry: tuple[Order, Step] | None = None
     has_expired: bool = False
     calls: dict[str, None] = attrs.Factory(dict)
@@ -100,7 +100,7 @@ def calling(attempt: Attempt, blocks: tuple[Block, ...], call: str) -> Iterator[
     for block in blocks:
         block.calls[call] = None
         if block.is_active:
-            block.frontier.begin(call)
+            block.position.begin(call)
         if block.landmarks and call in block.landmarks[0]:
             block.landmarks = None
     failure = None
@@ -112,7 +112,7 @@ def calling(attempt: Attempt, blocks: tuple[Block, ...], call: str) -> Iterator[
     finally:
         for block in blocks:
             if block.is_active:
-                block.frontier.end(call, Suspended() if failure and attempt.is_over else failure)
+                block.position.end(call, Suspended() if failure and attempt.is_over else failure)
             block.calls.pop(call, None)
             block.last_call = call
             if block.landmarks and call == block.landmarks[1]:
@@ -174,7 +174,7 @@ class Blocks:
     def expire(self, block: Block) -> Step:
         """Cancel *block*, whose turn has come, and return its expiry."""
         assert block.expiry is not None
-        if wait := block.frontier.held_up_wait():
+        if wait := block.position.held_up_wait():
             difference = f"the timeout {block.name!r} would now expire before the wait {wait_name(wait)!r}"
             self._attempt.refuse(mismatch(f"{difference}, which has already ended"))
         block.is_active, block.has_expired = False, True
@@ -198,8 +198,8 @@ class Blocks:
         attempt, replay_log, key, timer = self._attempt, self._replay_log, f"block/{name}", timeout_name(name)
         earlier = replay_log.get(key)
         landmarks = (earlier[0], earlier[1]) if isinstance(earlier, list) and earlier[1] else None
-        frontier = Frontier(name, self._history, replay_log, attempt.raised)
-        block = Block(name, self._timers.get(timer, deadline), earlier != IN_TIME, landmarks, frontier)
+        position = ReplayPosition(name, self._history, replay_log, attempt.raised)
+        block = Block(name, self._timers.get(timer, deadline), earlier != IN_TIME, landmarks, position)
         self._open[block] = None
         self._find_expiry(block)
         if (is_running := bool(timers_of([block]))) and timer not in self._timers:
@@ -213,7 +213,7 @@ class Blocks:
                 attempt.deadlines += [(each, block.deadline) for each in leaves(error)]
             raise
         finally:
-            if wait := frontier.held_up_wait():
+            if wait := position.held_up_wait():
                 self.held_up.append(wait_name(wait))
             block.is_active = False
             del self._open[block]

@@ -31,8 +31,8 @@ from huton.tasks._calls.runtimes import TRIO, Spawn, current_runtime
 from huton.tasks._calls.subtasks import awaits_future, is_busy, may_have_subtasks, subtasks, unwind_collector
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.blocks import Block, Blocks, first_due
-from huton.tasks._workflows.endings import Ending
 from huton.tasks._workflows.history import LAST, STEP, History, Order
+from huton.tasks._workflows.outcomes import RecordedOutcome
 from huton.tasks._workflows.timeouts import Timeouts, loop_time
 from huton.tasks._workflows.unfollowed import Unfollowed
 
@@ -281,24 +281,26 @@ class Branches:
         if self._attempt.is_over:
             self._leave()
 
-    async def wait(self, ending: Ending, order: Order | None, waits: Waits, within: tuple[Block, ...]) -> None:
+    async def wait(
+        self, recorded: RecordedOutcome, order: Order | None, waits: Waits, within: tuple[Block, ...]
+    ) -> None:
         """Like ``turn``, for a wait. One that was interrupted before gets no turn, so it must be interrupted again."""
-        self._timeouts.begin_wait(ending)
+        self._timeouts.begin_wait(recorded)
         try:
-            await (self.turn(None) if ending.was_interrupted else self.turn(order, waits, within))
+            await (self.turn(None) if recorded.was_interrupted else self.turn(order, waits, within))
         except (asyncio.CancelledError, trio.Cancelled):
             # Beside too many steps, an expiry leaves no record, and so no replay could repeat it.
             if not self._attempt.is_over and not self._is_probing and self._steps <= WATCHED_STEPS_MAX:
                 self._timeouts.note_expiries()
-                ending.interrupted()
+                recorded.interrupted()
             raise
         except Suspended:
             if self._runtime is TRIO and self._followed is not None:
-                self._check_deadline(ending.name, self._followed)
+                self._check_deadline(recorded.name, self._followed)
                 await trio.lowlevel.cancel_shielded_checkpoint()  # The other waits check theirs before any unwinds.
             raise
         finally:
-            self._timeouts.end_wait(ending)
+            self._timeouts.end_wait(recorded)
 
     async def look(self, waits: Waits) -> None:
         """Read the history again if one of *waits* has ended, and queue the callers that it has outcomes for."""
@@ -396,11 +398,11 @@ class Branches:
         followed, waits = self._timeouts.deadlines(coroutines), list(self._timeouts.open_waits.values())
         if self._attempt.new_steps:  # A dry run cannot tell what follows those.
             return True
-        if ending := next((each for each in waits if each.was_interrupted), None):
+        if recorded := next((each for each in waits if each.was_interrupted), None):
             if min(followed, default=inf) < loop_time() + SHORT_TIMEOUT_S:
                 await self._runtime.wait(self._changed, BUSY_POLL_S)
                 return False
-            self._attempt.refuse(ending.mismatch())
+            self._attempt.refuse(recorded.mismatch())
         elif self._blocks.check_wait(None) and waits and not has_work:  # A busy branch has timers of its own.
             self._followed = {*followed, self._outer_deadline, inf, -inf}
             await self._check_timers(waits[-1].name, self._followed)

@@ -24,8 +24,8 @@ from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._workflows.blocks import Blocks, Expired, enclosing, first_due
 from huton.tasks._workflows.branches import Branches
-from huton.tasks._workflows.endings import Ending
 from huton.tasks._workflows.history import History, Order
+from huton.tasks._workflows.outcomes import RecordedOutcome
 from huton.tasks.task import Task
 
 KEPT_CHARACTERS_MAX: Final = 64 << 10
@@ -105,13 +105,13 @@ class Enqueues:
         Raises:
             InvalidRequest: the call is new, although the replay has yet to repeat or skip an earlier one of *task*.
         """
-        ending, blocks = self._ending(name), enclosing.get()
-        if ending.was_interrupted:
+        recorded, blocks = self._recorded_outcome(name), enclosing.get()
+        if recorded.was_interrupted:
             if branches is not None:
-                await branches.wait(ending, None, {}, blocks)
+                await branches.wait(recorded, None, {}, blocks)
             elif block := first_due(blocks):
                 self._blocks.unwind(block)
-            ending.expect(None)
+            recorded.expect(None)
         for saved in sorted(self._expected.pop(name, ()), key=self._order_of):
             if branches is not None and saved in self._unrepeated[task]:
                 # Until that turn, another branch can repeat the saved call, or cancel this one.
@@ -134,11 +134,11 @@ class Enqueues:
                     f"enqueue/{number}", [task.name, name, arguments_to_keep(task, call, LISTED_CHARACTERS_MAX)]
                 )
                 if (cause := replay_log.latest) is not None and cause is not before and is_timeout(cause.name):
-                    self._ending(name).interrupted()
+                    self._recorded_outcome(name).interrupted()
             raise
 
-    def _ending(self, name: str) -> Ending:
-        return Ending(self._attempt, self._replay_log, "enqueue", name, 1)
+    def _recorded_outcome(self, name: str) -> RecordedOutcome:
+        return RecordedOutcome(self._attempt, self._replay_log, "enqueue", name, 1)
 
     def _order_of(self, saved: str) -> Order:
         found = self._history.find("transact", saved)

@@ -44,9 +44,9 @@ from huton.tasks._workflows.blocks import (
     timers_of,
 )
 from huton.tasks._workflows.branches import Branches
-from huton.tasks._workflows.endings import Ending
 from huton.tasks._workflows.enqueues import Enqueues, arguments_to_keep
 from huton.tasks._workflows.history import LAST, History, Order, order_of
+from huton.tasks._workflows.outcomes import RecordedOutcome
 from huton.tasks.errors import (
     EventTimeout,
     StepFailed,
@@ -191,7 +191,7 @@ class BaseContext:
             if blocks and branches is not None:
                 await self._await_last_try(branches, name, blocks)
             while found is None:  # After ``DeadlinePassed``, the block expires as if the step had not begun.
-                exempt = tuple(each for each in blocks if has_begun or each.frontier.has_passed(f"{kind}/{name}"))
+                exempt = tuple(each for each in blocks if has_begun or each.position.has_passed(f"{kind}/{name}"))
                 with stepping(exempt):
                     await self._admit(runtime, kind, name, tuple(each for each in blocks if each not in exempt))
                 with stepping(blocks), suppress(DeadlinePassed):
@@ -391,7 +391,7 @@ class BaseContext:
         attempt, kind, is_awaiting = self._attempt, result_type(function), False
         returned: list[object] = []
         if tries is not None:
-            blocks = [each for each in enclosing.get() if not each.frontier.has_passed(f"step/{name}")]
+            blocks = [each for each in enclosing.get() if not each.position.has_passed(f"step/{name}")]
             tries = attrs.evolve(tries, time_left=partial(time_left, blocks))
 
         async def save(runtime: Runtime, value: object) -> Step:
@@ -506,25 +506,25 @@ class BaseContext:
 
     async def _wait(self, runtime: Runtime, method: str, name: str, waits: Waits, number: int = 1) -> Step:
         """Return the step among *waits* that was saved first, for the call *number* of *method* with *name*."""
-        ending, blocks = Ending(self._attempt, self._replay_log, method, name, number), enclosing.get()
+        recorded, blocks = RecordedOutcome(self._attempt, self._replay_log, method, name, number), enclosing.get()
         order, step = self._history.first(waits)
-        if not ending.was_interrupted:
-            ending.expect(step)
-        with calling(self._attempt, blocks, ending.key) if blocks else nullcontext():
+        if not recorded.was_interrupted:
+            recorded.expect(step)
+        with calling(self._attempt, blocks, recorded.key) if blocks else nullcontext():
             if (branches := self._branches_for(runtime)) is not None:
-                await branches.wait(ending, order, waits, blocks)
+                await branches.wait(recorded, order, waits, blocks)
                 if step := step or self._history.first(waits)[1]:
                     branches.reach(step)
-            elif blocks and (block := first_due(blocks, None if ending.was_interrupted else order)):
+            elif blocks and (block := first_due(blocks, None if recorded.was_interrupted else order)):
                 try:
                     self._blocks.unwind(block)
                 finally:
-                    ending.interrupted()
-            ending.expect(step)
+                    recorded.interrupted()
+            recorded.expect(step)
             if (blocks and not self._blocks.check_wait(order, blocks)) or step is None:
                 self._suspend({**waits, **self._blocks.timers()})
         self._enqueues.pass_wait(step)
-        ending.returned(step, has_rivals=method == "first" or self._history.expiries > 0)
+        recorded.returned(step, has_rivals=method == "first" or self._history.expiries > 0)
         return step
 
     def _suspend(self, waits: Waits) -> NoReturn:

@@ -7,9 +7,9 @@ replay makes the timeout expire in the timer's turn.
 
 While another branch runs a step, a timeout around a wait can also expire by itself. That leaves the same record.
 
-The replay log describes each point, so that a replay of changed code can tell where it is, and which timeout is which;
-see ``huton.tasks._workflows.points``. Version 0.5 stored only the names. Do not extend the search of frames to further
-kinds of timeouts: ``huton.tasks._workflows.unfollowed`` refuses those.
+The replay log has a snapshot of the timeouts at each point, so that a replay of changed code can tell where it is, and
+which timeout is which; see ``huton.tasks._workflows.timeout_snapshots``. Version 0.5 stored only the names. Do not
+extend the search of frames to further kinds of timeouts: ``huton.tasks._workflows.unfollowed`` refuses those.
 
 A replay restarts each timeout, so the deadline on the event loop's clock is later than the timer's. That keeps it
 from expiring at the wrong point, but the workflow may compute a new deadline from it. So after each outcome, and until
@@ -41,9 +41,9 @@ from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import TRIO, current_runtime
 from huton.tasks._calls.subtasks import is_busy, is_huton, lineage
-from huton.tasks._workflows.endings import Ending, mismatch
 from huton.tasks._workflows.history import LAST, STEP, SUSPENSION, History, Order
-from huton.tasks._workflows.points import WAITS_MAX, Point, places_in_branches
+from huton.tasks._workflows.outcomes import RecordedOutcome, mismatch
+from huton.tasks._workflows.timeout_snapshots import WAITS_MAX, TimeoutSnapshot, places_in_branches
 
 EXPIRED_MAX: Final = 500
 """How many timeouts may expire in a run that waits again. Each leaves a record, and a loop could poll forever."""
@@ -115,7 +115,7 @@ class Timeouts:
 
     def __init__(self, attempt: Attempt, history: History, replay_log: ReplayLog, timers: Mapping[str, float]) -> None:
         self.turn = LAST
-        self.open_waits: Final[dict[str, Ending]] = {}
+        self.open_waits: Final[dict[str, RecordedOutcome]] = {}
         self._lineages: Final[dict[str, list[object]]] = {}  # By the keys of ``open_waits``.
         self._attempt: Final = attempt
         self._replay_log: Final = replay_log
@@ -131,7 +131,7 @@ class Timeouts:
         self._shown: list[tuple[_Timer, float]] = []  # With the deadline to restore.
         self._clock = -inf  # The time of the latest outcome.
         self._offset = 0.0  # That time minus the event loop's, when the workflow saw the outcome.
-        self._watched: tuple[dict[str, _Timeout], Order, Point] | None = None
+        self._watched: tuple[dict[str, _Timeout], Order, TimeoutSnapshot] | None = None
         self._noted = 0
         self.update()
 
@@ -147,17 +147,17 @@ class Timeouts:
         expiry = self._first_expired()[1]
         return expiry is not None and self._replay_log.get(f"expiry/{expiry.name}") == AT_WAITS
 
-    def begin_wait(self, ending: Ending) -> None:
-        self.open_waits[ending.key] = ending
-        self._lineages[ending.key] = list(lineage())
-        for point in [point for point, landmarks in self._missed.items() if ending.key in landmarks]:
+    def begin_wait(self, recorded: RecordedOutcome) -> None:
+        self.open_waits[recorded.key] = recorded
+        self._lineages[recorded.key] = list(lineage())
+        for point in [point for point, landmarks in self._missed.items() if recorded.key in landmarks]:
             del self._missed[point]
             self._points.append(point)
             self._points.sort(reverse=True)
             self.update()
 
-    def end_wait(self, ending: Ending) -> None:
-        del self.open_waits[ending.key], self._lineages[ending.key]
+    def end_wait(self, recorded: RecordedOutcome) -> None:
+        del self.open_waits[recorded.key], self._lineages[recorded.key]
 
     def advance(self, coroutines: Iterable[Any], has_steps: bool) -> None:
         """Find the timeouts that an earlier replay has named at this point, or make one expire.
@@ -187,18 +187,18 @@ class Timeouts:
     def _recognize(self, order: Order, running: list[tuple[str, _Timeout]]) -> None:
         """Give the *running* timeouts the timers that were stored at the point *order*."""
         stored = self._stored[order].copy()
-        if (point := self._read_point(order)) is None:  # Version 0.5 has suspended the run.
-            point = self._name(running, order)[1]
-            if len(stored) == len(running) == len(point.timeouts) == 1 and min(stored).startswith("<timeout 1 "):
-                timeouts = dict(zip(stored, point.timeouts.values(), strict=True))
-                point = attrs.evolve(point, timeouts=timeouts, branches={}, durations={})
-            if stored.keys() <= point.timeouts.keys():
-                self._write_point(order, point)
-        elif not point.is_reached(self.open_waits):
-            self._missed[order] = point.landmarks
+        if (snapshot := self._read_snapshot(order)) is None:  # Version 0.5 has suspended the run.
+            snapshot = self._name(running, order)[1]
+            if len(stored) == len(running) == len(snapshot.timeouts) == 1 and min(stored).startswith("<timeout 1 "):
+                timeouts = dict(zip(stored, snapshot.timeouts.values(), strict=True))
+                snapshot = attrs.evolve(snapshot, timeouts=timeouts, branches={}, durations={})
+            if stored.keys() <= snapshot.timeouts.keys():
+                self._write_snapshot(order, snapshot)
+        elif not snapshot.is_reached(self.open_waits):
+            self._missed[order] = snapshot.landmarks
             return
-        matches = point.match([function for function, _ in running], [each.branch for _, each in running])
-        for position, name in point.reorder(matches, list(self.open_waits), _durations(running)).items():
+        matches = snapshot.match([function for function, _ in running], [each.branch for _, each in running])
+        for position, name in snapshot.reorder(matches, list(self.open_waits), _durations(running)).items():
             if name in stored and self._name_of(timeout := running[position][1]) is None:
                 found = self._history.find("event", name)
                 at = self._latest[name] if found is None else found[1].at
@@ -211,7 +211,7 @@ class Timeouts:
             if effect is None and running:
                 message = "%s cannot find %s in the changed code, so it may start again: use context.timeout"
                 self._attempt.logger.warning(message, self._attempt, name)
-            # The timeout of ``asyncio.wait`` interrupts no wait, so no ``Ending`` would notice its loss.
+            # The timeout of ``asyncio.wait`` interrupts no wait, so no ``RecordedOutcome`` would notice its loss.
             elif effect not in (None, TOO_LATE) and name not in map(
                 self._replay_log.cause, self._replay_log.interruptions()
             ):
@@ -237,13 +237,13 @@ class Timeouts:
     def waits(self, coroutines: Iterable[Any]) -> Waits:
         """Return the timers for a suspension. The store keeps the deadlines of those that it has already."""
         order = Order(self._history.revision, SUSPENSION)
-        timeouts, point = self._name(self._find(coroutines), order)
-        if point.timeouts:
-            self._write_point(order, point)
+        timeouts, snapshot = self._name(self._find(coroutines), order)
+        if snapshot.timeouts:
+            self._write_snapshot(order, snapshot)
         # The outermost timeout spans the most waits. It must survive the removal of the one at which it began.
-        began = _point_in(next(iter(timeouts), "")) if point.waits else None
-        if began and (earlier := self._read_point(began)) and earlier.timeouts.keys() <= timeouts.keys():
-            self._write_point(began, attrs.evolve(earlier, later_wait=point.waits[-1]))
+        began = _point_in(next(iter(timeouts), "")) if snapshot.waits else None
+        if began and (earlier := self._read_snapshot(began)) and earlier.timeouts.keys() <= timeouts.keys():
+            self._write_snapshot(began, attrs.evolve(earlier, later_wait=snapshot.waits[-1]))
         if timeouts and not self._has_room():
             message = f"a run has at most {EXPIRED_MAX} expired timeouts: pass timeout= to context.first instead"
             self._attempt.refusal = self._attempt.final(InvalidRequest(message))
@@ -255,8 +255,8 @@ class Timeouts:
     def watch(self, coroutines: Iterable[Any], next_order: Order) -> None:
         """Prepare for timeouts that expire by themselves before the outcome *next_order*, while steps are running."""
         position = round(next_order.position - 1 / (self._noted + 2), 9)  # After those that are noted already.
-        timeouts, point = self._name(self._find(coroutines), order := next_order._replace(position=position))
-        self._watched = timeouts, order, point
+        timeouts, snapshot = self._name(self._find(coroutines), order := next_order._replace(position=position))
+        self._watched = timeouts, order, snapshot
 
     def note(self) -> None:
         """End ``show``, and call ``note_expiries``."""
@@ -268,12 +268,12 @@ class Timeouts:
         """Record which timeouts have expired since ``watch``. They are saved like the failures of steps."""
         if self._watched is None:
             return
-        (timeouts, order, point), self._watched = self._watched, None
+        (timeouts, order, snapshot), self._watched = self._watched, None
         for name, timeout in timeouts.items():
             if timeout.has_ended() and timeout.deadline() < loop_time() + CLOCK_RESOLUTION_S and self._has_room():
                 step = Step(kind="event", name=name, at=time.time(), error=list(EVENT_TIMEOUT), order=order.stored())
                 self._attempt.failures.append(step)
-                self._write_point(order, point)
+                self._write_snapshot(order, snapshot)
                 self._replay_log.put(f"expiry/{name}", BEFORE_STEPS, step)
                 self._replay_log.latest = step
                 self._timers.pop(timeout.subject, None)
@@ -303,12 +303,12 @@ class Timeouts:
     def _first_expired(self) -> tuple[Order, Step] | tuple[None, None]:
         return self._history.first(("event", timer.name) for timer in self._timers.values() if not timer.is_moved)
 
-    def _read_point(self, order: Order) -> Point | None:
+    def _read_snapshot(self, order: Order) -> TimeoutSnapshot | None:
         fields = self._replay_log.get(f"point/{_place(order)}")
-        return None if fields is None else Point(*fields)
+        return None if fields is None else TimeoutSnapshot(*fields)
 
-    def _write_point(self, order: Order, point: Point) -> None:
-        self._replay_log.put(f"point/{_place(order)}", list(attrs.astuple(point, recurse=False)))
+    def _write_snapshot(self, order: Order, snapshot: TimeoutSnapshot) -> None:
+        self._replay_log.put(f"point/{_place(order)}", list(attrs.astuple(snapshot, recurse=False)))
 
     def _find(self, coroutines: Iterable[Any]) -> list[tuple[str, _Timeout]]:
         """Return the running timeouts, each with the name of its function."""
@@ -327,7 +327,7 @@ class Timeouts:
         timer = self._timers.get(timeout.subject)
         return None if timer is None or timer.is_moved else timer.name
 
-    def _name(self, running: list[tuple[str, _Timeout]], order: Order) -> tuple[dict[str, _Timeout], Point]:
+    def _name(self, running: list[tuple[str, _Timeout]], order: Order) -> tuple[dict[str, _Timeout], TimeoutSnapshot]:
         """Return the *running* timeouts by name. New and moved ones are named after their function and *order*."""
         named, new, counts = {}, {}, Counter[str]()
         for position, (function, timeout) in enumerate(running):
@@ -340,7 +340,7 @@ class Timeouts:
         branches = {name: places[position] for name, (position, _, _) in new.items() if position in places}
         left, waits = _durations(running), list(self.open_waits)[-WAITS_MAX:]
         durations = {name: left[position] for name, (position, _, _) in new.items() if position in left}
-        return named, Point(dict(counts), new, waits, branches=branches, durations=durations)
+        return named, TimeoutSnapshot(dict(counts), new, waits, branches=branches, durations=durations)
 
 
 def _durations(running: list[tuple[str, _Timeout]]) -> dict[int, float]:

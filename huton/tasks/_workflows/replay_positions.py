@@ -1,16 +1,26 @@
-"""``Frontier``: how far a run has come within a block of ``Context.timeout``.
+"""``ReplayPosition``: how far a replay has come in a block of ``Context.timeout``, compared with earlier replays.
 
-The replay log lists every call in the block. A replay is *behind* until it has repeated those that have ended, and an
-unlisted call that it makes until then was *added* by a deployment. If the block expired there, the workflow would
-forget outcomes that it has seen. So an added step runs regardless of the deadline. An added wait or polling step could
-last forever, so the run stops if the block expires during it, before a wait that has ended.
+The position decides whether the block's deadline applies to a call. For example, a deployment adds the step "audit"::
 
-A deployment can also remove calls. The replay stops expecting them once it has passed the place where the run had
-stopped, unless an added call is holding up another branch. A branch that has passed its own stopping place makes
-new calls, even while the others are behind.
+    with context.timeout("checkout", 60):
+        context.step("audit", audit)      # new
+        context.step("charge", charge)    # has ended
+        context.wait_for_event("paid")    # the run is suspended here
 
-The list also has the errors that the workflow has caught. If a retry forgets one, the workflow takes another path, so
-the list is cut there.
+The run resumes after the deadline. If the block expired at "audit", the workflow would forget that it has charged. So
+the replay log lists each call in the block, and a replay is *behind* until it has repeated those that have ended. An
+unlisted call that it makes until then was *added*, and an added step runs regardless of the deadline. Here, "audit"
+runs, "charge" returns its saved result, and the block expires at "paid".
+
+Other changes follow these rules:
+
+- An added wait or polling step could last forever, so the deadline applies to it. If the block expires there, ahead
+  of a wait that has already ended, the run stops.
+- If a deployment removes "charge", the replay stops expecting it after "paid", where the run had stopped, unless an
+  added call is holding up another branch.
+- A branch that has passed its own stopping place makes ordinary new calls, even while other branches are behind.
+- The list also has the errors that the workflow has caught. If ``Run.retry`` forgets one, the workflow takes another
+  path, so the list is cut there.
 """
 
 from __future__ import annotations
@@ -31,12 +41,12 @@ POLLING: Final = "polling"  # An added step that has asked for another try.
 CANCELLED: Final = "cancelled"  # It has ended, but can still return if a failed try was the reason.
 CAUGHT: Final = "caught"
 
-_passed: Final[ContextVar[frozenset[Frontier]]] = ContextVar("passed", default=frozenset())
-"""The frontiers that the calling branch has passed while the replay was behind."""
+_passed: Final[ContextVar[frozenset[ReplayPosition]]] = ContextVar("passed", default=frozenset())
+"""The positions that the calling branch has passed while the replay was behind."""
 
 
-class Frontier:
-    """The frontier of *block* in one replay. A call is "KIND/NAME" for a step, and ``Ending.key`` for a wait.
+class ReplayPosition:
+    """How far one replay has come in *block*. A call is "KIND/NAME" for a step, and ``RecordedOutcome.key`` for a wait.
 
     *raised* is ``Attempt.raised``.
     """
@@ -48,7 +58,7 @@ class Frontier:
         self._replay_log: Final = replay_log
         self._raised: Final = raised
         self._raised_before = len(raised)
-        self._endings = 0  # Since the latest call began.
+        self._ended_calls = 0  # Since the latest call began.
         self._errors: Final[dict[str, Step]] = {}
         self._earlier: Final[dict[str, str]] = {}
         while entry := replay_log.get(f"{self._key}/{len(self._earlier)}"):
@@ -90,10 +100,10 @@ class Frontier:
 
     def end(self, call: str, error: BaseException | None) -> None:
         is_polling = error is not None and (retry := requested_retry(error)) is not None and not retry.use_try
-        is_at_frontier = self._earlier.get(call) == BEGUN or self._latest == {call}
+        is_at_position = self._earlier.get(call) == BEGUN or self._latest == {call}
         self._ahead.pop(call, None)
         self._latest.discard(call)
-        self._endings += 1
+        self._ended_calls += 1
         if is_polling or isinstance(error, Suspended):
             if self.held_up_wait() is None:
                 self._ahead.clear()
@@ -101,7 +111,7 @@ class Frontier:
                 self._put(call, POLLING)
         else:
             self._added.discard(call)
-            if is_at_frontier and not self._added:
+            if is_at_position and not self._added:
                 self._ahead.clear()
         if error is None and self._ahead and call in self._reached_stops:
             _passed.set(_passed.get() | {self})
@@ -111,10 +121,10 @@ class Frontier:
 
     def _list_errors(self) -> None:
         """List at most one error for each call that has ended, because other blocks raise errors too."""
-        for _, step in self._raised[max(self._raised_before, len(self._raised) - self._endings) :]:
+        for _, step in self._raised[max(self._raised_before, len(self._raised) - self._ended_calls) :]:
             self._errors[error := f"error/{step.kind}/{step.name}"] = step
             self._unrecorded[error] = CAUGHT
-        self._raised_before, self._endings = len(self._raised), 0
+        self._raised_before, self._ended_calls = len(self._raised), 0
 
     def _has_failed(self, call: str) -> bool:
         """Return whether *call* is a step with a saved failure, which means that the workflow has continued."""

@@ -1,4 +1,4 @@
-"""``Point``: the native timeouts of a workflow at rest, and how to recognize them after the code has changed."""
+"""``TimeoutSnapshot``: the native timeouts of a workflow at rest, and how to recognize them in changed code."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TOLERANCE_S: Final = 1.0
 
 
 @attrs.frozen
-class Point:
+class TimeoutSnapshot:
     """An entry of the replay log.
 
     Attributes:
@@ -38,11 +38,11 @@ class Point:
 
     @property
     def landmarks(self) -> list[str]:
-        """The waits that show that a replay has come to this point."""
+        """The waits that show that a replay has come to the place of this snapshot."""
         return [each for each in (*self.waits[-1:], self.later_wait) if each is not None]
 
     def is_reached(self, waits: Collection[str]) -> bool:
-        """Return whether a replay with these *waits* in progress is at this point. It may have lost a branch."""
+        """Return whether a replay with these *waits* in progress has come this far. It may have lost a branch."""
         is_subset = bool(waits) and all(each in self.waits for each in waits)
         return not self.waits or is_subset or any(each in waits for each in self.landmarks)
 

@@ -1,4 +1,4 @@
-"""``Ending``: check that a wait ends as it did in earlier replays, and otherwise stop the run."""
+"""``RecordedOutcome``: check that a wait ends as it did in earlier replays, and otherwise stop the run."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def mismatch(difference: str) -> ReplayMismatch:
     return ReplayMismatch(f"{difference}. {ADVICE}")
 
 
-class Ending:
+class RecordedOutcome:
     """The end of the call *number* of the context's *method* with *name*.
 
     Attributes:
