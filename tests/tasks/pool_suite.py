@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from huton.tasks import TaskFailed
-from huton.tasks._calls.supervisor import STRAYS_MIN
+from huton.tasks._calls.supervisor import ABANDONED_THREADS_MIN
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.tasks.pool_options import TRIES
 
@@ -99,4 +99,4 @@ class PoolSuite:
 
         wait_until(has_exited)
         assert worker.returncode == 1
-        assert len(runs) > STRAYS_MIN
+        assert len(runs) > ABANDONED_THREADS_MIN

@@ -21,7 +21,7 @@ from huton.tasks import TaskError, TaskFailed, Tasks, UnknownRun
 from huton.tasks._calls import loops
 from huton.tasks._calls.connection import Connection
 from huton.tasks._calls.runtimes import ASYNCIO
-from huton.tasks._calls.supervisor import STRAYS_MIN
+from huton.tasks._calls.supervisor import ABANDONED_THREADS_MIN
 from tests.tasks.simulated import simulated, start_worker
 
 
@@ -110,7 +110,7 @@ def test_a_step_is_saved_if_its_try_is_cancelled_during_the_save(tasks, monkeypa
 @simulated
 def test_a_worker_with_too_many_hung_threads_raises(tasks):
     hang = tasks.task(lambda: time.sleep(400), timeout=0.01, tries=1)
-    for _ in range(STRAYS_MIN + 1):
+    for _ in range(ABANDONED_THREADS_MIN + 1):
         hang.enqueue()
 
     with pytest.raises(TaskError, match="needs a new process"):

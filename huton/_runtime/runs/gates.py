@@ -31,8 +31,8 @@ from huton.core.kv.queues.limit_changes import (
 from huton.core.kv.queues.limit_reads import HolderInfo
 
 __all__ = [
+    "ABANDONED_SUFFIX",
     "NOT_ADMITTED",
-    "STRAY_SUFFIX",
     "Cool",
     "Declaration",
     "Declare",
@@ -43,15 +43,15 @@ __all__ = [
     "Release",
     "Rules",
     "Start",
+    "abandoned_key",
     "as_waiting",
     "declaration_key",
     "encode_key",
     "old_rate_key",
-    "stray_key",
     "to_ns",
 ]
 
-STRAY_SUFFIX: Final = "/stray"
+ABANDONED_SUFFIX: Final = "/stray"
 
 KEY_CHARACTERS_MAX: Final = 300
 """A key with longer JSON is replaced by its beginning and its digest."""
@@ -151,7 +151,7 @@ def old_rate_key(task: str) -> str:
     return f"old-rate/{task}"
 
 
-def stray_key(run_id: str) -> str:
+def abandoned_key(run_id: str) -> str:
     return f"stray/{run_id}"
 
 

@@ -10,14 +10,14 @@ from typing import Any, Final
 
 from huton._runtime.runs.batching import BatchingBucket
 from huton._runtime.runs.gates import (
-    STRAY_SUFFIX,
+    ABANDONED_SUFFIX,
     Declaration,
     Gate,
     LimitChange,
     Release,
     Start,
+    abandoned_key,
     declaration_key,
-    stray_key,
 )
 from huton._runtime.runs.legacy_limits import Limit, Slots, slot_key, ticket_key
 from huton._runtime.runs.records import (
@@ -246,7 +246,7 @@ class RunStore:
         if self.get(busy_key(run_id)) == [b"%d" % fence]:
             self.bucket.delete(busy_key(run_id))
             self.reclaim_slot(run_id)
-            self._release_stray(run_id)
+            self._release_abandoned_thread(run_id)
             if self.get(keys_of(run_id)[1]) == [None]:
                 self.bucket.delete(keys_of(run_id)[0])
 
@@ -294,17 +294,17 @@ class RunStore:
             self.change_limit(gate.queue, gate.hold(run_id))
         return evolve(state, limit=None, gate=list(gate._replace(has_started=has_started, is_refiled=True)))
 
-    def hold_stray(self, run_id: str, gate: Gate) -> None:
+    def hold_for_abandoned_thread(self, run_id: str, gate: Gate) -> None:
         """Keep slots for the run's function until ``clear_busy``, whatever happens to the run."""
-        if self.get(stray_key(run_id)) != [gate.queue.encode()]:
-            self._release_stray(run_id)
-        self.bucket.set(stray_key(run_id), gate.queue.encode())
-        self.change_limit(gate.queue, gate.hold(run_id + STRAY_SUFFIX))
+        if self.get(abandoned_key(run_id)) != [gate.queue.encode()]:
+            self._release_abandoned_thread(run_id)
+        self.bucket.set(abandoned_key(run_id), gate.queue.encode())
+        self.change_limit(gate.queue, gate.hold(run_id + ABANDONED_SUFFIX))
 
     def reclaim_holder(self, queue: str, holder: str) -> None:
         """Release *holder* if neither its run nor a function needs it."""
-        if self.get(busy_key(run_id := holder.removesuffix(STRAY_SUFFIX))) == [None]:
-            self._release_stray(run_id)
+        if self.get(busy_key(run_id := holder.removesuffix(ABANDONED_SUFFIX))) == [None]:
+            self._release_abandoned_thread(run_id)
             if holder != run_id or (state := self.state(run_id)) is None or state.is_finished:
                 self.change_limit(queue, Release(holder))
 
@@ -312,10 +312,10 @@ class RunStore:
         if (gate := Gate.of(state)) is not None:
             self.change_limit(gate.queue, Release(run_id))
 
-    def _release_stray(self, run_id: str) -> None:
-        if (queue := self.get(stray_key(run_id))[0]) is not None:
-            self.bucket.delete(stray_key(run_id))
-            self.change_limit(queue.decode(), Release(run_id + STRAY_SUFFIX))
+    def _release_abandoned_thread(self, run_id: str) -> None:
+        if (queue := self.get(abandoned_key(run_id))[0]) is not None:
+            self.bucket.delete(abandoned_key(run_id))
+            self.change_limit(queue.decode(), Release(run_id + ABANDONED_SUFFIX))
 
     def competing_ancestor(self, state: State) -> str | None:
         """Return the id of the nearest ancestor that has a slot of a pool that the new run needs, if there is one."""
@@ -502,7 +502,7 @@ class RunStore:
         self.save(run_id, before, after, expires=not is_pending)
         if after.gate is not None:
             if (gate := Gate(*after.gate)).has_started and self.get(busy_key(run_id)) != [None]:
-                self.hold_stray(run_id, gate)
+                self.hold_for_abandoned_thread(run_id, gate)
             self.change_limit(gate.queue, Release(run_id))
         elif after.limit is not None and self.get(busy_key(run_id)) == [None]:
             self.release_slot(run_id)

@@ -90,7 +90,7 @@ class Attempt:
         is_over: whether the function must do nothing more.
         is_lost: whether the run was cancelled, or the lease has ended.
         is_timed_out: whether the function has exceeded its time limit.
-        has_stray_step: whether a step has exceeded its own time limit, and may have left a thread behind.
+        has_abandoned_step: whether a step has exceeded its own time limit, and may have left a thread behind.
         is_killable: whether another process kills such a thread after the try.
         watchdog: enforces the time limits of the steps that must run in the thread of their hooks.
         overrun: the step that this replay must take over from an earlier call in the same try.
@@ -133,7 +133,7 @@ class Attempt:
     is_over: bool = False
     is_lost: bool = False
     is_timed_out: bool = False
-    has_stray_step: bool = False
+    has_abandoned_step: bool = False
     is_killable: bool = False
     watchdog: Watchdog | None = None
     overrun: Overrun | None = None
@@ -177,7 +177,7 @@ class Attempt:
         """Return the attempt that continues this try by a replay. This one stays with the thread of *overrun*."""
         kept = ("logger", "check", "name", "tries_left", "limit", "gate", "was_delayed", "has_children", "activity")
         successor = Attempt(self.connection, self.id, self.token, **{name: getattr(self, name) for name in kept})
-        successor.has_stray_step, successor.overrun, successor.spent_s = True, overrun, spent_s
+        successor.has_abandoned_step, successor.overrun, successor.spent_s = True, overrun, spent_s
         return successor
 
     def finish_in_thread(self, function: Callable[[], object]) -> None:

@@ -178,7 +178,7 @@ class StepTries:
 
     def _start(self, function: Callable[[], Any], timeout: float, number: int) -> Future[Any]:
         def on_expiry() -> None:
-            self.attempt.is_over = self.attempt.has_stray_step = True
+            self.attempt.is_over = self.attempt.has_abandoned_step = True
 
         if (watchdog := self._watchdog()) is not None:
             return watchdog.call(function, timeout, running_step.get(), number, on_expiry)
@@ -214,7 +214,7 @@ class StepTries:
         raise self._timed_out()
 
     def _timed_out(self) -> TaskTimeout:
-        self.attempt.has_stray_step = True  # An async function may have started a thread too.
+        self.attempt.has_abandoned_step = True  # An async function may have started a thread too.
         return TaskTimeout(f"the step exceeded its time limit of {self.timeout:g} s")
 
     def _is_over(self) -> bool:

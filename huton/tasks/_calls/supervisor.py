@@ -1,8 +1,8 @@
 """``Supervisor``: calls the functions of a worker's tasks, and stops them at their time limit or when they are lost.
 
-Python cannot stop a thread. A function that outlives its try is a *stray*. The run's record ``busy`` delays its next
-try in every worker, keeps its slot of a limit, and holds back a schedule without overlap. The supervisor renews that
-record, and the run's call, until the stray has ended.
+Python cannot stop a thread. A function that outlives its try runs on in an *abandoned thread*. The run's record
+``busy`` delays its next try in every worker, keeps its slot of a limit, and holds back a schedule without overlap. The
+supervisor renews that record, and the run's call, until the thread has ended.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ POLL_S: Final = 0.2
 """How often a waiting thread checks for events that cannot wake it, such as a lost lease or another thread's signal."""
 
 CANCELLATION_S: Final = 1.0
-"""How long a cancelled async function has to end, before it counts as a stray."""
+"""How long a cancelled async function has to end, before it counts as abandoned."""
 
 MONITOR_S: Final = 0.3
-"""How often strays are checked. This is less than a third of the shortest lease."""
+"""How often abandoned threads are checked. This is less than a third of the shortest lease."""
 
 HANDOVER_S: Final = 10.0
 """How long a worker that has released a job has to report whether its function is still running."""
@@ -45,8 +45,8 @@ HANDOVER_S: Final = 10.0
 EXIT_S: Final = 1.0
 """How long the record ``busy`` outlives a worker that exits. Only that exit ends the function."""
 
-STRAYS_MIN: Final = 16
-"""A worker gives up once it has more strays than this, and than its concurrency."""
+ABANDONED_THREADS_MIN: Final = 16
+"""A worker gives up once it has more abandoned threads than this, and than its concurrency."""
 
 BLOCKED_MAX_S: Final = 20.0
 """It also gives up if a task still blocks the shared event loop this long after its time limit."""
@@ -79,7 +79,8 @@ class Supervisor:
     """Runs async functions on *library*. Any thread may use it.
 
     Args:
-        give_up: called with the reason if only a new process can get rid of too many strays, or of a blocked loop.
+        give_up: called with the reason if only a new process can get rid of too many abandoned threads, or of a blocked
+            loop.
         report_limit: if another process enforces the time limits, tells it the current one.
 
     Attributes:
@@ -91,14 +92,14 @@ class Supervisor:
         self,
         library: AsyncRuntime,
         *,
-        strays_max: int = STRAYS_MIN,
+        abandoned_max: int = ABANDONED_THREADS_MIN,
         give_up: Callable[[str], None] = lambda _: None,
         report_limit: Callable[[float], None] | None = None,
     ) -> None:
         self.loop: Loop | None = None
         self.library: Final = library
         self.threads: Final = ReusedThreads()
-        self._strays_max: Final = strays_max
+        self._abandoned_max: Final = abandoned_max
         self._give_up: Final = give_up
         self._report_limit: Final = report_limit
         self._lock: Final = threading.Lock()
@@ -143,7 +144,7 @@ class Supervisor:
     def dismiss(self, attempt: Attempt) -> None:
         """Record that *attempt* has ended, although its function may not have."""
         if (watched := self._watched.get(attempt.id)) is not None and watched.attempt.activity is attempt.activity:
-            if attempt.is_lost or attempt.is_timed_out or attempt.has_stray_step:
+            if attempt.is_lost or attempt.is_timed_out or attempt.has_abandoned_step:
                 watched.is_dismissed = True
             else:
                 self._forget(watched)
@@ -158,7 +159,7 @@ class Supervisor:
         return True
 
     def release_runs(self) -> None:
-        """Let the runs of the strays that have ended continue."""
+        """Let the runs of the abandoned threads that have ended continue."""
         for watched in list(self._watched.values()):
             attempt = watched.attempt
             if watched.is_dismissed and not attempt.is_active:
@@ -167,7 +168,7 @@ class Supervisor:
                 self._forget(watched)
 
     def prepare_exit(self) -> None:
-        """Let the runs of all strays continue soon after this process has ended, instead of after their leases."""
+        """Let the runs of all abandoned threads continue soon after this process has ended, instead of after their leases."""
         self.release_runs()
         for watched in list(self._watched.values()):
             watched.state = evolve(watched.state, lease=EXIT_S)
@@ -273,7 +274,7 @@ class Supervisor:
                     self._is_monitoring = False
                     return
             active = [each for each in all_watched if each.attempt.is_active]
-            if (count := sum(each.is_dismissed for each in active)) > self._strays_max:
+            if (count := sum(each.is_dismissed for each in active)) > self._abandoned_max:
                 self._give_up(f"{count} functions are still running after their time limit or cancellation")
             for watched in active:
                 self._check(watched)

@@ -323,7 +323,7 @@ class _Execution:
             state = attempt.own(store.state(self._id))
             for step in attempt.failures:  # The workflow has caught these errors, so a replay must take the same path.
                 store.save_step(self._id, step)
-            self._mark_stray(store, state)
+            self._mark_abandoned(store, state)
             if attempt.replay_log is not None:
                 state = attempt.replay_log.save(store, state)
             if attempt.must_replay:
@@ -348,7 +348,7 @@ class _Execution:
         attempt, description = self.attempt, describe_error(error)
 
         def change(store: RunStore) -> None:
-            self._mark_stray(store, state := attempt.own(store.state(self._id)))
+            self._mark_abandoned(store, state := attempt.own(store.state(self._id)))
             stopped = state if state.errors[-1:] == [description] else state.with_description(description)
             delay = growing_delay(store.now - state.enqueued_at)
             store.next_turn(self._id, state, stopped.ready(), delay, self._tries_left(state) + 1)
@@ -362,13 +362,13 @@ class _Execution:
         stored = store.state(self._id) if attempt.has_children else store.state_to_finish(self._id)
         if stored is not None and (stored.status, stored.fence) == ("SUCCESSFUL", attempt.token.fence):
             return stored  # An earlier request has committed without a reply.
-        self._mark_stray(store, state := attempt.own(stored))
+        self._mark_abandoned(store, state := attempt.own(stored))
         if not self._application.has_finish_receivers():
             _end_job(store, Outcome("ack"))
         return self._finish(store, state, state.succeeded(data, store.now), len(attempt.raised))
 
-    def _mark_stray(self, store: RunStore, state: State) -> None:
-        if (self.attempt.is_timed_out or self.attempt.has_stray_step) and self.attempt.is_active:
+    def _mark_abandoned(self, store: RunStore, state: State) -> None:
+        if (self.attempt.is_timed_out or self.attempt.has_abandoned_step) and self.attempt.is_active:
             store.mark_busy(self._id, state)
 
     def _finish(self, store: RunStore, before: State, after: State, handled: int) -> State:
@@ -412,7 +412,7 @@ class _Execution:
             if attempt.replay_log is not None:
                 state = attempt.replay_log.save(store, state)
             attempt.name, failed = state.name, state.with_description(description)
-            self._mark_stray(store, state)
+            self._mark_abandoned(store, state)
             is_last = is_final or not (self._tries_left(state) or state.has_progressed)
             action: Action = "fail"
             after, number = None, state.attempt or state.delivery

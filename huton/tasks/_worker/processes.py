@@ -8,7 +8,8 @@ A child is a new interpreter, because forking is unsafe in a process with thread
     None, to stop the child         None when its hooks have ended
 
 Before the outcome, a child can send the ``Proposal`` that ends its job. The parent commits that together with those of
-other children, takes the next jobs beside it, and replies. A child sends ``HAS_STRAY`` if a thread outlives the try.
+other children, takes the next jobs beside it, and replies. A child sends ``HAS_ABANDONED_THREAD`` if a thread outlives
+the try.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ RESTART_DELAY_S: Final = 2.0
 EXIT_S: Final = 5.0
 """How long an idle child may take to exit after its hooks, for example to run its ``atexit`` functions."""
 
-HAS_STRAY: Final = "stray"
+HAS_ABANDONED_THREAD: Final = "stray"
 
 CHILD_CODE: Final = f"import sys; sys.path[:] = sys.argv[2:]; import {__name__} as it; it._serve(int(sys.argv[1]))"
 
@@ -111,7 +112,7 @@ class ProcessPool:
                 return Outcome("release")
             is_lost = isinstance(error, huton.LeaseLost)
             return abandon(self._application, delivery, None if is_lost else error.with_traceback(None))
-        if child.has_stray:
+        if child.has_abandoned_thread:
             self._application.log.warning("killing the process %d, in which a step still runs", child.process.pid)
             self._remove(child)
             if outcome.killed_step is None:
@@ -182,7 +183,7 @@ class _Child:
 
     def __init__(self) -> None:
         self.jobs = 0
-        self.has_stray = self.is_stopping = False
+        self.has_abandoned_thread = self.is_stopping = False
         self.pipe, other_end = Pipe()
         with other_end:
             arguments = [*["-O"] * sys.flags.optimize, "-c", CHILD_CODE, str(other_end.fileno()), *sys.path]
@@ -199,8 +200,8 @@ class _Child:
         self._send(delivery)
         timeout = inf
         while not isinstance(message := self._receive(timeout, check), Outcome):
-            if message == HAS_STRAY:
-                self.has_stray = True
+            if message == HAS_ABANDONED_THREAD:
+                self.has_abandoned_thread = True
                 continue
             if not isinstance(message, Proposal):
                 timeout = message
@@ -300,7 +301,7 @@ def _run_jobs(application: Application, supervisor: Supervisor, pipe: Any) -> No
             outcome = Outcome("retry", repr(error))
         if not supervisor.wait_for_functions():
             BLOCKING.event_of(start_thread(application.before_kill)).wait(EXIT_S)
-            pipe.send(HAS_STRAY)
+            pipe.send(HAS_ABANDONED_THREAD)
         supervisor.release_runs()
 
 

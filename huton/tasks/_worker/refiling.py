@@ -27,9 +27,9 @@ from huton._runtime.runs.gates import (
     Declare,
     Gate,
     Refiling,
+    abandoned_key,
     declaration_key,
     old_rate_key,
-    stray_key,
     to_ns,
 )
 from huton._runtime.runs.legacy_limits import slot_key, ticket_key
@@ -144,7 +144,7 @@ class Declarations:
                     return
 
     def reclaim_slots(self) -> None:
-        """Free the slots that a client of version 0.5 has left, or a worker that has died with a stray function."""
+        """Free the slots that a client of version 0.5 has left, or a worker that has died with an abandoned thread."""
         for queue in self._limited_queues() if self._has_declared else ():
             holders, after = list_holders(self._node, queue, self._cursors.get(queue, b""), 2 * PAGE_RUNS)
             names = [each.name for each in holders if each.has_started]
@@ -280,7 +280,7 @@ class Declarations:
             return
         is_affected = call.path in names and self._application.queue_of(call) is not None
         if is_affected and (gate := self._application.gate_for(call, None)):
-            store.hold_stray(run_id, gate)
+            store.hold_for_abandoned_thread(run_id, gate)
 
     def _is_misfiled(self, state: State) -> bool:
         return state.limit is not None or not Declaration(self._gates[state.name]).files_like(Gate.of(state))
@@ -295,8 +295,8 @@ class Declarations:
             return
         before, call, is_busy = found
         gate = self._application.gate_for(call, Gate.of(before))
-        if gate and is_busy and (before.is_finished or store.get(stray_key(run_id)) != [None]):
-            store.hold_stray(run_id, gate)
+        if gate and is_busy and (before.is_finished or store.get(abandoned_key(run_id)) != [None]):
+            store.hold_for_abandoned_thread(run_id, gate)
         if before.is_finished:
             store.release_slot(run_id, passes_on=False)
             return
@@ -305,7 +305,7 @@ class Declarations:
         after = store.refile(run_id, before, gate, passes_on=False)
         filed = Gate.of(after)
         if filed is not None and is_busy and not filed.has_started:  # The run itself gets no slot until its next try.
-            store.hold_stray(run_id, filed)
+            store.hold_for_abandoned_thread(run_id, filed)
         # Only its job knows the tries and the backoff of a run that has begun, so ``Start`` refuses that job later.
         is_untried = filed is not None and not filed.has_started and (before.started_at is None or position is not None)
         if is_untried and (ancestor := store.competing_ancestor(after)) is not None:

@@ -21,7 +21,7 @@ import huton.sync
 from huton._runtime.runs.records import pause_key
 from huton.tasks._calls.loops import Loop
 from huton.tasks._calls.runtimes import ASYNCIO, BLOCKING, TRIO, Runtime, complete, start_thread
-from huton.tasks._calls.supervisor import HANDOVER_S, POLL_S, STRAYS_MIN, Supervisor
+from huton.tasks._calls.supervisor import ABANDONED_THREADS_MIN, HANDOVER_S, POLL_S, Supervisor
 from huton.tasks._worker.application import Application, Delivery, Outcome
 from huton.tasks._worker.execution import abandon, aexecute, execute, settle
 from huton.tasks._worker.maintenance import maintenance
@@ -71,8 +71,10 @@ class Worker:
         self.runs_tasks = True
         self.kill_functions: Callable[[], object] = lambda: None
         self.on_failure: Callable[[], object] = lambda: None
-        strays_max = max(STRAYS_MIN, concurrency) if type(concurrency) is int else 0  # ``Queue.work`` checks it.
-        self.supervisor: Final = Supervisor(application.library, strays_max=strays_max, give_up=self._give_up)
+        abandoned_max = (
+            max(ABANDONED_THREADS_MIN, concurrency) if type(concurrency) is int else 0
+        )  # ``Queue.work`` checks it.
+        self.supervisor: Final = Supervisor(application.library, abandoned_max=abandoned_max, give_up=self._give_up)
         self._stop: Callable[[], object] = lambda: None
         self._application: Final = application
         self._connection: Final = application.connection

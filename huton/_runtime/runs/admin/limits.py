@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import islice, takewhile
 from typing import Any, Final
 
-from huton._runtime.runs.gates import STRAY_SUFFIX, HolderInfo, encode_key
+from huton._runtime.runs.gates import ABANDONED_SUFFIX, HolderInfo, encode_key
 from huton.core.kv.queues import limit_reads
 from huton.core.kv.queues.fields import QUEUE_NAME_BYTES_MAX
 from huton.core.kv.queues.reads import queue_counts, scan_queue_names
@@ -92,6 +92,6 @@ def _queues(reader: StateReader, bucket: str) -> Iterator[bytes]:
 
 
 def _describe(holder: HolderInfo) -> dict[str, Any]:
-    run_id = holder.name.removesuffix(STRAY_SUFFIX)
+    run_id = holder.name.removesuffix(ABANDONED_SUFFIX)
     state = "waiting" if holder.waits_for else "started" if holder.has_started else "ready"
     return {"id": run_id, "key": key_text(holder.key), "state": state if run_id == holder.name else "stray"}
