@@ -168,7 +168,7 @@ class Supervisor:
                 self._forget(watched)
 
     def prepare_exit(self) -> None:
-        """Let the runs of all abandoned threads continue soon after this process has ended, instead of after their leases."""
+        """Let the runs of all abandoned threads continue soon after this process ends, not after their leases."""
         self.release_runs()
         for watched in list(self._watched.values()):
             watched.state = evolve(watched.state, lease=EXIT_S)

@@ -183,7 +183,7 @@ class Application(ABC):
         """React to a run that a schedule has added."""
 
     def before_kill(self) -> None:  # noqa: B027  # optional
-        """React in a child process that has stored the outcome of its try, and will be killed because of an abandoned thread."""
+        """React in a child process that has stored its try's outcome, and will be killed for an abandoned thread."""
 
     def on_killed(self, delivery: Delivery, error: Exception) -> None:  # noqa: B027  # optional
         """React in the parent of a child process that has ended in the middle of *delivery*."""

@@ -132,7 +132,7 @@ class ReplayPosition:
         return record is not None and Step.decode(record[1]).error is not None
 
     def _record(self, call: str, state: str) -> None:
-        """Update the replay log once the replay has caught up. Until then, the next one must find the same calls added."""
+        """Update the log once the replay has caught up. Until then, the next one must find the same calls added."""
         self._unrecorded[call] = state
         if not self._ahead:
             for each, its_state in self._unrecorded.copy().items():
