@@ -477,16 +477,11 @@ def test_the_index_links_to_every_page() -> None:
 
 def test_the_source_layout_matches_the_package() -> None:
     """docs/internals/architecture.md lists every top-level module and package, and nothing else."""
-    table = (
-        (ROOT / "docs/internals/architecture.md")
-        .read_text()
-        .partition("| layer, from the top |")[2]
-        .partition("\n\n")[0]
-    )
-    named = {name for row in table.splitlines()[2:] for name in re.findall(r"`huton/(.+?)`", row.split("|")[1])}
+    (tree,) = [block for block in blocks_of("docs/internals/architecture.md") if block.text.startswith("huton/\n")]
+    named = {word for word in tree.text.split()[1:] if word.endswith(("/", ".py"))}
 
     entries = {path.name + ("/" if path.is_dir() else "") for path in (ROOT / "huton").iterdir()}
-    entries -= {"__init__.py", "__pycache__/", "py.typed"}
+    entries -= {"__pycache__/", "py.typed"}
     assert named == entries
 
 
