@@ -1,4 +1,8 @@
-"""Task functions and durable workflows, built on huton's public API. Start with ``Tasks``."""
+"""Task functions and durable workflows, built on huton's public API. Start with ``Tasks``.
+
+``_worker`` takes jobs, ``_calls`` calls a task's function, and ``_workflows`` saves and replays steps. The stored form
+of a run is in ``huton._runtime.runs``.
+"""
 
 from huton._runtime.runs.records import Progress, RunInfo, Step
 from huton.tasks._calls.attempt import CurrentRun

@@ -1,4 +1,4 @@
-"""Read single keys from a data directory that no node has open; see docs/internals/architecture.md.
+"""Read single keys from a data directory that no node has open; see docs/reference/reads.md.
 
 A sole member that stops cleanly leaves ``CLOSED_FILE``. Integers are big-endian.
 

@@ -1,4 +1,9 @@
-"""Bound the staleness of a member's local copy; see "Local cache hits" in docs/internals/architecture.md."""
+"""Bound the staleness of a member's local copy; see "Local cache hits" in docs/reference/reads.md.
+
+Each linearizable query leaves a ``Confirmation`` in its process. While that is at most ``max_staleness`` old, a cache
+hit is a direct read that requires its revision and the process's own writes. Otherwise the hit is a linearizable read,
+which renews the confirmation.
+"""
 
 from __future__ import annotations
 

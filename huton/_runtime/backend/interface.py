@@ -81,7 +81,7 @@ class Backend(TransactionBackend, Reader, Protocol):
         The result is the same as that of ``query`` with a ``ValueQuery``. With a *min_revision* of 0, the value may be
         stale, so the call can also serve ``get_local``.
 
-        Any thread may call this method. The arguments must already be validated. See docs/internals/architecture.md.
+        Any thread may call this method. The arguments must already be validated. See docs/reference/reads.md.
         """
         ...
 

@@ -1,6 +1,6 @@
 """One epoll object for all connections of a node. trio waits for it as a single file descriptor.
 
-Without epoll, each connection waits in its own task, which behaves the same but is slower.
+Without epoll, as on macOS and Windows, each connection waits in its own task, which behaves the same but is slower.
 """
 
 from __future__ import annotations

@@ -1,11 +1,27 @@
 """The reactor: one task that processes the input of all connections of a node in batches.
 
-    one iteration:  read connections ─► resume their handlers ─► step the replica once with all events
-                    ─► send peer messages ─► send client replies ─► sync the log, if the loop may block
+An iteration has five phases:
+
+1. Read a bounded amount from each ready connection. Peer messages are processed at once. The handlers of Redis
+   connections then resume and submit their commands.
+2. Step the replica with all new events. The driver passes ``more=True`` for every step but the last, so that the
+   iteration's writes share one message per follower.
+3. Send messages to peers, and then replies to clients.
+4. Write and sync the log. A node that has its event loop to itself does this directly, if its disk is fast and has not
+   stalled recently. A node inside a trio program uses a thread, which the reactor starts itself.
+5. Send the messages that waited for the sync. A follower with exactly one pending write first reads its sockets again,
+   because the leader's ``Stored`` message has usually arrived by then.
 
 Connection handlers are coroutines that the reactor resumes directly, without a trio task: see
 ``huton._runtime.eventloop.coroutines``. No connection can starve the others, because each iteration reads a bounded
 amount per connection, and limits how many times in a row callbacks can schedule further callbacks.
+
+A single GET, SET or addition to a collection does not even resume its handler (``huton._server.redis.fast_path``), nor
+does the request of an idle RPC client. Such shortcuts only encode commands; the driver chooses how to commit them.
+
+Other trio tasks run only when the reactor yields, as the constants below describe. An agent without other work waits
+``LINGER_S`` for more input before it yields, unless the last such wait was in vain. Slow work runs in ordinary tasks:
+TLS, HTTP, snapshots, receiving a large command, and sending to a client that is not reading.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""Answer reads of single keys in the caller's thread or process; see docs/internals/architecture.md."""
+"""Answer reads of single keys in the caller's thread or process; see docs/reference/reads.md.
+
+A linearizable read may be direct only while the Raft core's ``may_read_alone`` is true. That permission does not depend
+on a clock. The node re-evaluates it after each event, before the resulting disk writes and sends, so it ends before a
+membership change leaves the node. It is also withdrawn during an event, and when the node closes, fails or refuses
+requests.
+
+A thread of the node's process checks the permission before and after its lookup. Another process checks it only before,
+because it reads a copy that later writes do not change.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""A node that serves the files of a closed directory, and changes none of them."""
+"""A node that serves the files of a closed directory, and changes none of them.
+
+Read-only programs start no node process. If none is running, a thread replays the log in memory, and serves the
+program's ordinary RPC client (``huton._runtime.backend.remote.file_server``). It holds a shared lock on the directory
+until a writer asks for it (``huton._lmdb.borrowing``).
+"""
 
 from __future__ import annotations
 

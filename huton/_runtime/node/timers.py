@@ -3,6 +3,10 @@
 A sole member's heartbeats only advance its clock. Without work, it therefore *sleeps* through them, and gives the
 replica the missed ``Timeout`` events when it wakes up. The replica cannot tell the difference, and so does not take the
 sleep for a suspend, which it would record in its log.
+
+A sleeping member wakes once a second. Its periodic checks share that wakeup (``huton._runtime.eventloop.ticker``): they
+notice a deleted directory, a changed wall clock, a dead standby and the end of a suspend. A request, or a deadline
+within 2 s, restores the normal rate, so nothing expires later. A member with autopilot does not sleep.
 """
 
 from __future__ import annotations

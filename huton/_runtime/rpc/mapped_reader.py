@@ -1,6 +1,8 @@
 """Look up keys and evaluate small queries directly on the files of a node that runs in another process.
 
 The reader combines the node's LMDB file with a second file, in which the node publishes its recent changes.
+
+A query is a pure function of the state, so ``try_query`` runs the same ``Query.evaluate`` as the node.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Named credentials, and the policy that decides what each one may do. No network I/O."""
+"""Named credentials (``credentials``), and the policy that decides what each one may do (``policy``)."""

@@ -1,4 +1,5 @@
 """Continuous backup: an *archive* of one cluster's committed log entries, and of states from which to replay them.
 
-The modules do no I/O of their own, so the simulator runs them too.
+Start with ``formats`` and ``shipper``. These modules only decide what to write and to restore, so the simulator runs
+them too. ``huton._runtime.backups`` performs the I/O.
 """

@@ -1,6 +1,8 @@
 """The peer layer: the identities and addresses of other nodes, and all connections to them.
 
 This package performs no I/O itself; ``huton._runtime.node.transport.connections`` performs the I/O for it.
+
+Start with ``peers``. ``driver_interface`` defines what it exchanges with a driver.
 """
 
 from __future__ import annotations

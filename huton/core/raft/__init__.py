@@ -1,4 +1,7 @@
-"""The Raft core: a pure state machine driven by events. It follows the Raft paper and thesis."""
+"""The Raft core: a pure state machine driven by events. It follows the Raft paper and thesis.
+
+Start with ``core``, whose table names the handler of each event. ``events`` and ``effects`` are its interface.
+"""
 
 from typing import TYPE_CHECKING
 

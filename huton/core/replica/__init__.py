@@ -1,6 +1,8 @@
 """The logic of one cluster member, without I/O: the Raft core, the state machine and the pending requests.
 
 Both the real node and the simulator run this code.
+
+Start with ``replica``. ``driver_interface`` defines the events and effects that it exchanges with a driver.
 """
 
 from typing import TYPE_CHECKING

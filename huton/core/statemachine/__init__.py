@@ -1,4 +1,4 @@
-"""Protocols for replicated state machines."""
+"""Protocols for replicated state machines. Start with ``protocols``; docs/guide/raft.md has an example."""
 
 from huton.core.statemachine.protocols import (
     CHANGE_OVERHEAD_BYTES,

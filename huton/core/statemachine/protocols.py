@@ -1,7 +1,6 @@
 """The protocols that a replicated state machine implements, and those through which it accesses the state.
 
-Nodes use ``KeyValueMachine``, but ``Replica`` accepts any implementation; docs/internals/architecture.md shows a custom
-one.
+Nodes use ``KeyValueMachine``, but ``Replica`` accepts any implementation; docs/guide/raft.md shows a custom one.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ class ReadAloneFreshness(Check):
     """
 
     name = "read-freshness"
-    source = "docs/internals/architecture.md"
+    source = "docs/reference/reads.md"
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)

@@ -48,7 +48,7 @@ def reach(
     """List the conditions that never decide a result in a campaign, and test generated mutants.
 
     A mutant drops an operand, swaps min and max, or shifts a boundary. PATHS selects modules by the start of their path
-    in the package, such as raft/ or kv/expiry.py.
+    in the package, such as core/raft/ or core/kv/expiry.py.
     """
     for path in paths:
         if not generate_mutants([path]):

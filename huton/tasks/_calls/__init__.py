@@ -1,1 +1,4 @@
-"""Call a task's function on threads, asyncio or trio, and stop it."""
+"""Call a task's function on threads, asyncio or trio, and stop it.
+
+Start with ``attempt``. ``connection`` commits the changes to a run.
+"""

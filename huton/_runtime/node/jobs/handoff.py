@@ -5,6 +5,9 @@ take has arrived. Any other write also ends the hold, so only the put itself is 
 
 The node never takes a job on a consumer's behalf. That would save the round trip, but a paused or unreachable consumer
 would then get the lease, and the job would lose a try without having started.
+
+The lease needs a second commit if the worker waits on another member, or if the job is delayed or periodic. It can need
+one if the node is busy, or if the write exceeds ``DECODED_BYTES_MAX``.
 """
 
 from __future__ import annotations

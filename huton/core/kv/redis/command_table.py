@@ -5,6 +5,9 @@ log through ``CallQuery``. docs/internals/adding-a-command.md has an example.
 
 A logged ``Call`` holds the command's words, so parsing is part of its meaning. Never change the effect, the reply or
 the error messages of a released row. A new option must check ``CallContext.data_version``.
+
+A read runs on the node's own copy of the data. The code for one value type has the same file name in each layer, such
+as ``strings.py``.
 """
 
 from __future__ import annotations
