@@ -98,7 +98,7 @@ MOVED = {
     "huton.tasks.presence": "huton.tasks._worker.presence",
     "huton.tasks.processes": "huton.tasks._worker.processes",
     "huton.tasks.rates": "huton.tasks._worker.rates",
-    "huton.tasks.refiling": "huton.tasks._worker.refiling",
+    "huton.tasks.refiling": "huton.tasks._worker.migration",
     "huton.tasks.registered": "huton.tasks._worker.registered",
     "huton.tasks.reloader": "huton.tasks._worker.reloader",
     "huton.tasks.replay": "huton.tasks._replay",

@@ -5,7 +5,8 @@
     old-rate/TASK           empty; it expires when the starts of the old line no longer count towards the task's rate
     stray/ID                a queue, whose holder ID/stray keeps the slots for a function that has outlived its run
 
-``huton.tasks._worker.refiling`` maintains the declarations, and ``huton._runtime.runs.legacy_limits`` has the old line.
+``huton.tasks._worker.migration`` maintains the declarations, and ``huton._runtime.runs.legacy_limits`` has the old
+line.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ __all__ = [
     "Gate",
     "HolderInfo",
     "LimitChange",
-    "Refiling",
+    "Migration",
     "Release",
     "Rules",
     "Start",
@@ -58,15 +59,15 @@ KEY_CHARACTERS_MAX: Final = 300
 
 
 class Gate(NamedTuple):
-    """Where a run is filed. Version 0.5 drops this from a ``State``, but the holder stays, and a worker finds it again.
+    """The limit and key that apply to a run. Version 0.5 drops this from a ``State``, but the holder stays, and a worker finds it again.
 
     Attributes:
         queue: the full name of the queue that has the limit.
         key: see ``encode_key``; "" without ``limit_by``.
         numbers: the fields of ``Rules``. They apply only if the queue lacks the limit.
-        signature: the same for all declarations that file runs alike.
+        signature: the same for all declarations that give a run the same limit and key.
         has_started: whether a try has begun since the run was enqueued or retried.
-        is_refiled: whether a worker has computed the key. It does so once, because a function may give varying keys.
+        is_migrated: whether a worker has computed the key. It does so once, because a function may give varying keys.
     """
 
     queue: str
@@ -75,7 +76,7 @@ class Gate(NamedTuple):
     numbers: list[Any]
     signature: str
     has_started: bool = False
-    is_refiled: bool = False
+    is_migrated: bool = False
 
     @classmethod
     def of(cls, state: State) -> Gate | None:
@@ -105,7 +106,7 @@ class Gate(NamedTuple):
         return Put(run_id, self.limit, self.key, self.rules, value, settings, to_ns(delay), state.priority, position)
 
 
-class Refiling(msgspec.Struct):
+class Migration(msgspec.Struct):
     """What all workers need to give a stored run the same position, in whichever order they find the runs.
 
     Attributes:
@@ -123,12 +124,12 @@ class Declaration(msgspec.Struct):
     """The limit of a task, as a *gate* without a key, or None if the task no longer has one.
 
     Attributes:
-        refiling: None once all stored runs are filed accordingly.
+        refiling: None once all stored runs have been migrated to it.
         is_challenged: set by a worker that disagrees, and cleared by any that agrees.
     """
 
     gate: Gate | None
-    refiling: Refiling | None = None
+    refiling: Migration | None = None
     is_challenged: bool = False
 
     @classmethod
@@ -139,7 +140,7 @@ class Declaration(msgspec.Struct):
         except (msgspec.DecodeError, ValueError):
             return None
 
-    def files_like(self, gate: Gate | None) -> bool:
+    def places_like(self, gate: Gate | None) -> bool:
         return (self.gate and self.gate.signature) == (gate and gate.signature)
 
 

@@ -75,7 +75,7 @@ class RunStore:
         add_change: adds a change to the limits of a queue to the transaction. Only runs with a gate need it.
 
     Attributes:
-        positions: the position for the next job of each run that is being refiled.
+        positions: the position for the next job of each run that is being migrated.
     """
 
     def __init__(  # Any: the APIs are on higher layers
@@ -278,7 +278,7 @@ class RunStore:
         self.change_limit(gate.queue, Start(run_id, state.job))
         return state if gate.has_started else evolve(state, gate=list(gate._replace(has_started=True)))
 
-    def refile(self, run_id: str, state: State, gate: Gate | None, *, passes_on: bool = True) -> State:
+    def migrate(self, run_id: str, state: State, gate: Gate | None, *, passes_on: bool = True) -> State:
         """Move a run and its slots to *gate*, and return the state to save. Its next job lines up there."""
         if (old := Gate.of(state)) is None:
             is_queued = state.status == "READY" or state.is_in_line or state.is_held
@@ -292,7 +292,7 @@ class RunStore:
             return evolve(state, limit=None, gate=None)
         if has_started:
             self.change_limit(gate.queue, gate.hold(run_id))
-        return evolve(state, limit=None, gate=list(gate._replace(has_started=has_started, is_refiled=True)))
+        return evolve(state, limit=None, gate=list(gate._replace(has_started=has_started, is_migrated=True)))
 
     def hold_for_abandoned_thread(self, run_id: str, gate: Gate) -> None:
         """Keep slots for the run's function until ``clear_busy``, whatever happens to the run."""
@@ -372,7 +372,7 @@ class RunStore:
             self.release_slot(run_id)
 
     def resume_line(self, run_id: str) -> None:
-        """Fill the free slots for which the run waits. Refiling leaves them, and an old producer may still line up."""
+        """Fill the free slots for which the run waits. A migration leaves them, and an old producer may still line up."""
         if (place := self.get(ticket_key(run_id))[0]) is not None:
             slots = Slots(self.bucket, place.decode().split("/")[1])
             declaration = self.declaration(state.name) if slots.has_free and (state := self.state(run_id)) else None

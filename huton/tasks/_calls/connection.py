@@ -156,7 +156,7 @@ class Connection:
         return runtime.adapt(self._process().node or await runtime.offload(self.node))
 
     def enqueue_time(self) -> float:
-        """Return the time for a new run. Refiling orders runs by it, so it advances even if a coarse clock has not."""
+        """Return the time for a new run. A migration orders runs by it, so it advances even if a coarse clock has not."""
         process, now = self._process(), time.time()
         reading, last = process.last_enqueue
         unique = now if now < reading else max(now, last + 1e-6)

@@ -31,8 +31,8 @@ from huton.tasks._calls.retries import may_retry, requested_retry, unwrapped
 from huton.tasks._calls.runtimes import ASYNCIO, BLOCKING, Runtime, complete
 from huton.tasks._calls.supervisor import EXIT_S, HANDOVER_S, POLL_S, Supervisor
 from huton.tasks._worker.application import SCHEDULED, Action, Application, Delivery, Outcome, growing_delay
+from huton.tasks._worker.migration import check_limiter
 from huton.tasks._worker.rates import RateCheck
-from huton.tasks._worker.refiling import check_filing
 from huton.tasks._worker.schedules import enqueue_scheduled
 from huton.tasks.errors import Fail, ReplayMismatch, Retry, StepFailed, TaskTimeout, WorkerLost, raised_cause
 
@@ -253,7 +253,7 @@ class _Execution:
         if before.parent and (parent := store.pending(before.parent[0])) and parent.status == "CANCELLED":
             store.cancel(self._id)  # The cancellation is still on its way to this child.
             return None
-        before, verdict = check_filing(application, store, self._id, call, before)
+        before, verdict = check_limiter(application, store, self._id, call, before)
         old_limit = call.limit if verdict == "old line" else None
         if old_limit is not None and store.needs_slot(self._id, before := evolve(before, limit=old_limit)):
             store.ask_for_slot(self._id, before, before)

@@ -32,8 +32,8 @@ from huton._runtime.runs.store import RunStore
 from huton.tasks._calls.connection import TEMPORARY_ERRORS
 from huton.tasks._calls.runtimes import BLOCKING, complete
 from huton.tasks._worker.application import SCHEDULED, Application, Delivery, Outcome
+from huton.tasks._worker.migration import Declarations
 from huton.tasks._worker.presence import presence
-from huton.tasks._worker.refiling import Declarations
 from huton.tasks._worker.schedules import Schedules, try_scheduled
 from huton.tasks.run import DEAD_CHECK_S, why_lost
 
@@ -46,8 +46,8 @@ MOVED_PAGE_RUNS: Final = 500
 PAGE_SLOTS: Final = 500
 """How many slots of limits a round examines."""
 
-FIRST_REFILED_PAGES: Final = 4
-"""How many pages a starting worker refiles before it takes jobs. It does the rest in the background."""
+FIRST_MIGRATED_PAGES: Final = 4
+"""How many pages a starting worker migrates before it takes jobs. It does the rest in the background."""
 
 FOREIGN_JOBS_MAX: Final = 100
 """How many jobs of unknown tasks a round passes, in a queue that no task uses any more."""
@@ -67,19 +67,19 @@ def maintenance(application: Application, queues: Sequence[str], concurrency: in
     declarations = Declarations(application, queues)
 
     def keep_limits() -> None:
-        for step in (declarations.check, refile, declarations.reclaim_slots):
+        for step in (declarations.check, migrate, declarations.reclaim_slots):
             with suppress(*IGNORED_ERRORS):
                 step()
 
-    def refile() -> None:
-        declarations.refile(
-            lambda pages: not stop.is_set() if thread.is_alive() else is_burst or pages < FIRST_REFILED_PAGES
+    def migrate() -> None:
+        declarations.migrate(
+            lambda pages: not stop.is_set() if thread.is_alive() else is_burst or pages < FIRST_MIGRATED_PAGES
         )
 
     def check_regularly() -> None:
         with suppress(huton.Closed):
             with suppress(*IGNORED_ERRORS):
-                refile()
+                migrate()
             while not stop.wait(DEAD_CHECK_S):
                 keep_limits()
                 keeper.look(is_first=False)
@@ -165,7 +165,7 @@ class _Keeper:
                     complete(trees.propagate(self._connection.access(BLOCKING), entry.key[-32:].decode()))
 
     def _reclaim_slots(self) -> None:
-        """In the old line, pass on the slots that version 0.4, a refiling or a dead worker has left."""
+        """In the old line, pass on the slots that version 0.4, a migration or a dead worker has left."""
         waiting = self._next_page("tickets", ticket_key(""), PAGE_RUNS)
         complete(trees.in_batches(self._connection.access(BLOCKING), RunStore.resume_line, waiting))
         if not (ids := self._next_page("slots", slot_key(""), PAGE_SLOTS)):
@@ -279,6 +279,6 @@ def _move(
     if state is not None and not state.is_finished and (state.turn, state.queue) == (turn, job.queue):
         moved = attrs.evolve(state if state.waiting else state.ready(), queue=queue)
         if state.gate is not None:
-            moved = store.refile(run_id, moved, gate)
+            moved = store.migrate(run_id, moved, gate)
         store.move_line(state, queue)
         store.next_turn(run_id, state, moved, 0, max(1, min(job.tries, state.tries) - job.attempt + 1))

@@ -68,7 +68,11 @@ class RegisteredTasks(Application):
     def gate_for(self, call: Call, stored: Gate | None) -> Gate | None:
         if (task := self._tasks.get(call.path)) is None or (gate := task._gate) is None:
             return None
-        if stored and stored.signature == gate.signature and (stored.is_refiled or not callable(task.options.limit_by)):
+        if (
+            stored
+            and stored.signature == gate.signature
+            and (stored.is_migrated or not callable(task.options.limit_by))
+        ):
             return gate._replace(key=stored.key)
         try:
             return gate._replace(key=task._limit_of(call.args, call.kwargs)[0])

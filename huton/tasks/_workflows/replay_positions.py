@@ -5,12 +5,12 @@ The position decides whether the block's deadline applies to a call. For example
     with context.timeout("checkout", 60):
         context.step("audit", audit)      # new
         context.step("charge", charge)    # has ended
-        context.wait_for_event("paid")    # the run is suspended here
+        context.event("paid")             # the run is suspended here
 
-The run resumes after the deadline. If the block expired at "audit", the workflow would forget that it has charged. So
-the replay log lists each call in the block, and a replay is *behind* until it has repeated those that have ended. An
-unlisted call that it makes until then was *added*, and an added step runs regardless of the deadline. Here, "audit"
-runs, "charge" returns its saved result, and the block expires at "paid".
+No event comes, and the run resumes after the deadline. If the block expired at "audit", the workflow would forget that
+it has charged. So the replay log lists each call in the block, and a replay is *behind* until it has repeated those
+that have ended. An unlisted call that it makes until then was *added*, and an added step runs regardless of the
+deadline. Here, "audit" runs, "charge" returns its saved result, and the block expires at "paid".
 
 Other changes follow these rules:
 

@@ -3,7 +3,7 @@
 A starting worker stores its declarations (``huton._runtime.runs.gates``). If only numbers have changed, the queue
 applies them. Any other change needs the application's code, and so does the upgrade from the old line. The worker then
 *refiles* the runs: it closes the limits, moves each run with its slots or its position, and opens them again. Any
-worker with the same declaration can resume that. ``check_filing`` catches the runs that outdated producers add later.
+worker with the same declaration can resume that. ``check_limiter`` catches the runs that outdated producers add later.
 
 A running worker that disagrees with a declaration challenges it, and replaces it if no other worker defends it.
 """
@@ -26,7 +26,7 @@ from huton._runtime.runs.gates import (
     Declaration,
     Declare,
     Gate,
-    Refiling,
+    Migration,
     abandoned_key,
     declaration_key,
     old_rate_key,
@@ -43,19 +43,19 @@ T = TypeVar("T")
 PAGE_RUNS: int = 250
 
 CLOSED_S: Final = 60.0
-"""A limit opens by itself after this long without progress, because no worker may be left to resume the refiling."""
+"""A limit opens by itself after this long without progress, because no worker may be left to resume the migration."""
 
 CHALLENGE_ROUNDS: Final = 3
 STALLED_ROUNDS: Final = 2
-"""A worker replaces a challenged declaration, or resumes a refiling, once this many rounds have seen it unchanged."""
+"""A worker replaces a challenged declaration, or resumes a migration, once this many rounds have seen it unchanged."""
 
 Verdict = Literal["start", "old line", "old rate", "new job", "postpone"]
 
 
-def check_filing(
+def check_limiter(
     application: Application, store: RunStore, run_id: str, call: Call, state: State
 ) -> tuple[State, Verdict]:
-    """Refile a run that is about to start, if necessary. Return the state to save, and what the run needs."""
+    """Migrate a run that is about to start, if necessary. Return the state to save, and what the run needs."""
     stored = Gate.of(state)
     wanted = application.gate_for(call, stored)
     is_in_place = (stored and stored.place) == (wanted and wanted.place)
@@ -64,31 +64,31 @@ def check_filing(
         return state, "start"
     if (declaration := store.declaration(call.path)) is None:
         if wanted is None and call.limit_key is not None and state.limit is None:
-            return store.refile(run_id, state, None), "start"
+            return store.migrate(run_id, state, None), "start"
         if application.needs_gate(call) or (stored and call.limit is None):
             return state, "postpone"
-        return store.refile(run_id, state, None) if stored else state, "old line"
+        return store.migrate(run_id, state, None) if stored else state, "old line"
     if not (has_old_rate := store.get(old_rate_key(call.path)) != [None]):
         application.declared.add(call.path)
-    if stored and (is_in_place or not declaration.files_like(wanted)):
+    if stored and (is_in_place or not declaration.places_like(wanted)):
         agrees = wanted is not None and declaration.gate == wanted._replace(key="")
         return state, "old rate" if has_old_rate and agrees else "start"
     wanted = declaration.gate and wanted
     if declaration.refiling is not None:
         store.positions[run_id] = _position(store, declaration.refiling, run_id, call)
-    return store.refile(run_id, state, wanted, passes_on=not declaration.refiling), "new job" if wanted else "start"
+    return store.migrate(run_id, state, wanted, passes_on=not declaration.refiling), "new job" if wanted else "start"
 
 
-def _position(store: RunStore, refiling: Refiling, run_id: str, call: Call) -> int:
+def _position(store: RunStore, migration: Migration, run_id: str, call: Call) -> int:
     """Return the position for a run whose holder has none."""
     slot, ticket = store.get(slot_key(run_id), ticket_key(run_id))
     if slot is None and ticket is None:
-        return to_ns(call.run_after or call.enqueued_at) + refiling.clock_offset
-    return refiling.line_start + (0 if ticket is None else int(ticket.rpartition(b"/")[2]))
+        return to_ns(call.run_after or call.enqueued_at) + migration.clock_offset
+    return migration.line_start + (0 if ticket is None else int(ticket.rpartition(b"/")[2]))
 
 
 class _Superseded(Exception):
-    """Another worker has completed the refiling, or has replaced a declaration."""
+    """Another worker has completed the migration, or has replaced a declaration."""
 
 
 class Declarations:
@@ -107,7 +107,7 @@ class Declarations:
         self._pages: Iterator[None] = iter(())
 
     def check(self) -> None:
-        """Store, defend or challenge the declarations. ``refile`` must follow."""
+        """Store, defend or challenge the declarations. ``migrate`` must follow."""
         self._gates = gates = self._application.gates(self._queues)
         entries = {each.key: each for each in self._bucket.scan(declaration_key(""))} if gates else {}
         if not entries and not any(gates.values()):
@@ -133,11 +133,11 @@ class Declarations:
             elif stored.is_challenged == agrees:
                 self._transact(partial(self._vote, name))
         if to_declare and (names := self._transact(partial(self._declare, to_declare, *self._plan()))):
-            self._pages = self._refile_pages(names)
+            self._pages = self._migrate_pages(names)
         self._has_declared = True
 
-    def refile(self, may_continue: Callable[[int], bool]) -> None:
-        """Refile a page of runs at a time, while *may_continue* accepts their number."""
+    def migrate(self, may_continue: Callable[[int], bool]) -> None:
+        """Migrate a page of runs at a time, while *may_continue* accepts their number."""
         with suppress(_Superseded):
             for count, _ in enumerate(self._pages, 1):
                 if not may_continue(count):
@@ -173,34 +173,34 @@ class Declarations:
             stored.is_challenged = stored.gate != self._gates[name]
             store.bucket.set(declaration_key(name), msgspec.json.encode(stored))
 
-    def _plan(self) -> tuple[Refiling, bool]:
-        """Return a refiling that begins now, and whether the old line is in use."""
+    def _plan(self) -> tuple[Migration, bool]:
+        """Return a migration that begins now, and whether the old line is in use."""
         _, now = list_limits(self._node, f"{self._connection.bucket}/{self._queues[0]}")
         offset = now - to_ns(time.time())
         for status in ("ready", "waiting"):
             for entry in self._bucket.scan(index_prefix(status), limit=1):
                 with suppress(ValueError):
                     now = min(now, int(entry.key.split(b"/")[2]) * 1_000 + offset)
-        return Refiling(offset, now - to_ns(1)), bool(self._bucket.scan(slot_key(""), limit=1))
+        return Migration(offset, now - to_ns(1)), bool(self._bucket.scan(slot_key(""), limit=1))
 
-    def _declare(self, names: Sequence[str], plan: Refiling, has_old_line: bool, store: RunStore) -> list[str]:
-        """Store the declarations of the tasks *names*, and return those that need refiling."""
+    def _declare(self, names: Sequence[str], plan: Migration, has_old_line: bool, store: RunStore) -> list[str]:
+        """Store the declarations of the tasks *names*, and return those that need a migration."""
         declarations = {}
         for name in names:
             gate, before = self._gates[name], store.declaration(name)
-            refiling = before.refiling if before else None
-            if before is None or not before.files_like(gate):
-                refiling = refiling or Refiling(plan.clock_offset, plan.line_start)
+            migration = before.refiling if before else None
+            if before is None or not before.places_like(gate):
+                migration = migration or Migration(plan.clock_offset, plan.line_start)
                 # The runs of a new task are probably in place, so its limit stays open until one is not.
                 if before is not None or has_old_line:
-                    _close(refiling, gate, before.gate if before else None)
+                    _close(migration, gate, before.gate if before else None)
                 if before is None and gate and gate.rules.is_rate_per_key:  # The old line has no named limits.
                     store.bucket.set(old_rate_key(name), b"", ttl=2 * gate.rules.cool_down / 1e9 + 1)
-            declarations[name] = Declaration(gate, refiling)
+            declarations[name] = Declaration(gate, migration)
         _save(store, declarations)
         return [name for name, each in declarations.items() if each.refiling]
 
-    def _read_unfinished(self, names: Collection[str], store: RunStore) -> dict[str, Refiling]:
+    def _read_unfinished(self, names: Collection[str], store: RunStore) -> dict[str, Migration]:
         found = {}
         for name in names:
             if (stored := store.declaration(name)) is None or stored.gate != self._gates[name] or not stored.refiling:
@@ -209,21 +209,21 @@ class Declarations:
         return found
 
     def _report_progress(self, names: Sequence[str], to_close: Collection[str], store: RunStore) -> None:
-        refilings = self._read_unfinished(names, store)
+        migrations = self._read_unfinished(names, store)
         for name in to_close:
-            _close(refilings[name], self._gates[name])
-        _save(store, {name: Declaration(self._gates[name], each) for name, each in refilings.items()})
+            _close(migrations[name], self._gates[name])
+        _save(store, {name: Declaration(self._gates[name], each) for name, each in migrations.items()})
 
     def _finish(self, names: Sequence[str], store: RunStore) -> None:
-        for name, refiling in self._read_unfinished(names, store).items():
+        for name, migration in self._read_unfinished(names, store).items():
             store.bucket.set(declaration_key(name), msgspec.json.encode(Declaration(self._gates[name])))
-            for queue, limit in refiling.closed:
+            for queue, limit in migration.closed:
                 store.change_limit(queue, Declare(limit, None))
 
     # ------------------------------------------------------------------ runs
 
-    def _refile_pages(self, names: Sequence[str]) -> Iterator[None]:
-        refilings = self._transact(partial(self._read_unfinished, names))
+    def _migrate_pages(self, names: Sequence[str]) -> Iterator[None]:
+        migrations = self._transact(partial(self._read_unfinished, names))
 
         def check(store: RunStore) -> None:
             self._read_unfinished(names, store)
@@ -231,20 +231,20 @@ class Declarations:
         def reads(run_id: str) -> list[str]:
             return [*keys_of(run_id), busy_key(run_id), slot_key(run_id), ticket_key(run_id)]
 
-        for ids in self._stored_runs(sorted({queue for each in refilings.values() for queue, _ in each.closed})):
+        for ids in self._stored_runs(sorted({queue for each in migrations.values() for queue, _ in each.closed})):
             states = {
                 id: state
                 for id, state in self._connection.states(ids).items()
-                if state.name in refilings and self._is_misfiled(state)
+                if state.name in migrations and self._needs_migration(state)
             }
             if states or len(ids) == PAGE_RUNS:
                 self._transact(partial(self._report_progress, names, [state.name for state in states.values()]))
             positions = {id: holder.position for id, holder in self._connection.holders(states).items()}
-            change = partial(self._refile_run, refilings, positions)
+            change = partial(self._migrate_run, migrations, positions)
             complete(trees.in_batches(self._connection.access(BLOCKING), change, list(states), check, reads=reads))
             if len(ids) == PAGE_RUNS:
                 yield
-        for ids in self._ids_under(busy_key("")):  # This comes last, because a run may expire during the refiling.
+        for ids in self._ids_under(busy_key("")):  # This comes last, because a run may expire during the migration.
             complete(trees.in_batches(self._connection.access(BLOCKING), partial(self._hold_orphan, names), ids, check))
         self._transact(partial(self._finish, names))
 
@@ -282,16 +282,16 @@ class Declarations:
         if is_affected and (gate := self._application.gate_for(call, None)):
             store.hold_for_abandoned_thread(run_id, gate)
 
-    def _is_misfiled(self, state: State) -> bool:
-        return state.limit is not None or not Declaration(self._gates[state.name]).files_like(Gate.of(state))
+    def _needs_migration(self, state: State) -> bool:
+        return state.limit is not None or not Declaration(self._gates[state.name]).places_like(Gate.of(state))
 
-    def _refile_run(
-        self, refilings: Mapping[str, Refiling], positions: Mapping[str, int | None], store: RunStore, run_id: str
+    def _migrate_run(
+        self, migrations: Mapping[str, Migration], positions: Mapping[str, int | None], store: RunStore, run_id: str
     ) -> None:
         found = None
         with suppress(ValueError):  # A damaged record must not keep the limit closed.
             found = store.state_and_call(run_id)
-        if found is None or self._application.queue_of(found[1]) is None or not self._is_misfiled(found[0]):
+        if found is None or self._application.queue_of(found[1]) is None or not self._needs_migration(found[0]):
             return
         before, call, is_busy = found
         gate = self._application.gate_for(call, Gate.of(before))
@@ -300,28 +300,32 @@ class Declarations:
         if before.is_finished:
             store.release_slot(run_id, passes_on=False)
             return
-        position, refiling = positions.get(run_id), refilings[before.name]
-        store.positions[run_id] = position or _position(store, refiling, run_id, call)
-        after = store.refile(run_id, before, gate, passes_on=False)
-        filed = Gate.of(after)
-        if filed is not None and is_busy and not filed.has_started:  # The run itself gets no slot until its next try.
-            store.hold_for_abandoned_thread(run_id, filed)
+        position, migration = positions.get(run_id), migrations[before.name]
+        store.positions[run_id] = position or _position(store, migration, run_id, call)
+        after = store.migrate(run_id, before, gate, passes_on=False)
+        assigned = Gate.of(after)
+        if (
+            assigned is not None and is_busy and not assigned.has_started
+        ):  # The run itself gets no slot until its next try.
+            store.hold_for_abandoned_thread(run_id, assigned)
         # Only its job knows the tries and the backoff of a run that has begun, so ``Start`` refuses that job later.
-        is_untried = filed is not None and not filed.has_started and (before.started_at is None or position is not None)
+        is_untried = (
+            assigned is not None and not assigned.has_started and (before.started_at is None or position is not None)
+        )
         if is_untried and (ancestor := store.competing_ancestor(after)) is not None:
             error = huton.InvalidRequest(
                 f"the child now has the same limit as the run {ancestor}, so it could wait forever"
             )
             store.finish(run_id, before, after.with_error(error).failed(store.now))
         elif before.is_in_line or (before.status == "READY" and is_untried):
-            due = min(call.run_after or 0, (store.positions[run_id] - refiling.clock_offset) / 1e9)
+            due = min(call.run_after or 0, (store.positions[run_id] - migration.clock_offset) / 1e9)
             store.next_turn(run_id, before, after.without_wait().ready(), max(0, due - store.now))
         else:
             store.save(run_id, before, after)
 
 
-def _close(refiling: Refiling, *gates: Gate | None) -> None:
-    refiling.closed = sorted({*refiling.closed, *[(gate.queue, gate.limit) for gate in gates if gate]})
+def _close(migration: Migration, *gates: Gate | None) -> None:
+    migration.closed = sorted({*migration.closed, *[(gate.queue, gate.limit) for gate in gates if gate]})
 
 
 def _save(store: RunStore, declarations: Mapping[str, Declaration]) -> None:

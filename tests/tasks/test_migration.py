@@ -16,7 +16,7 @@ import huton.aio
 import huton.sync
 from huton._runtime.worker_channels import Announcement
 from huton.tasks import TaskFailed, Tasks, UnknownRun
-from huton.tasks._worker import refiling
+from huton.tasks._worker import migration
 from tests.support.waiting import DEADLINE_S
 from tests.tasks.simulated import simulated, start_worker
 from tests.tasks.test_limits import leftovers
@@ -170,18 +170,18 @@ def test_a_worker_restores_its_numbers_once_no_other_defends_the_stored_ones(tas
 @pytest.mark.parametrize("is_interrupted", [False, True])
 @simulated
 def test_the_old_line_serves_until_the_last_old_worker_has_gone(tasks, is_interrupted):
-    probe, refile_run, failures = Probe(), refiling.Declarations._refile_run, [False, False, False, is_interrupted]
+    probe, migrate_run, failures = Probe(), migration.Declarations._migrate_run, [False, False, False, is_interrupted]
     version, work = probe.deploy(tasks, limit=1)
     named = version.task(lambda: None, name="named", limit=version.limit("api", total=1))
 
     def fail_once(*arguments):
         if failures and failures.pop(0):
             raise huton.NoLeader("an outage")
-        refile_run(*arguments)
+        migrate_run(*arguments)
 
     with (
-        mock.patch.object(refiling, "PAGE_RUNS", 2),
-        mock.patch.object(refiling.Declarations, "_refile_run", fail_once),
+        mock.patch.object(migration, "PAGE_RUNS", 2),
+        mock.patch.object(migration.Declarations, "_migrate_run", fail_once),
     ):
         with old_worker(tasks):
             runs = [work.enqueue("a", number, 3) for number in range(7)]
