@@ -32,7 +32,7 @@ class Announcement:
         name = self.name.replace(" ", "_").encode(errors="replace")[:NAME_BYTES_MAX].decode(errors="ignore")
         return f"{bucket}/huton-worker {round(self.started_at * 1e6)} {self.concurrency} {name} {self.queue}"
 
-    def gates_channel(self, bucket: str) -> str:
+    def limiters_channel(self, bucket: str) -> str:
         """Return the further channel of a worker that knows the limits of queues. Version 0.5 does not."""
         return f"{bucket}/huton-worker gates {round(self.started_at * 1e6)}"
 

@@ -68,7 +68,7 @@ class LimitOptions:
     # Work queues
     take_bytes: int = _limit("TAKE_BYTES_MAX", "core.kv.queues.commands")
     take_due_jobs: int = _limit("TAKE_DUE_JOBS_MAX", "core.kv.queues.commands")
-    advance_steps: int = _limit("ADVANCE_STEPS_MAX", "core.kv.queues.gate")
+    advance_steps: int = _limit("ADVANCE_STEPS_MAX", "core.kv.queues.limiter")
     put_due_jobs: int = _limit("PUT_DUE_JOBS_MAX", "core.kv.queues.state")
     inline_job_bytes: int = _limit("INLINE_VALUE_BYTES_MAX", "core.kv.queues.state")
     dead_page_bytes: int = _limit("PAGE_VALUE_BYTES", "core.kv.queues.reads")

@@ -297,7 +297,7 @@ class Tasks:
         while len(found) < limit and (page := scan(prefix, stop=stop, limit=PAGE_RUNS, reverse=True)):
             stop, keys = page[-1].key, [entry.key.decode().removeprefix(prefix) for entry in page]
             holders = self._connection.holders(self._connection.states([key[-32:] for key in keys]))
-            blocked = {name for name, holder in holders.items() if holder.is_in_line}
+            blocked = {name for name, holder in holders.items() if holder.is_in_wait_queue}
             found += [key for key in keys if (key[-32:] in blocked) == are_blocked]
         return found
 

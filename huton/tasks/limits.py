@@ -1,4 +1,4 @@
-"""``Limit``, and how the options of a task become the gate of its runs."""
+"""``Limit``, and how the options of a task become the limiter of its runs."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from types import CodeType
 import attrs
 
 import huton
-from huton._runtime.runs.gates import Gate, to_ns
+from huton._runtime.runs.limiters import Limiter, to_ns
 from huton._runtime.runs.records import derive_id
 
-__all__ = ["Limit", "declared_gate", "limit_key"]
+__all__ = ["Limit", "declared_limiter", "limit_key"]
 
 
 @attrs.frozen
@@ -26,12 +26,14 @@ class Limit:
     rate: tuple[int, float] | None
 
 
-def declared_gate(queue: str, limit: Limit, by: str | Callable[..., object] | None, *, is_rate_per_key: bool) -> Gate:
-    """Return the gate of a task in *queue*, without a key."""
+def declared_limiter(
+    queue: str, limit: Limit, by: str | Callable[..., object] | None, *, is_rate_per_key: bool
+) -> Limiter:
+    """Return the limiter of a task in *queue*, without a key."""
     starts, seconds = limit.rate or (0, 0)
     numbers = [limit.per_key or 0, limit.total or 0, starts, to_ns(seconds), is_rate_per_key and bool(starts)]
     source = _describe(getattr(by, "__code__", type(by).__name__)) if callable(by) else by
-    return Gate(queue, limit.name, "", numbers, derive_id(queue, limit.name, source, *map(bool, numbers))[:12])
+    return Limiter(queue, limit.name, "", numbers, derive_id(queue, limit.name, source, *map(bool, numbers))[:12])
 
 
 def _describe(code: object) -> object:

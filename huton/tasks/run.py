@@ -182,7 +182,9 @@ class Run(Generic[R_co]):
             raise self._unknown()
         if info.status == "ready":
             stored = next(State.decode(each.value) for each in records if each.key == keys_of(self.id)[1].encode())
-            if (shown := await self._connection.shown_state(runtime, self.id, stored)).waiting and shown.is_in_line:
+            if (
+                shown := await self._connection.shown_state(runtime, self.id, stored)
+            ).waiting and shown.is_in_wait_queue:
                 info = attrs.evolve(info, status="waiting", waiting_for=shown.waiting[1])
         if info.errors or any(step.error for step in info.steps):
             self._report_read()
@@ -250,7 +252,7 @@ class Run(Generic[R_co]):
         if state.status == "CANCELLED":
             raise TaskCancelled(f"{subject} was cancelled")
         hint = "; is a worker running that knows this task?" if state.started_at is None else ""
-        if state.waiting and state.is_in_line:
+        if state.waiting and state.is_in_wait_queue:
             hint = f" for {state.waiting[1]}"
         raise TimeoutError(f"{subject} is still {state.status.lower()}{hint}")
 

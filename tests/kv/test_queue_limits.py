@@ -10,7 +10,7 @@ import pytest
 
 from huton.core.kv.commands import Sweep, encode_command, frees_space
 from huton.core.kv.queries import HoldersQuery, LimitsQuery, QueueCountsQuery, SlotHoldersQuery
-from huton.core.kv.queues import gate
+from huton.core.kv.queues import limiter
 from huton.core.kv.queues import state as queue_state
 from huton.core.kv.queues.audit import audit_queues
 from huton.core.kv.queues.backup import iter_queue_records
@@ -53,7 +53,7 @@ def play(seed, steps):
     harness, rng = CallHarness(), random.Random(seed)
     promises = LimitPromises(harness.state)
     with (
-        mock.patch.object(gate, "ADVANCE_STEPS_MAX", rng.choice([1, 2, 256])),
+        mock.patch.object(limiter, "ADVANCE_STEPS_MAX", rng.choice([1, 2, 256])),
         mock.patch.object(queue_state, "PUT_DUE_JOBS_MAX", rng.choice([1, 16])),
         mock.patch.object(tree, "PAGE_ENTRIES_MAX", 4),
     ):

@@ -76,7 +76,7 @@ class Run:
     """What the model knows of a run.
 
     Attributes:
-        due: the earliest and the latest time at which it joins the line.
+        due: the earliest and the latest time at which it joins the wait queue.
         ticket: orders the runs with the same *delay*. It is None if no order is promised.
         starts: the number of its tries and replays since it was enqueued or retried.
         again_at: when its backoff or sleep has certainly ended.
@@ -182,7 +182,7 @@ class Model:
             recent = [at for at in self.start_times("rate", run) if at > self.cluster.now - code.rate[1] + MARGIN_S]
             yield "rate", len(recent) < code.rate[0]
         if not run.starts and not code.limit and code.total in (None, 1) and run.ticket is not None:
-            # The line has one slot, which this run cannot have got before the previous start.
+            # The wait queue has one slot, which this run cannot have got before the previous start.
             bound = "total" if code.total else "rate"
             admitted_at = max([run.due[0], *self.start_times(bound, run)])
             for each in self.peers(bound, run):
@@ -196,13 +196,13 @@ class Model:
 
     def is_passed(self, run, rival):
         """Return whether *run*, or whichever run has its slot, should have started before *rival*."""
-        line = [run, *self.peers("limit", run), *self.peers("total", run), *self.peers("rate", run)]
+        wait_queue = [run, *self.peers("limit", run), *self.peers("total", run), *self.peers("rate", run)]
         return (
-            len(line) > 1
+            len(wait_queue) > 1
             and not self.code.every
             and self.threads == 1
             and run.free_since + TICK_S < self.cluster.now
-            and all(each.outranks(rival) and not each.starts for each in line if each.is_open)
+            and all(each.outranks(rival) and not each.starts for each in wait_queue if each.is_open)
         )
 
     def is_free(self, run):

@@ -13,7 +13,7 @@ from uuid import UUID
 import pytest
 
 import huton
-from huton._api.bridge.gates import list_holders
+from huton._api.bridge.limiters import list_holders
 from huton._runtime.runs.store import RunStore
 from huton._runtime.worker_channels import Announcement
 from huton.tasks import TaskFailed, Tasks, UnknownRun
@@ -91,7 +91,7 @@ def test_a_changed_rate_reaches_the_backlog(tasks, new_rate):
 
 
 @simulated
-def test_a_whole_line_follows_its_task_to_another_queue(tasks):
+def test_a_whole_wait_queue_follows_its_task_to_another_queue(tasks):
     order = []
     before = tasks.task(lambda number: None, name="sync", limit=1)
     runs = before.enqueue_many([(number,) for number in range(8)])
@@ -360,7 +360,7 @@ def test_a_key_finds_its_own_run_or_else_the_latest_debounced_one(tasks):
 
 
 @simulated
-def test_a_debounced_run_gives_up_its_place_in_a_line(tasks):
+def test_a_debounced_run_gives_up_its_place_in_a_wait_queue(tasks):
     order = []
     work = tasks.task(lambda name: order.append(name), name="work", limit=1)
     debounced = work.using(debounce=0, key="k")

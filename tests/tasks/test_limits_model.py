@@ -30,7 +30,7 @@ PINNED = {
         do("enqueue", keys="xy" * 5),
         do("deploy", by=False),
     ],
-    "a running run that is cancelled and retried joins the end of the line": [
+    "a running run that is cancelled and retried joins the end of the wait queue": [
         do("deploy", limit=1),
         do("enqueue", keys="xx", kind="slow"),
         do("operate", actions="cancel retry"),

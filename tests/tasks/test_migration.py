@@ -1,4 +1,4 @@
-"""Named limits, changed declarations and the upgrade from the old line, on virtual time."""
+"""Named limits, changed declarations and the upgrade from the legacy limiter, on virtual time."""
 
 from __future__ import annotations
 
@@ -169,7 +169,7 @@ def test_a_worker_restores_its_numbers_once_no_other_defends_the_stored_ones(tas
 
 @pytest.mark.parametrize("is_interrupted", [False, True])
 @simulated
-def test_the_old_line_serves_until_the_last_old_worker_has_gone(tasks, is_interrupted):
+def test_the_legacy_limiter_serves_until_the_last_old_worker_has_gone(tasks, is_interrupted):
     probe, migrate_run, failures = Probe(), migration.Declarations._migrate_run, [False, False, False, is_interrupted]
     version, work = probe.deploy(tasks, limit=1)
     named = version.task(lambda: None, name="named", limit=version.limit("api", total=1))

@@ -43,7 +43,7 @@ async def has_old_workers(backend: WatchBackend, bucket: str) -> bool | None:
     with suppress(RequestError):
         channels = await count_subscribers(backend, CensusKind.CHANNELS, [CHANNELS_PATTERN])
         workers = filter(None, [Announcement.parse(bucket, channel) for channel in channels])
-        return any(each.gates_channel(bucket).encode() not in channels for each in workers)
+        return any(each.limiters_channel(bucket).encode() not in channels for each in workers)
     return None
 
 

@@ -1,6 +1,6 @@
-"""The *old line*: the limits of version 0.5, made of client transactions.
+"""The *legacy limiter*: the limits of version 0.5, made of client transactions.
 
-It is in use until all members and workers know ``huton._runtime.runs.gates``, and can go with the support for data
+It is in use until all members and workers know ``huton._runtime.runs.limiters``, and can go with the support for data
 version 10.
 
     key                     value
@@ -60,7 +60,7 @@ class Slots:
         return self._used < self.size
 
     def take(self, run_id: str) -> bool:
-        """Give the run a slot and return True, or else a place at the end of the line."""
+        """Give the run a slot and return True, or else a place at the end of the wait queue."""
         if self._waiting <= 0 and self._used < self.size:
             self.grant(run_id)
             return True
@@ -79,19 +79,19 @@ class Slots:
         self._bucket.delete(slot_key(run_id))
 
     def leave(self, run_id: str, place: bytes) -> None:
-        """Remove the run from its *place* in the line, which is the value of its ticket."""
+        """Remove the run from its *place* in the wait queue, which is the value of its ticket."""
         self._waiting -= 1
         self._bucket.delete(place.decode())
         self._bucket.delete(ticket_key(run_id))
 
     def pop(self) -> str | None:
-        """If a slot is free, remove the first run from the line, and return its id."""
+        """If a slot is free, remove the first run from the wait queue, and return its id."""
         if self._used >= self.size or self._waiting <= 0:
             return None
         for entry in self._bucket.scan(f"{self._key}/", limit=1):
             self.leave(run_id := str(entry.value.decode()), entry.key)
             return run_id
-        self._waiting = 0  # Someone has deleted the line.
+        self._waiting = 0  # Someone has deleted the wait queue.
         return None
 
     def save(self) -> None:

@@ -14,7 +14,7 @@
 A run gets a new job after each wait. The job's value is ``ID/TURN``, or ``ID`` for a run of Django's backend.
 If the run has yet to ask for a slot of its limit (``huton._runtime.runs.legacy_limits``), it is ``@ID/TURN``. Version
 0.4 takes that for an unknown schedule, and postpones it. Version 0.5 does the same with ``@@ID/TURN``, which passes a
-limit of the queue (``huton._runtime.runs.gates``).
+limit of the queue (``huton._runtime.runs.limiters``).
 """
 
 from __future__ import annotations
@@ -309,8 +309,8 @@ class Call(_Record):
         module, name: where a task of Django is defined. Other tasks have only their registered name.
         origin: the module of a task that is registered under the name of its function.
         is_on_declared_queue: whether the caller of a task of Django has left the choice of the queue to the task.
-        limit: the fields of a ``huton._runtime.runs.legacy_limits.Limit``, for the old line.
-        limit_key: the ``Gate.key`` that the caller has computed.
+        limit: the fields of a ``huton._runtime.runs.legacy_limits.Limit``, for the legacy limiter.
+        limit_key: the ``Limiter.key`` that the caller has computed.
         slot: the time for which a schedule has enqueued the call.
         exact: the patches of the arguments, by position or name; see ``Exact``.
     """
@@ -379,7 +379,7 @@ class State(_Record):
         handled: "KIND/STEP" for each failure to which a finished workflow has reacted.
         blocked_on: the queue and the id of the run for whose result the running function is waiting.
         limit: a copy of the call's, so that other runs need no further read. Version 0.4 may have dropped it.
-        gate: the fields of a ``huton._runtime.runs.gates.Gate``, in place of *limit*.
+        gate: the fields of a ``huton._runtime.runs.limiters.Limiter``, in place of *limit*.
         on_failure: the tasks to enqueue if the run fails.
         parent: the id of the run that started this one, and the name of the step that did.
         exact: the patch of ``return_value``; see ``Exact``.
@@ -427,7 +427,7 @@ class State(_Record):
         return self.status == "WAITING" and self.waiting is None
 
     @property
-    def is_in_line(self) -> bool:
+    def is_in_wait_queue(self) -> bool:
         """Whether the run waits for a slot of its limit."""
         return self.waiting is not None and self.waiting[0] == "limit"
 

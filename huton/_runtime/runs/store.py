@@ -9,17 +9,17 @@ from math import inf
 from typing import Any, Final
 
 from huton._runtime.runs.batching import BatchingBucket
-from huton._runtime.runs.gates import (
+from huton._runtime.runs.legacy_limits import Limit, Slots, slot_key, ticket_key
+from huton._runtime.runs.limiters import (
     ABANDONED_SUFFIX,
     Declaration,
-    Gate,
     LimitChange,
+    Limiter,
     Release,
     Start,
     abandoned_key,
     declaration_key,
 )
-from huton._runtime.runs.legacy_limits import Limit, Slots, slot_key, ticket_key
 from huton._runtime.runs.records import (
     Call,
     Entry,
@@ -56,7 +56,7 @@ DEBOUNCE_KEPT_S: Final = 7 * 86_400
 """A debounced run that has not started this long after it was due takes no further calls."""
 
 GRANTS_MAX: Final = 50
-"""How many runs one transaction takes from the line of a limit."""
+"""How many runs one transaction takes from the wait queue of a limit."""
 
 REWRITE_BYTES_MAX: Final = 1024
 """A record up to this size gets its TTL by being written again, because ``expire`` costs a read."""
@@ -72,7 +72,7 @@ class RunStore:
     """The runs in *bucket*, within a *transaction* of any of the three APIs, at the time *now*.
 
     Args:
-        add_change: adds a change to the limits of a queue to the transaction. Only runs with a gate need it.
+        add_change: adds a change to the limits of a queue to the transaction. Only runs with a limiter need it.
 
     Attributes:
         positions: the position for the next job of each run that is being migrated.
@@ -255,7 +255,7 @@ class RunStore:
         turn = after.turn if before is None else before.turn and before.turn + 1
         after = evolve(after, turn=turn, job=0, fence=0, has_progressed=None, blocked_on=None)
         if after.gate is not None:
-            after = evolve(after, queue=Gate(*after.gate).queue)
+            after = evolve(after, queue=Limiter(*after.gate).queue)
         self.save(run_id, before, after)
         if delay is not None:
             self._put_job(run_id, after, delay, tries or after.tries)
@@ -273,33 +273,33 @@ class RunStore:
         assert self._add_change is not None, "this store cannot change limits"
         self._add_change(self.transaction, queue, change)
 
-    def pass_gate(self, run_id: str, state: State, gate: Gate) -> State:
+    def pass_limiter(self, run_id: str, state: State, limiter: Limiter) -> State:
         """Return the state to save for a try that begins. The commit fails unless its job has all its slots."""
-        self.change_limit(gate.queue, Start(run_id, state.job))
-        return state if gate.has_started else evolve(state, gate=list(gate._replace(has_started=True)))
+        self.change_limit(limiter.queue, Start(run_id, state.job))
+        return state if limiter.has_started else evolve(state, gate=list(limiter._replace(has_started=True)))
 
-    def migrate(self, run_id: str, state: State, gate: Gate | None, *, passes_on: bool = True) -> State:
-        """Move a run and its slots to *gate*, and return the state to save. Its next job lines up there."""
-        if (old := Gate.of(state)) is None:
-            is_queued = state.status == "READY" or state.is_in_line or state.is_held
+    def migrate(self, run_id: str, state: State, limiter: Limiter | None, *, passes_on: bool = True) -> State:
+        """Move a run and its slots to *limiter*, and return the state to save. Its next job waits there."""
+        if (old := Limiter.of(state)) is None:
+            is_queued = state.status == "READY" or state.is_in_wait_queue or state.is_held
             has_started = state.started_at is not None and (not is_queued or self.get(slot_key(run_id)) != [None])
             self.release_slot(run_id, passes_on=passes_on)
         else:
             has_started = old.has_started
-            if gate is None or gate.queue != old.queue:
-                self.change_limit(old.queue, Release(run_id, keeps_job=gate is None or state.started_at is not None))
-        if gate is None:
+            if limiter is None or limiter.queue != old.queue:
+                self.change_limit(old.queue, Release(run_id, keeps_job=limiter is None or state.started_at is not None))
+        if limiter is None:
             return evolve(state, limit=None, gate=None)
         if has_started:
-            self.change_limit(gate.queue, gate.hold(run_id))
-        return evolve(state, limit=None, gate=list(gate._replace(has_started=has_started, is_migrated=True)))
+            self.change_limit(limiter.queue, limiter.hold(run_id))
+        return evolve(state, limit=None, gate=list(limiter._replace(has_started=has_started, is_migrated=True)))
 
-    def hold_for_abandoned_thread(self, run_id: str, gate: Gate) -> None:
+    def hold_for_abandoned_thread(self, run_id: str, limiter: Limiter) -> None:
         """Keep slots for the run's function until ``clear_busy``, whatever happens to the run."""
-        if self.get(abandoned_key(run_id)) != [gate.queue.encode()]:
+        if self.get(abandoned_key(run_id)) != [limiter.queue.encode()]:
             self._release_abandoned_thread(run_id)
-        self.bucket.set(abandoned_key(run_id), gate.queue.encode())
-        self.change_limit(gate.queue, gate.hold(run_id + ABANDONED_SUFFIX))
+        self.bucket.set(abandoned_key(run_id), limiter.queue.encode())
+        self.change_limit(limiter.queue, limiter.hold(run_id + ABANDONED_SUFFIX))
 
     def reclaim_holder(self, queue: str, holder: str) -> None:
         """Release *holder* if neither its run nor a function needs it."""
@@ -309,8 +309,8 @@ class RunStore:
                 self.change_limit(queue, Release(holder))
 
     def _release(self, run_id: str, state: State) -> None:
-        if (gate := Gate.of(state)) is not None:
-            self.change_limit(gate.queue, Release(run_id))
+        if (limiter := Limiter.of(state)) is not None:
+            self.change_limit(limiter.queue, Release(run_id))
 
     def _release_abandoned_thread(self, run_id: str) -> None:
         if (queue := self.get(abandoned_key(run_id))[0]) is not None:
@@ -319,19 +319,26 @@ class RunStore:
 
     def competing_ancestor(self, state: State) -> str | None:
         """Return the id of the nearest ancestor that has a slot of a pool that the new run needs, if there is one."""
-        gate, limit = Gate.of(state), None if state.limit is None or Limit(*state.limit).is_for_rate else state.limit[0]
+        limiter, limit = (
+            Limiter.of(state),
+            None if state.limit is None or Limit(*state.limit).is_for_rate else state.limit[0],
+        )
         seen: set[str] = set()
         while state.parent is not None and (run_id := state.parent[0]) not in seen:
             if (found := self.state_and_call(run_id)) is None:
                 break
             state, call, _ = found
-            competes = gate.shared_slots(Gate.of(state)) if gate else call.limit is not None and call.limit[0] == limit
+            competes = (
+                limiter.shared_slots(Limiter.of(state))
+                if limiter
+                else call.limit is not None and call.limit[0] == limit
+            )
             if competes and not state.is_finished:
                 return run_id
             seen.add(run_id)
         return None
 
-    # ------------------------------------------------------------------ the old line
+    # ------------------------------------------------------------------ the legacy limiter
 
     def needs_slot(self, run_id: str, state: State) -> bool:
         if state.limit is None or (Limit(*state.limit).is_for_rate and state.started_at is not None):
@@ -339,7 +346,7 @@ class RunStore:
         return self.get(slot_key(run_id)) == [None]
 
     def ask_for_slot(self, run_id: str, before: State | None, after: State) -> None:
-        """Save *after* with a slot and a new job, or else at the end of the line."""
+        """Save *after* with a slot and a new job, or else at the end of the wait queue."""
         self.release_slot(run_id)  # Version 0.4 may have left one, also of an expired run with this id.
         limit = Limit(*after.limit or ())
         slots, after = Slots(self.bucket, limit.id), after.without_wait()
@@ -353,7 +360,7 @@ class RunStore:
         slots.save()
 
     def release_slot(self, run_id: str, *, passes_on: bool = True) -> None:
-        """Pass on the run's slot, or remove the run from the line."""
+        """Pass on the run's slot, or remove the run from the wait queue."""
         slot, place = self.get(slot_key(run_id), ticket_key(run_id))
         if slot is not None:
             (slots := Slots(self.bucket, slot.decode())).free(run_id)
@@ -371,8 +378,8 @@ class RunStore:
         if slot is not None and busy is None and (state is None or State.decode(state).is_finished):
             self.release_slot(run_id)
 
-    def resume_line(self, run_id: str) -> None:
-        """Fill the free slots for which the run waits. A migration leaves them, and an old producer may still line up."""
+    def resume_wait_queue(self, run_id: str) -> None:
+        """Fill the free slots for which the run waits. A migration leaves them, and an old producer may still add a waiter."""
         if (place := self.get(ticket_key(run_id))[0]) is not None:
             slots = Slots(self.bucket, place.decode().split("/")[1])
             declaration = self.declaration(state.name) if slots.has_free and (state := self.state(run_id)) else None
@@ -381,7 +388,7 @@ class RunStore:
                 slots.save()
 
     def _pass_on(self, slots: Slots) -> None:
-        """Give the free slots to the first runs in the line. Version 0.4 leaves those that it cancels in there."""
+        """Give the free slots to the first runs in the wait queue. Version 0.4 leaves those that it cancels in there."""
         for left in reversed(range(GRANTS_MAX)):
             if (run_id := slots.pop()) is None:
                 return
@@ -390,10 +397,10 @@ class RunStore:
                 state = self.state(run_id)
             if not left or (state is not None and not state.is_finished):  # ``reclaim_slot`` continues from the last.
                 slots.grant(run_id)
-            if state is not None and state.is_in_line and not state.is_finished:
+            if state is not None and state.is_in_wait_queue and not state.is_finished:
                 self.wake(run_id, evolve(state, queue=slots.moves.get(state.queue, state.queue)))
 
-    def move_line(self, state: State, queue: str) -> None:
+    def move_wait_queue(self, state: State, queue: str) -> None:
         """Let the runs that wait for the limit of a run follow it to *queue*, as they get their slots."""
         if state.limit is not None:
             slots = Slots(self.bucket, Limit(*state.limit).id)
@@ -501,9 +508,9 @@ class RunStore:
             self._start_retention(run_id, after.retention, before.lease)
         self.save(run_id, before, after, expires=not is_pending)
         if after.gate is not None:
-            if (gate := Gate(*after.gate)).has_started and self.get(busy_key(run_id)) != [None]:
-                self.hold_for_abandoned_thread(run_id, gate)
-            self.change_limit(gate.queue, Release(run_id))
+            if (limiter := Limiter(*after.gate)).has_started and self.get(busy_key(run_id)) != [None]:
+                self.hold_for_abandoned_thread(run_id, limiter)
+            self.change_limit(limiter.queue, Release(run_id))
         elif after.limit is not None and self.get(busy_key(run_id)) == [None]:
             self.release_slot(run_id)
         for hook in after.on_failure or () if after.status == "FAILED" else ():
@@ -578,8 +585,8 @@ class RunStore:
             self._forget_failures(run_id, steps, set(state.handled))
         calls = [Call.decode(entry.value) for entry in entries if entry.key == keys_of(run_id)[0].encode()]
         resumed = evolve(state, finished_at=None, handled=None)
-        if (gate := Gate.of(state)) is not None:
-            resumed = evolve(resumed, gate=list(gate._replace(has_started=False)))
+        if (limiter := Limiter.of(state)) is not None:
+            resumed = evolve(resumed, gate=list(limiter._replace(has_started=False)))
         elif calls and calls[0].limit_key is None:  # Version 0.4 may have dropped the limit.
             resumed = evolve(resumed, limit=calls[0].limit)
         if any(step.kind == "start" for _, step in steps):
@@ -645,8 +652,8 @@ class RunStore:
 
     def _put_job(self, run_id: str, state: State, delay: float, tries: int) -> None:
         if state.gate is not None:
-            gate = Gate(*state.gate)
-            self.change_limit(gate.queue, gate.put(run_id, state, delay, tries, self.positions.get(run_id)))
+            limiter = Limiter(*state.gate)
+            self.change_limit(limiter.queue, limiter.put(run_id, state, delay, tries, self.positions.get(run_id)))
             return
         value = job_value(run_id, state.turn)
         if self.needs_slot(run_id, state):

@@ -15,8 +15,8 @@ import attrs
 
 import huton
 from huton._runtime.backend.simulation_hook import report_try
-from huton._runtime.runs.gates import Gate
 from huton._runtime.runs.legacy_limits import Limit
+from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import Call, State, Step, StepKind, busy_key, pause_key
 from huton._runtime.runs.store import RunStore
 from huton.tasks._calls.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection, Known
@@ -129,7 +129,7 @@ class Attempt:
     run: CurrentRun | None = None
     retry_if: RetryIf | None = None
     limit: Limit | None = None
-    gate: Gate | None = None
+    limiter: Limiter | None = None
     is_over: bool = False
     is_lost: bool = False
     is_timed_out: bool = False
@@ -175,7 +175,7 @@ class Attempt:
 
     def successor(self, overrun: Overrun, spent_s: float) -> Attempt:
         """Return the attempt that continues this try by a replay. This one stays with the thread of *overrun*."""
-        kept = ("logger", "check", "name", "tries_left", "limit", "gate", "was_delayed", "has_children", "activity")
+        kept = ("logger", "check", "name", "tries_left", "limit", "limiter", "was_delayed", "has_children", "activity")
         successor = Attempt(self.connection, self.id, self.token, **{name: getattr(self, name) for name in kept})
         successor.has_abandoned_step, successor.overrun, successor.spent_s = True, overrun, spent_s
         return successor

@@ -18,7 +18,7 @@ import attrs
 
 import huton
 import huton.sync
-from huton._api.bridge.gates import add_change, backend_of, get_holders, may_use_gates
+from huton._api.bridge.limiters import add_change, backend_of, get_holders, may_use_limiters
 from huton._api.bridge.speculation import (
     KEYS_MAX,
     CannotSpeculate,
@@ -29,7 +29,7 @@ from huton._api.bridge.speculation import (
     commit_proposal,
     peek,
 )
-from huton._runtime.runs.gates import Gate, HolderInfo, as_waiting
+from huton._runtime.runs.limiters import HolderInfo, Limiter, as_waiting
 from huton._runtime.runs.records import State, keys_of, step_key
 from huton._runtime.runs.store import RunStore
 from huton.tasks._calls.runtimes import ASYNCIO, Runtime
@@ -67,7 +67,7 @@ SPECULATIVE_RUNS_MAX: Final = 4
 """How often a change runs speculatively. Through ``connect``, each read of unknown keys takes a further run."""
 
 UPGRADE_CHECK_S: Final = 2.0
-"""How often a process that uses the old line asks whether the upgrade is complete."""
+"""How often a process that uses the legacy limiter asks whether the upgrade is complete."""
 
 _process_number: Final = huton.process_local(itertools.count().__next__)
 """0 in the real process, and higher in those of ``huton.testing``."""
@@ -94,7 +94,11 @@ class _Process:
     node: huton.sync.Node | None = None
     locks: dict[int, threading.Lock] = attrs.Factory(dict)
     last_enqueue: tuple[float, float] = (0, 0)  # The clock's reading, and the result of ``enqueue_time``.
-    gates: tuple[object, bool | None, float] = None, None, 0  # A backend, its ``may_use_gates``, and the time of that.
+    limiters: tuple[object, bool | None, float] = (
+        None,
+        None,
+        0,
+    )  # A backend, its ``may_use_limiters``, and the time of that.
 
 
 @attrs.define
@@ -166,20 +170,20 @@ class Connection:
     def store(self, transaction: object) -> RunStore:
         return RunStore(transaction, self.bucket, time.time(), add_change)
 
-    def uses_gates(self, source: object, max_age: float = UPGRADE_CHECK_S) -> bool | None:
-        """Return ``may_use_gates`` for a node or a transaction. This blocks, unless the answer is recent or true."""
+    def uses_limiters(self, source: object, max_age: float = UPGRADE_CHECK_S) -> bool | None:
+        """Return ``may_use_limiters`` for a node or a transaction. This blocks, unless the answer is recent or true."""
         if self._must_ask(source, max_age):
-            self._process().gates = backend_of(source), may_use_gates(source, self.bucket), time.monotonic()
-        return self._process().gates[1]
+            self._process().limiters = backend_of(source), may_use_limiters(source, self.bucket), time.monotonic()
+        return self._process().limiters[1]
 
-    async def prepare_gates(self, runtime: Runtime) -> bool | None:
-        """Like ``uses_gates``, without blocking the caller's event loop. The next call of that then has its answer."""
+    async def prepare_limiters(self, runtime: Runtime) -> bool | None:
+        """Like ``uses_limiters``, without blocking the caller's event loop. The next call of that then has its answer."""
         if (node := self._process().node) is None or self._must_ask(node, UPGRADE_CHECK_S / 2):
-            await runtime.offload(lambda: self.uses_gates(self.node(), 0))
-        return self._process().gates[1]
+            await runtime.offload(lambda: self.uses_limiters(self.node(), 0))
+        return self._process().limiters[1]
 
     def _must_ask(self, source: object, max_age: float) -> bool:
-        backend, answer, asked_at = self._process().gates
+        backend, answer, asked_at = self._process().limiters
         return backend is not backend_of(source) or not (answer or time.monotonic() - asked_at < max_age)
 
     def states(self, ids: Sequence[str]) -> dict[str, State]:
@@ -190,7 +194,7 @@ class Connection:
         ):
             with suppress(ValueError, TypeError):
                 if entry is not None:
-                    Gate.of(state := State.decode(entry.value))
+                    Limiter.of(state := State.decode(entry.value))
                     found[id] = state
         return found
 
@@ -198,8 +202,8 @@ class Connection:
         """Return the holders of up to 1,000 runs, given their *states* by id. This blocks."""
         by_queue: dict[str, list[str]] = {}
         for id, state in states.items():
-            if (gate := Gate.of(state)) is not None:
-                by_queue.setdefault(gate.queue, []).append(id)
+            if (limiter := Limiter.of(state)) is not None:
+                by_queue.setdefault(limiter.queue, []).append(id)
         return {
             each.name: each for queue, ids in by_queue.items() for each in get_holders(self.node(), queue, ids) if each
         }

@@ -8,7 +8,7 @@ from typing import Any, Final
 import attrs
 
 import huton
-from huton._runtime.runs.gates import Gate
+from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import State, index_prefix, keys_of, pause_key
 from huton._runtime.runs.store import RunStore
 from huton.tasks._calls.attempt import Attempt
@@ -29,12 +29,14 @@ class DeadlockCheck:
 
     async def check(self, node: Any, state: State) -> None:  # Any: see ``Runtime.adapt``
         """Raise ``InvalidRequest`` if this call and the previous one find a deadlock. *state* is the awaited one."""
-        limit, gate = self._attempt.limit, self._attempt.gate
+        limit, limiter = self._attempt.limit, self._attempt.limiter
         has_only_slot = limit is not None and limit.slots == 1 and not limit.is_for_rate
         needs_it = (
-            gate.shared_slots(Gate.of(state)) == 1 if gate else has_only_slot and state.limit == list(limit or ())
+            limiter.shared_slots(Limiter.of(state)) == 1
+            if limiter
+            else has_only_slot and state.limit == list(limit or ())
         )
-        if needs_it and state.is_in_line:
+        if needs_it and state.is_in_wait_queue:
             message = f"{self._attempt} waits for {state.name}[{self._id}], which has the same limit and needs its slot"
             raise self._attempt.final(huton.InvalidRequest(message))
         if not self._is_announced:

@@ -13,7 +13,7 @@ import attrs
 import huton
 import huton.aio
 import huton.sync
-from huton._runtime.runs.gates import Gate
+from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import Call, State
 from huton._runtime.runs.store import RunStore
 from huton.tasks._calls.attempt import Attempt
@@ -81,7 +81,7 @@ class Application(ABC):
         library: runs the async functions, unless the worker has an event loop already.
         blocks: whether the methods block, so that an async worker must call them in a thread.
         warned_at: when this process has last warned of the backlog of each schedule.
-        declared: the tasks that this process knows to have left the old line.
+        declared: the tasks that this process knows to have left the legacy limiter.
     """
 
     blocks = False
@@ -110,16 +110,16 @@ class Application(ABC):
     def queue_of(self, call: Call) -> str | None:
         """Return the queue that the task of *call* uses today, or None if this worker does not know the task."""
 
-    def gates(self, queues: Collection[str]) -> Mapping[str, Gate | None]:  # a default
-        """Return the gate of each task in *queues*, without a key, or None for a task without a limit."""
+    def limiters(self, queues: Collection[str]) -> Mapping[str, Limiter | None]:  # a default
+        """Return the limiter of each task in *queues*, without a key, or None for a task without a limit."""
         return {}
 
-    def gate_for(self, call: Call, stored: Gate | None) -> Gate | None:  # a default
+    def limiter_for(self, call: Call, stored: Limiter | None) -> Limiter | None:  # a default
         """Return where the run of *call*, which is filed as *stored*, belongs today."""
         return None
 
-    def needs_gate(self, call: Call) -> bool:  # a default
-        """Return whether the task has a named limit, which the old line cannot enforce."""
+    def needs_limiter(self, call: Call) -> bool:  # a default
+        """Return whether the task has a named limit, which the legacy limiter cannot enforce."""
         return False
 
     @abstractmethod
@@ -140,7 +140,7 @@ class Application(ABC):
         """Return for how long the run must wait without using a try, if at all. This is part of a transaction."""
 
     def rate(self, call: Call) -> tuple[int, float] | None:  # a default
-        """Return how many tries of the task may start within how many seconds, for the old line."""
+        """Return how many tries of the task may start within how many seconds, for the legacy limiter."""
         return None
 
     @abstractmethod

@@ -19,8 +19,8 @@ import huton
 import huton.aio
 from huton._runtime.backend.simulation_hook import report_try
 from huton._runtime.runs import trees
-from huton._runtime.runs.gates import NOT_ADMITTED, Cool, Gate, to_ns
 from huton._runtime.runs.legacy_limits import Limit
+from huton._runtime.runs.limiters import NOT_ADMITTED, Cool, Limiter, to_ns
 from huton._runtime.runs.records import Call, State, busy_key, describe_error, evolve, parse_job_value
 from huton._runtime.runs.store import RunStore
 from huton._runtime.runs.tracebacks import exc_info
@@ -171,7 +171,7 @@ class _Execution:
         state, call = begun
         attempt.known.is_complete = bool(attempt.known.values) and len(state.worker_ids) == 1
         attempt.tries_left, attempt.limit = self._tries_left(state), Limit(*call.limit) if call.limit else None
-        attempt.gate = Gate.of(state)
+        attempt.limiter = Limiter.of(state)
         if (killed := self._delivery.killed_step) is not None:
             attempt = self.attempt = attempt.successor(killed.to_overrun(), killed.spent_s)
         function = await self._application.bind(runtime, attempt, call, state, supervisor.loop is not None)
@@ -254,7 +254,7 @@ class _Execution:
             store.cancel(self._id)  # The cancellation is still on its way to this child.
             return None
         before, verdict = check_limiter(application, store, self._id, call, before)
-        old_limit = call.limit if verdict == "old line" else None
+        old_limit = call.limit if verdict == "legacy limiter" else None
         if old_limit is not None and store.needs_slot(self._id, before := evolve(before, limit=old_limit)):
             store.ask_for_slot(self._id, before, before)
             return None
@@ -278,10 +278,10 @@ class _Execution:
             elif was_lost and delivery.tries > state.tries:
                 delay = 0  # The queue must know the number of tries, to run the last one alone.
             elif verdict == "new job" or self._is_refused:
-                delay = 0  # The new job lines up at the run's position.
+                delay = 0  # The new job waits at the run's position.
             elif verdict == "postpone":
                 delay = growing_delay(store.now - call.enqueued_at)
-            elif verdict in ("old line", "old rate"):
+            elif verdict in ("legacy limiter", "old rate"):
                 delay = self._wait_for_old_rate(store, before, call)
         if delay is not None:
             store.next_turn(
@@ -300,19 +300,19 @@ class _Execution:
             attempt=number if number > delivery.attempt else None,
         )
         if state.gate is not None:
-            state = store.pass_gate(self._id, state, Gate(*state.gate))
+            state = store.pass_limiter(self._id, state, Limiter(*state.gate))
         store.save(self._id, before, state)
         if old_limit is not None and Limit(*old_limit).is_for_rate:
             store.release_slot(self._id)
         return state
 
     def _wait_for_old_rate(self, store: RunStore, state: State, call: Call) -> float | None:
-        """Return the delay of the run's next job, or None if the old line's rate lets it start."""
-        gate = Gate.of(state)
+        """Return the delay of the run's next job, or None if the legacy limiter's rate lets it start."""
+        limiter = Limiter.of(state)
         if self._rate_delay is None and (rate := self._application.rate(call)) is not None:
-            raise RateCheck(call, rate, state.started_at is not None, has_gate=gate is not None)
-        if self._rate_delay and gate is not None:  # The whole line waits, so the run keeps its position.
-            store.change_limit(gate.queue, Cool(self._id, to_ns(self._rate_delay)))
+            raise RateCheck(call, rate, state.started_at is not None, has_limiter=limiter is not None)
+        if self._rate_delay and limiter is not None:  # The whole wait queue waits, so the run keeps its position.
+            store.change_limit(limiter.queue, Cool(self._id, to_ns(self._rate_delay)))
             return 0
         return self._rate_delay or None
 

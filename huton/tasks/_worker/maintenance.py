@@ -15,8 +15,8 @@ import attrs
 import huton
 import huton.sync
 from huton._runtime.runs import trees
-from huton._runtime.runs.gates import Gate
 from huton._runtime.runs.legacy_limits import slot_key, ticket_key
+from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import (
     UNFINISHED,
     Call,
@@ -165,9 +165,9 @@ class _Keeper:
                     complete(trees.propagate(self._connection.access(BLOCKING), entry.key[-32:].decode()))
 
     def _reclaim_slots(self) -> None:
-        """In the old line, pass on the slots that version 0.4, a migration or a dead worker has left."""
+        """In the legacy limiter, pass on the slots that version 0.4, a migration or a dead worker has left."""
         waiting = self._next_page("tickets", ticket_key(""), PAGE_RUNS)
-        complete(trees.in_batches(self._connection.access(BLOCKING), RunStore.resume_line, waiting))
+        complete(trees.in_batches(self._connection.access(BLOCKING), RunStore.resume_wait_queue, waiting))
         if not (ids := self._next_page("slots", slot_key(""), PAGE_SLOTS)):
             return
         entries = self._bucket.get_many([key for each in ids for key in (keys_of(each)[1], busy_key(each))])
@@ -267,18 +267,20 @@ class _Keeper:
         is_new = call.enqueued_at > max(self._started_at, time.time() - NEW_QUEUE_S)
         if is_new or (queue := self._application.queue_of(call)) is None or self._prefix + queue == job.queue:
             return False
-        move = partial(_move, job, *parsed, self._prefix + queue, gate=self._application.gate_for(call.join(), None))
+        move = partial(
+            _move, job, *parsed, self._prefix + queue, limiter=self._application.limiter_for(call.join(), None)
+        )
         complete(self._connection.transact(BLOCKING, move, job.token))
         return True
 
 
 def _move(
-    job: huton.sync.Job[bytes], run_id: str, turn: int, queue: str, store: RunStore, *, gate: Gate | None
+    job: huton.sync.Job[bytes], run_id: str, turn: int, queue: str, store: RunStore, *, limiter: Limiter | None
 ) -> None:
     state = store.state(run_id)
     if state is not None and not state.is_finished and (state.turn, state.queue) == (turn, job.queue):
         moved = attrs.evolve(state if state.waiting else state.ready(), queue=queue)
         if state.gate is not None:
-            moved = store.migrate(run_id, moved, gate)
-        store.move_line(state, queue)
+            moved = store.migrate(run_id, moved, limiter)
+        store.move_wait_queue(state, queue)
         store.next_turn(run_id, state, moved, 0, max(1, min(job.tries, state.tries) - job.attempt + 1))

@@ -1,11 +1,18 @@
-"""Make the current declaration of each task's limit govern its stored runs.
+"""Migrate the stored runs of a task when a deployment changes its limit.
 
-A starting worker stores its declarations (``huton._runtime.runs.gates``). If only numbers have changed, the queue
-applies them. Any other change needs the application's code, and so does the upgrade from the old line. The worker then
-*refiles* the runs: it closes the limits, moves each run with its slots or its position, and opens them again. Any
-worker with the same declaration can resume that. ``check_limiter`` catches the runs that outdated producers add later.
+For example, 1,000 runs of ``export`` are waiting when a deployment adds ``limit_by="customer"`` to its
+``limit=1``. Each run now needs a key, which only the application's code can compute. The first new worker:
 
-A running worker that disagrees with a declaration challenges it, and replaces it if no other worker defends it.
+1. Stores the new ``Declaration`` with a ``Migration``, and closes the limit, so that no run overtakes an older one.
+2. Computes the key of each run, a page at a time, and moves the run there with its slots or its position.
+3. Removes the ``Migration``, and opens the limit again.
+
+If that worker dies, any worker with the same declaration resumes the migration. If an outdated producer adds a run
+later, ``check_limiter`` migrates it just before it starts. A worker that still has the old code *challenges* the
+declaration, and replaces it only if no other worker defends it.
+
+The upgrade from the legacy limiter takes the same steps. A change of numbers alone, such as ``limit=1`` to ``limit=2``,
+needs no migration, because the queue applies it. See ``huton._runtime.runs.limiters`` for the records.
 """
 
 from __future__ import annotations
@@ -20,19 +27,19 @@ from typing import Final, Literal, TypeVar
 import msgspec
 
 import huton
-from huton._api.bridge.gates import list_holders, list_limits
+from huton._api.bridge.limiters import list_holders, list_limits
 from huton._runtime.runs import trees
-from huton._runtime.runs.gates import (
+from huton._runtime.runs.legacy_limits import slot_key, ticket_key
+from huton._runtime.runs.limiters import (
     Declaration,
     Declare,
-    Gate,
+    Limiter,
     Migration,
     abandoned_key,
     declaration_key,
     old_rate_key,
     to_ns,
 )
-from huton._runtime.runs.legacy_limits import slot_key, ticket_key
 from huton._runtime.runs.records import Call, State, busy_key, index_prefix, keys_of
 from huton._runtime.runs.store import RunStore
 from huton.tasks._calls.runtimes import BLOCKING, complete
@@ -49,15 +56,15 @@ CHALLENGE_ROUNDS: Final = 3
 STALLED_ROUNDS: Final = 2
 """A worker replaces a challenged declaration, or resumes a migration, once this many rounds have seen it unchanged."""
 
-Verdict = Literal["start", "old line", "old rate", "new job", "postpone"]
+Verdict = Literal["start", "legacy limiter", "old rate", "new job", "postpone"]
 
 
 def check_limiter(
     application: Application, store: RunStore, run_id: str, call: Call, state: State
 ) -> tuple[State, Verdict]:
     """Migrate a run that is about to start, if necessary. Return the state to save, and what the run needs."""
-    stored = Gate.of(state)
-    wanted = application.gate_for(call, stored)
+    stored = Limiter.of(state)
+    wanted = application.limiter_for(call, stored)
     is_in_place = (stored and stored.place) == (wanted and wanted.place)
     is_settled = is_in_place and (call.path in application.declared if stored else call.limit is None)
     if is_settled or application.queue_of(call) is None:  # The caller postpones the run of an unknown task.
@@ -65,9 +72,9 @@ def check_limiter(
     if (declaration := store.declaration(call.path)) is None:
         if wanted is None and call.limit_key is not None and state.limit is None:
             return store.migrate(run_id, state, None), "start"
-        if application.needs_gate(call) or (stored and call.limit is None):
+        if application.needs_limiter(call) or (stored and call.limit is None):
             return state, "postpone"
-        return store.migrate(run_id, state, None) if stored else state, "old line"
+        return store.migrate(run_id, state, None) if stored else state, "legacy limiter"
     if not (has_old_rate := store.get(old_rate_key(call.path)) != [None]):
         application.declared.add(call.path)
     if stored and (is_in_place or not declaration.places_like(wanted)):
@@ -100,7 +107,7 @@ class Declarations:
         self._node: Final = self._connection.node()
         self._bucket: Final = self._node.bucket(self._connection.bucket)
         self._queues: Final = queues
-        self._gates: Mapping[str, Gate | None] = {}
+        self._limiters: Mapping[str, Limiter | None] = {}
         self._has_declared = False
         self._sightings = Counter[tuple[str, int]]()
         self._cursors: Final[dict[str, bytes]] = {}
@@ -108,24 +115,24 @@ class Declarations:
 
     def check(self) -> None:
         """Store, defend or challenge the declarations. ``migrate`` must follow."""
-        self._gates = gates = self._application.gates(self._queues)
-        entries = {each.key: each for each in self._bucket.scan(declaration_key(""))} if gates else {}
-        if not entries and not any(gates.values()):
+        self._limiters = limiters = self._application.limiters(self._queues)
+        entries = {each.key: each for each in self._bucket.scan(declaration_key(""))} if limiters else {}
+        if not entries and not any(limiters.values()):
             self._has_declared = True
             return
-        if not entries and not self._connection.uses_gates(self._node):
+        if not entries and not self._connection.uses_limiters(self._node):
             return
         to_declare, sightings, self._sightings = [], self._sightings, Counter()
         undeclared = self._find_undeclared() if self._has_declared else set()
-        for name, gate in gates.items():
+        for name, limiter in limiters.items():
             entry = entries.get(declaration_key(name).encode())
             if entry is None or (stored := Declaration.decode(entry.value)) is None:
-                to_declare += [name] if gate else []
+                to_declare += [name] if limiter else []
                 continue
             rounds = self._sightings[name, entry.mod_revision] = sightings[name, entry.mod_revision] + 1
-            if agrees := stored.gate == gate:
+            if agrees := stored.gate == limiter:
                 is_due = bool(stored.refiling and (rounds >= STALLED_ROUNDS or stored.is_challenged))
-                is_due |= gate is not None and gate.limit in undeclared
+                is_due |= limiter is not None and limiter.limit in undeclared
             else:
                 is_due = stored.is_challenged and rounds >= CHALLENGE_ROUNDS
             if is_due or not self._has_declared:
@@ -159,7 +166,7 @@ class Declarations:
         return complete(self._connection.transact(BLOCKING, change))
 
     def _limited_queues(self) -> list[str]:
-        return sorted({gate.queue for gate in self._gates.values() if gate})
+        return sorted({limiter.queue for limiter in self._limiters.values() if limiter})
 
     # ------------------------------------------------------------------ declarations
 
@@ -170,11 +177,11 @@ class Declarations:
 
     def _vote(self, name: str, store: RunStore) -> None:
         if (stored := store.declaration(name)) is not None:
-            stored.is_challenged = stored.gate != self._gates[name]
+            stored.is_challenged = stored.gate != self._limiters[name]
             store.bucket.set(declaration_key(name), msgspec.json.encode(stored))
 
     def _plan(self) -> tuple[Migration, bool]:
-        """Return a migration that begins now, and whether the old line is in use."""
+        """Return a migration that begins now, and whether the legacy limiter is in use."""
         _, now = list_limits(self._node, f"{self._connection.bucket}/{self._queues[0]}")
         offset = now - to_ns(time.time())
         for status in ("ready", "waiting"):
@@ -183,27 +190,33 @@ class Declarations:
                     now = min(now, int(entry.key.split(b"/")[2]) * 1_000 + offset)
         return Migration(offset, now - to_ns(1)), bool(self._bucket.scan(slot_key(""), limit=1))
 
-    def _declare(self, names: Sequence[str], plan: Migration, has_old_line: bool, store: RunStore) -> list[str]:
+    def _declare(self, names: Sequence[str], plan: Migration, has_legacy_limiter: bool, store: RunStore) -> list[str]:
         """Store the declarations of the tasks *names*, and return those that need a migration."""
         declarations = {}
         for name in names:
-            gate, before = self._gates[name], store.declaration(name)
+            limiter, before = self._limiters[name], store.declaration(name)
             migration = before.refiling if before else None
-            if before is None or not before.places_like(gate):
+            if before is None or not before.places_like(limiter):
                 migration = migration or Migration(plan.clock_offset, plan.line_start)
                 # The runs of a new task are probably in place, so its limit stays open until one is not.
-                if before is not None or has_old_line:
-                    _close(migration, gate, before.gate if before else None)
-                if before is None and gate and gate.rules.is_rate_per_key:  # The old line has no named limits.
-                    store.bucket.set(old_rate_key(name), b"", ttl=2 * gate.rules.cool_down / 1e9 + 1)
-            declarations[name] = Declaration(gate, migration)
+                if before is not None or has_legacy_limiter:
+                    _close(migration, limiter, before.gate if before else None)
+                if (
+                    before is None and limiter and limiter.rules.is_rate_per_key
+                ):  # The legacy limiter has no named limits.
+                    store.bucket.set(old_rate_key(name), b"", ttl=2 * limiter.rules.cool_down / 1e9 + 1)
+            declarations[name] = Declaration(limiter, migration)
         _save(store, declarations)
         return [name for name, each in declarations.items() if each.refiling]
 
     def _read_unfinished(self, names: Collection[str], store: RunStore) -> dict[str, Migration]:
         found = {}
         for name in names:
-            if (stored := store.declaration(name)) is None or stored.gate != self._gates[name] or not stored.refiling:
+            if (
+                (stored := store.declaration(name)) is None
+                or stored.gate != self._limiters[name]
+                or not stored.refiling
+            ):
                 raise _Superseded
             found[name] = stored.refiling
         return found
@@ -211,12 +224,12 @@ class Declarations:
     def _report_progress(self, names: Sequence[str], to_close: Collection[str], store: RunStore) -> None:
         migrations = self._read_unfinished(names, store)
         for name in to_close:
-            _close(migrations[name], self._gates[name])
-        _save(store, {name: Declaration(self._gates[name], each) for name, each in migrations.items()})
+            _close(migrations[name], self._limiters[name])
+        _save(store, {name: Declaration(self._limiters[name], each) for name, each in migrations.items()})
 
     def _finish(self, names: Sequence[str], store: RunStore) -> None:
         for name, migration in self._read_unfinished(names, store).items():
-            store.bucket.set(declaration_key(name), msgspec.json.encode(Declaration(self._gates[name])))
+            store.bucket.set(declaration_key(name), msgspec.json.encode(Declaration(self._limiters[name])))
             for queue, limit in migration.closed:
                 store.change_limit(queue, Declare(limit, None))
 
@@ -279,11 +292,11 @@ class Declarations:
         except ValueError:  # A damaged record must not keep the limit closed.
             return
         is_affected = call.path in names and self._application.queue_of(call) is not None
-        if is_affected and (gate := self._application.gate_for(call, None)):
-            store.hold_for_abandoned_thread(run_id, gate)
+        if is_affected and (limiter := self._application.limiter_for(call, None)):
+            store.hold_for_abandoned_thread(run_id, limiter)
 
     def _needs_migration(self, state: State) -> bool:
-        return state.limit is not None or not Declaration(self._gates[state.name]).places_like(Gate.of(state))
+        return state.limit is not None or not Declaration(self._limiters[state.name]).places_like(Limiter.of(state))
 
     def _migrate_run(
         self, migrations: Mapping[str, Migration], positions: Mapping[str, int | None], store: RunStore, run_id: str
@@ -294,16 +307,16 @@ class Declarations:
         if found is None or self._application.queue_of(found[1]) is None or not self._needs_migration(found[0]):
             return
         before, call, is_busy = found
-        gate = self._application.gate_for(call, Gate.of(before))
-        if gate and is_busy and (before.is_finished or store.get(abandoned_key(run_id)) != [None]):
-            store.hold_for_abandoned_thread(run_id, gate)
+        limiter = self._application.limiter_for(call, Limiter.of(before))
+        if limiter and is_busy and (before.is_finished or store.get(abandoned_key(run_id)) != [None]):
+            store.hold_for_abandoned_thread(run_id, limiter)
         if before.is_finished:
             store.release_slot(run_id, passes_on=False)
             return
         position, migration = positions.get(run_id), migrations[before.name]
         store.positions[run_id] = position or _position(store, migration, run_id, call)
-        after = store.migrate(run_id, before, gate, passes_on=False)
-        assigned = Gate.of(after)
+        after = store.migrate(run_id, before, limiter, passes_on=False)
+        assigned = Limiter.of(after)
         if (
             assigned is not None and is_busy and not assigned.has_started
         ):  # The run itself gets no slot until its next try.
@@ -317,15 +330,15 @@ class Declarations:
                 f"the child now has the same limit as the run {ancestor}, so it could wait forever"
             )
             store.finish(run_id, before, after.with_error(error).failed(store.now))
-        elif before.is_in_line or (before.status == "READY" and is_untried):
+        elif before.is_in_wait_queue or (before.status == "READY" and is_untried):
             due = min(call.run_after or 0, (store.positions[run_id] - migration.clock_offset) / 1e9)
             store.next_turn(run_id, before, after.without_wait().ready(), max(0, due - store.now))
         else:
             store.save(run_id, before, after)
 
 
-def _close(migration: Migration, *gates: Gate | None) -> None:
-    migration.closed = sorted({*migration.closed, *[(gate.queue, gate.limit) for gate in gates if gate]})
+def _close(migration: Migration, *limiters: Limiter | None) -> None:
+    migration.closed = sorted({*migration.closed, *[(limiter.queue, limiter.limit) for limiter in limiters if limiter]})
 
 
 def _save(store: RunStore, declarations: Mapping[str, Declaration]) -> None:

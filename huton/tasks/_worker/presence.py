@@ -38,7 +38,7 @@ def presence(application: Application, queues: Sequence[str], concurrency: int) 
 
     try:
         subscription = connection.node().subscribe(
-            *[each.gates_channel(connection.bucket) for each in channels[:1]],
+            *[each.limiters_channel(connection.bucket) for each in channels[:1]],
             *[each.channel(connection.bucket) for each in channels],
         )
     except huton.InvalidRequest:  # There are too many queues, or ``Queue.work`` will refuse the concurrency.

@@ -1,4 +1,4 @@
-"""``RateCheck``: the request that a try needs for its ``rate`` while the old line is in use, and soon after."""
+"""``RateCheck``: the request that a try needs for its ``rate`` while the legacy limiter is in use, and soon after."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ class RateCheck(Exception):
     """Leaves the transaction that would start *call*, because a transaction cannot count a hit against a *rate*.
 
     Args:
-        has_gate: whether the queue counts the starts now, so that only those of the old line matter.
+        has_limiter: whether the queue counts the starts now, so that only those of the legacy limiter matter.
     """
 
-    def __init__(self, call: Call, rate: tuple[int, float], has_started: bool, *, has_gate: bool) -> None:
+    def __init__(self, call: Call, rate: tuple[int, float], has_started: bool, *, has_limiter: bool) -> None:
         self._call: Final = call
         self._rate: Final = rate
         self._has_started: Final = has_started
-        self._has_gate: Final = has_gate
+        self._has_limiter: Final = has_limiter
 
     async def delay(self, runtime: Runtime, attempt: Attempt) -> float:
-        """Return 0 if the run may start, or else when to ask again. Without a gate, count the start."""
+        """Return 0 if the run may start, or else when to ask again. Without a limiter, count the start."""
         call, (starts, seconds) = self._call, self._rate
         limit = None if call.limit is None else Limit(*call.limit)
         name = f"{attempt.connection.bucket}/{derive_id(call.name, None) if limit is None else limit.id}"
@@ -53,7 +53,7 @@ class RateCheck(Exception):
             except huton.StorageFull:  # Workers must be able to drain a full store.
                 return 0
 
-        if self._has_gate:
+        if self._has_limiter:
             return await attempt.persist(runtime, time_to_refill)
         if (result := await attempt.persist(runtime, request)).allowed:
             return 0

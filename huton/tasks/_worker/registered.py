@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 import huton
-from huton._runtime.runs.gates import Gate
+from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import Call, State, evolve, parse_job_value
 from huton._runtime.runs.store import RunStore
 from huton.tasks._calls.attempt import Attempt, CurrentRun, log
@@ -62,25 +62,25 @@ class RegisteredTasks(Application):
             return False
         return any(getattr_static(value, "_connection", None) is self.connection for value in list(names.values()))
 
-    def gates(self, queues: Collection[str]) -> Mapping[str, Gate | None]:
+    def limiters(self, queues: Collection[str]) -> Mapping[str, Limiter | None]:
         return {name: task._gate for name, task in list(self._tasks.items()) if task.options.queue in queues}
 
-    def gate_for(self, call: Call, stored: Gate | None) -> Gate | None:
-        if (task := self._tasks.get(call.path)) is None or (gate := task._gate) is None:
+    def limiter_for(self, call: Call, stored: Limiter | None) -> Limiter | None:
+        if (task := self._tasks.get(call.path)) is None or (limiter := task._gate) is None:
             return None
         if (
             stored
-            and stored.signature == gate.signature
+            and stored.signature == limiter.signature
             and (stored.is_migrated or not callable(task.options.limit_by))
         ):
-            return gate._replace(key=stored.key)
+            return limiter._replace(key=stored.key)
         try:
-            return gate._replace(key=task._limit_of(call.args, call.kwargs)[0])
+            return limiter._replace(key=task._limit_of(call.args, call.kwargs)[0])
         except Exception as error:  # ``limit_by`` is the application's code, and the arguments may be older than it.
             log.warning("a stored run of %s keeps its key, because limit_by has failed: %r", call.path, error)
-            return gate._replace(key=stored.key if stored else "")
+            return limiter._replace(key=stored.key if stored else "")
 
-    def needs_gate(self, call: Call) -> bool:
+    def needs_limiter(self, call: Call) -> bool:
         return self._task_of(call).options.shared_limit is not None
 
     def schedules(self) -> Mapping[str, Schedule]:

@@ -20,8 +20,8 @@ from huton.core.kv.conditions import LeaseHeld
 from huton.core.kv.limits import LIMITS
 from huton.core.kv.pushes import find_pushes, is_follow_up
 from huton.core.kv.queues.commands import ChangeLimits, PutJobs
-from huton.core.kv.queues.gate import BLOCKED
 from huton.core.kv.queues.limit_changes import Put
+from huton.core.kv.queues.limiter import BLOCKED
 from huton.core.kv.queues.state import DELAYED, LEASED, READY, read_queue
 from huton.core.kv.redis.calls import Call
 from huton.core.kv.scripts.operation import ScriptCall

@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import islice, takewhile
 from typing import Any, Final
 
-from huton._runtime.runs.gates import ABANDONED_SUFFIX, HolderInfo, encode_key
+from huton._runtime.runs.limiters import ABANDONED_SUFFIX, HolderInfo, encode_key
 from huton.core.kv.queues import limit_reads
 from huton.core.kv.queues.fields import QUEUE_NAME_BYTES_MAX
 from huton.core.kv.queues.reads import queue_counts, scan_queue_names

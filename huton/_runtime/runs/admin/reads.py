@@ -21,7 +21,7 @@ import msgspec
 import trio
 
 from huton._runtime.runs.admin.limits import count_unstarted, find_holder, key_text, stored_keys
-from huton._runtime.runs.gates import Gate, as_waiting
+from huton._runtime.runs.limiters import Limiter, as_waiting
 from huton._runtime.runs.records import (
     RUN_ID,
     STATUSES,
@@ -144,7 +144,7 @@ class _Timing(msgspec.Struct):
     name: str
     started_at: float | None
     finished_at: float | None
-    gate: Gate | None = None
+    limiter: Limiter | None = None
 
 
 async def count_by_task(
@@ -182,7 +182,9 @@ def _read_timings(reader: StateReader, bucket: str, index: str, limit: int) -> I
         if record is not None:
             with suppress(ValueError, RecursionError, WrongType, msgspec.DecodeError):
                 run = msgspec.json.decode(record_value(record), type=_Timing)
-                holder = find_holder(reader, bucket, run.gate.queue, run_id) if run.gate and index == "ready" else None
+                holder = (
+                    find_holder(reader, bucket, run.limiter.queue, run_id) if run.limiter and index == "ready" else None
+                )
                 yield "waiting" if holder and holder.waits_for else index, run
             if (size := size + len(record)) >= SLICE_BYTES:
                 return
@@ -384,7 +386,7 @@ def _shown_state(reader: StateReader, bucket: str, run_id: str, record: bytes) -
     state = _decode(State, record)
     if state.gate is None or state.status != "READY":
         return state
-    return as_waiting(state, find_holder(reader, bucket, _convert(state.gate, Gate).queue, run_id))
+    return as_waiting(state, find_holder(reader, bucket, _convert(state.gate, Limiter).queue, run_id))
 
 
 def _summarize(run_id: str, state: State, now: float) -> dict[str, Any]:
@@ -399,7 +401,7 @@ def _summarize(run_id: str, state: State, now: float) -> dict[str, Any]:
     if state.waiting:
         kind, name = _convert(state.waiting_for or state.waiting, tuple[str, str])
         waiting = {"kind": _cut(kind), "name": _cut(name), "until": state.wakes_at}
-    gate = None if state.gate is None else _convert(state.gate, Gate)
+    limiter = None if state.gate is None else _convert(state.gate, Limiter)
     limit = OVERDUE_S if state.timeout is None else state.timeout + OVERDUE_GRACE_S
     return {
         "id": run_id,
@@ -414,8 +416,8 @@ def _summarize(run_id: str, state: State, now: float) -> dict[str, Any]:
         "has_handled_failures": bool(state.handled),
         "progress": progress,
         "waiting": waiting,
-        "limit_name": gate and _cut(gate.limit),
-        "limit_key": gate and key_text(_cut(gate.key)),
+        "limit_name": limiter and _cut(limiter.limit),
+        "limit_key": limiter and key_text(_cut(limiter.key)),
         "error": _headline(state.errors[-1]) if state.errors and state.status in ("READY", "FAILED") else None,
     }
 

@@ -6,7 +6,7 @@ from collections import defaultdict
 
 from huton.core.kv.keyspace import HAS_CLEARED_KEY, prefix_end, scan_cleared_prefixes
 from huton.core.kv.queues.due_index import NEXT_DUE_KEY, due_key
-from huton.core.kv.queues.gate import BLOCKED, ID_BYTES, TIMERS, Pool, limit_id
+from huton.core.kv.queues.limiter import BLOCKED, ID_BYTES, TIMERS, Pool, limit_id
 from huton.core.kv.queues.state import (
     DEAD,
     DELAY_HEADS,
@@ -68,7 +68,7 @@ class _Audit:
             if job_state == DELAYED:
                 self._check_heads(queue, pages, keys)
         if queue.has_limits:
-            self._check_gate(queue, pages)
+            self._check_limiter(queue, pages)
         self._check_schedule(queue)
 
     def check_garbage(self) -> None:
@@ -79,10 +79,10 @@ class _Audit:
                 self.problems.append(f"the record {key!r} is leaked")
 
     def _check_job(self, queue: QueueState, job: JobRecord, job_state: int, key: bytes) -> None:
-        holder = queue.gate.holders[job.holder.encode()] if job.holder else None
+        holder = queue.limiter.holders[job.holder.encode()] if job.holder else None
         if job.holder and (holder is None or holder.job != job.id):
             self.problems.append(f"job {job.id} does not belong to its holder")
-        if (job.state, holder.line_key() if holder and holder.line else index_key(job)) != (job_state, key):
+        if (job.state, holder.wait_queue_key() if holder and holder.wait_queue else index_key(job)) != (job_state, key):
             self.problems.append(f"job {job.id} does not match its entry in an index")
         if job.id > self._last_id or (job.state == LEASED) != bool(job.fence) or not 0 <= job.attempts <= job.tries:
             self.problems.append(f"job {job.id} has an impossible id, fence or number of attempts")
@@ -91,33 +91,33 @@ class _Audit:
         if job.key and job.state != DEAD and queue.key_owner(job.key) == job.id:
             self._claim(queue.prefix + b"k" + job.key)
 
-    def _check_gate(self, queue: QueueState, pages: PageStore) -> None:
-        gate, pools = queue.gate, defaultdict[bytes, Pool](Pool)
-        lines: list[bytes] = []
+    def _check_limiter(self, queue: QueueState, pages: PageStore) -> None:
+        limiter, pools = queue.limiter, defaultdict[bytes, Pool](Pool)
+        blocked_keys: list[bytes] = []
         timers: list[bytes] = []
         known_problems = len(self.problems)
-        self._walk(pages, queue.index(BLOCKED).root, lines)
+        self._walk(pages, queue.index(BLOCKED).root, blocked_keys)
         self._walk(pages, queue.index(TIMERS).root, timers)
         if len(self.problems) > known_problems:
             return  # The indexes cannot be searched.
-        for key in lines:
+        for key in blocked_keys:
             if (record := self._claim(queue.prefix + b"j" + key[-8:])) is not None:
                 self._check_job(queue, decode_job(record), BLOCKED, key)
         due = {key[-ID_BYTES:]: index_time(key) for key in timers if not key[0]}
-        for limit in gate.limits.stored():
+        for limit in limiter.limits.stored():
             self._claim(queue.prefix + b"g" + (id := limit_id(limit.name)))
-            latest = gate.next_due(id, self._reader.cluster_time)
+            latest = limiter.next_due(id, self._reader.cluster_time)
             if due.pop(id, 0) != limit.due or (latest and not 0 < limit.due <= latest):
                 self.problems.append(f"the limit {limit.name!r} has no timer for the time at which it is due")
-            for started_at, pool in gate.cooling(id):
-                self._claim(gate.start_key(id, started_at))
+            for started_at, pool in limiter.cooling(id):
+                self._claim(limiter.start_key(id, started_at))
                 pools[pool].cooling += 1
                 pools[pool].used += 1
         self.problems += [f"the timer of the limit {id.hex()} is leaked" for id in due]
         self._check_holders(queue, pools)
         for pool, counts in pools.items():
             self._claim(queue.prefix + b"s" + pool)
-            if (owner := gate.limits[pool[:ID_BYTES]]) is None or gate.pools[pool] != counts:
+            if (owner := limiter.limits[pool[:ID_BYTES]]) is None or limiter.pools[pool] != counts:
                 self.problems.append(f"the pool {pool.hex()} does not match its holders")
             elif (
                 counts.waiting
@@ -129,18 +129,18 @@ class _Audit:
 
     def _check_holders(self, queue: QueueState, pools: dict[bytes, Pool]) -> None:
         """Check the holders, and count them in *pools*."""
-        for holder in queue.gate.holders.stored():
+        for holder in queue.limiter.holders.stored():
             self._claim(queue.prefix + b"h" + holder.name.encode())
             if listing := holder.listing():
                 self._claim(queue.prefix + listing)
             job = queue.get(holder.job)
             is_linked = job.holder == holder.name if job else holder.has_started and not holder.job
-            if not is_linked or queue.gate.limits[holder.limit] is None:
+            if not is_linked or queue.limiter.limits[holder.limit] is None:
                 self.problems.append(f"the holder {holder.name} has lost its job or its limit")
             for pool in filter(None, holder.slots):
                 pools[pool].used += 1
-            if holder.line:
-                pools[holder.line].waiting += 1
+            if holder.wait_queue:
+                pools[holder.wait_queue].waiting += 1
 
     def _check_heads(self, queue: QueueState, pages: PageStore, delayed: list[bytes]) -> None:
         heads: list[bytes] = []

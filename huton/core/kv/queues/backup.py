@@ -1,7 +1,7 @@
 """The records with which a backup holds work queues, and their conversion from and to the state.
 
 Times in these records are relative to the backup, because the clock of a restored cluster starts at 0. A leased job is
-stored as if its worker had released it. Holders that have not started line up again after a restore.
+stored as if its worker had released it. Holders that have not started wait again after a restore.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from huton.core.kv.limits import TTL_NS_MAX
 from huton.core.kv.queues.commands import JobSettings
 from huton.core.kv.queues.due_index import NEXT_DUE_KEY
 from huton.core.kv.queues.fields import JobKey, Payload, Priority, QueueName, Reason, ScheduleName
-from huton.core.kv.queues.gate import ID_BYTES, RATE, limit_id
 from huton.core.kv.queues.limit_changes import HolderName, LimitKey, LimitName, Rules
+from huton.core.kv.queues.limiter import ID_BYTES, RATE, limit_id
 from huton.core.kv.queues.state import (
     DEAD,
     DELAYED,
@@ -118,8 +118,8 @@ class HolderRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     job: Revision
 
 
-_GateRecord = LimitRecord | CoolingRecord | HolderRecord
-QueueBackupRecord = LastJobIdRecord | QueueHeadRecord | JobsRecord | MarkRecord | _GateRecord
+_LimiterRecord = LimitRecord | CoolingRecord | HolderRecord
+QueueBackupRecord = LastJobIdRecord | QueueHeadRecord | JobsRecord | MarkRecord | _LimiterRecord
 
 
 def iter_queue_records(state: StateReader, now: int, batch_bytes: int) -> Iterator[tuple[QueueBackupRecord, int]]:
@@ -134,7 +134,7 @@ def iter_queue_records(state: StateReader, now: int, batch_bytes: int) -> Iterat
         assert queue is not None
         totals = queue.record.added, queue.record.finished, queue.record.failed
         yield QueueHeadRecord(queue.name, *totals), len(state_key) + len(record) + _RECORD_OVERHEAD_BYTES
-        for each in _gate_records(queue, now) if queue.has_limits else ():
+        for each in _limiter_records(queue, now) if queue.has_limits else ():
             yield each, len(msgspec.msgpack.encode(each)) + _RECORD_OVERHEAD_BYTES
         jobs: list[BackupJob] = []
         size = 0
@@ -152,15 +152,15 @@ def iter_queue_records(state: StateReader, now: int, batch_bytes: int) -> Iterat
         yield mark, len(state_key) + _RECORD_OVERHEAD_BYTES
 
 
-def _gate_records(queue: QueueState, now: int) -> Iterator[_GateRecord]:
-    gate = queue.gate
-    for limit in gate.limits.stored():
+def _limiter_records(queue: QueueState, now: int) -> Iterator[_LimiterRecord]:
+    limiter = queue.limiter
+    for limit in limiter.limits.stored():
         yield LimitRecord(limit.name, limit.rules, limit.is_declared)
-        for started_at, pool in gate.cooling(limit_id(limit.name)):
+        for started_at, pool in limiter.cooling(limit_id(limit.name)):
             yield CoolingRecord(limit.name, pool[ID_BYTES + 1 :], max(started_at - now, -TTL_NS_MAX))
-    for holder in gate.holders.stored():
+    for holder in limiter.holders.stored():
         position = None if holder.position is None else max(holder.position - now, -TTL_NS_MAX)
-        name = gate.limit(holder.limit).name
+        name = limiter.limit(holder.limit).name
         yield HolderRecord(holder.name, name, holder.key, position, holder.has_started, holder.job)
 
 
@@ -205,10 +205,12 @@ class QueueRecordCheck:
             self._limits, self._holder = {}, ""
             return self._name > previous
         return (
-            self._accepts_jobs(record, self._last_id) if isinstance(record, JobsRecord) else self._accepts_gate(record)
+            self._accepts_jobs(record, self._last_id)
+            if isinstance(record, JobsRecord)
+            else self._accepts_limiter(record)
         )
 
-    def _accepts_gate(self, record: _GateRecord) -> bool:
+    def _accepts_limiter(self, record: _LimiterRecord) -> bool:
         if not self._name or self._job_id:
             return False
         if isinstance(record, LimitRecord):
@@ -265,17 +267,19 @@ class QueueRestore:
                 _restore_job(self._queue, job, self._holder_of_job.pop(job.id, ""))
         else:
             assert self._queue is not None
-            self._add_to_gate(self._queue, record)
+            self._add_to_limiter(self._queue, record)
 
-    def _add_to_gate(self, queue: QueueState, record: _GateRecord) -> None:
+    def _add_to_limiter(self, queue: QueueState, record: _LimiterRecord) -> None:
         queue.enable_limits()
         if isinstance(record, LimitRecord):
-            queue.gate.restore_limit(record.name, record.rules, is_declared=record.is_declared)
+            queue.limiter.restore_limit(record.name, record.rules, is_declared=record.is_declared)
         elif isinstance(record, CoolingRecord):
-            queue.gate.cool(limit_id(record.limit) + bytes((RATE,)) + record.key, record.started_at)
+            queue.limiter.cool(limit_id(record.limit) + bytes((RATE,)) + record.key, record.started_at)
         else:
-            limit = queue.gate.limit(limit_id(record.limit))
-            queue.gate.restore_holder(record.name, limit, record.key, record.position, has_started=record.has_started)
+            limit = queue.limiter.limit(limit_id(record.limit))
+            queue.limiter.restore_holder(
+                record.name, limit, record.key, record.position, has_started=record.has_started
+            )
             self._holder_of_job[record.job] = record.name
 
     def finish(self) -> None:
@@ -298,7 +302,7 @@ def _restore_job(queue: QueueState, saved: BackupJob, holder: str) -> None:
     fields = (saved.key, saved.priority, settings.lease, settings.tries, settings.backoff_min, settings.backoff_max)
     job = JobRecord(saved.id, saved.value, *fields, saved.created_at, saved.at, STATE_NAMES.index(saved.state))
     job.attempts, job.reason, job.holder = saved.attempts, saved.reason, holder
-    if holder and job.state == READY and queue.gate.holder(holder).position is None:
+    if holder and job.state == READY and queue.limiter.holder(holder).position is None:
         job.state = DELAYED  # It is overdue, and a sweep gives such jobs their positions in order.
     queue.add(job)
     if saved.holds_key and job.state in (READY, DELAYED):

@@ -201,7 +201,7 @@ class PutJobs(QueueOperation, frozen=True, tag=54):
 class ChangeLimits(QueueOperation, frozen=True, tag=70):
     """Declare limits, and put, start and release the jobs of their holders, in order. The result has the new jobs.
 
-    Each ``Start`` is checked before the first change. See ``huton.core.kv.queues.gate``.
+    Each ``Start`` is checked before the first change. See ``huton.core.kv.queues.limiter``.
     """
 
     changes: Annotated[tuple[LimitChange, ...], _AtMostBatch]
@@ -221,8 +221,8 @@ class ChangeLimits(QueueOperation, frozen=True, tag=70):
         queue = get_queue(state, self.name) or QueueState.create(state, self.name, last_id + 1)
         for change in self.changes:
             if isinstance(change, Start):
-                holder = queue.gate.holders[change.holder.encode()]
-                if holder is None or holder.job != change.job or not queue.gate.may_start(holder):
+                holder = queue.limiter.holders[change.holder.encode()]
+                if holder is None or holder.job != change.job or not queue.limiter.may_start(holder):
                     raise CommandFailed(NOT_ADMITTED, "the job lacks a slot of its limit")
         if not queue.has_limits and self.frees_space:
             return PutResult(0, 0)
@@ -240,22 +240,22 @@ class ChangeLimits(QueueOperation, frozen=True, tag=70):
 
 def _change_limit(queue: QueueState, change: LimitChange, job_id: int, now: int) -> None:
     """Apply *change*. If it adds a job, that gets *job_id*."""
-    gate = queue.gate
+    limiter = queue.limiter
     if isinstance(change, Declare):
-        gate.declare(change.limit, change.rules, change.closed_for and now + change.closed_for)
+        limiter.declare(change.limit, change.rules, change.closed_for and now + change.closed_for)
         return
-    holder = gate.holders[change.holder.encode()]
+    holder = limiter.holders[change.holder.encode()]
     if isinstance(change, Hold):
         job = None if holder is None else queue.get(holder.job)
         if job is not None:
             queue.detach(job)
-        gate.hold(gate.file(change.holder, change.limit, change.key, change.rules))
+        limiter.hold(limiter.assign(change.holder, change.limit, change.key, change.rules))
         if job is not None:
             queue.attach(job, job.state)
     elif isinstance(change, Put):
         if holder is not None:
             queue.remove_job_of(holder, keeps_job=False)
-        holder = gate.file(change.holder, change.limit, change.key, change.rules)
+        holder = limiter.assign(change.holder, change.limit, change.key, change.rules)
         if holder.position is None:
             holder.position = change.position
         job_state = DELAYED if change.delay or not queue.end_limited_delays(now) else READY
@@ -264,11 +264,11 @@ def _change_limit(queue: QueueState, change: LimitChange, job_id: int, now: int)
         queue.add(JobRecord(job_id, change.value, *fields, now, now + change.delay, job_state, holder=holder.name))
     elif holder is not None and isinstance(change, Release):
         queue.remove_job_of(holder, keeps_job=change.keeps_job)
-        gate.release(holder)
-    elif holder is not None and isinstance(change, Start) and holder.job == change.job and not holder.line:
-        gate.start(holder, now)
+        limiter.release(holder)
+    elif holder is not None and isinstance(change, Start) and holder.job == change.job and not holder.wait_queue:
+        limiter.start(holder, now)
     elif holder is not None and isinstance(change, Cool):
-        gate.spend_rate(holder, now - max(0, gate.limit(holder.limit).rules.cool_down - change.duration))
+        limiter.spend_rate(holder, now - max(0, limiter.limit(holder.limit).rules.cool_down - change.duration))
 
 
 class SettleJobs(QueueOperation, frozen=True, tag=55):

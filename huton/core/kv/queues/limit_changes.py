@@ -1,6 +1,6 @@
 """The parts of the command ``ChangeLimits``.
 
-``huton.core.kv.queues.gate`` explains the terms. Times are nanoseconds.
+``huton.core.kv.queues.limiter`` explains the terms. Times are nanoseconds.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The reads of the limits of work queues. ``huton.core.kv.queues.gate`` explains the terms."""
+"""The reads of the limits of work queues. ``huton.core.kv.queues.limiter`` explains the terms."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import msgspec
 
 from huton.core.kv.keyspace import prefix_end
 from huton.core.kv.queues.fields import BATCH_JOBS_MAX
-from huton.core.kv.queues.gate import BLOCKED, ID_BYTES, POOL_BYTES, RATE, Gate, Holder, key_digest, limit_id
 from huton.core.kv.queues.limit_changes import Rules
+from huton.core.kv.queues.limiter import BLOCKED, ID_BYTES, POOL_BYTES, RATE, Holder, Limiter, key_digest, limit_id
 from huton.core.kv.queues.state import decode_job, read_queue
 from huton.core.statemachine import StateReader
 
@@ -31,7 +31,7 @@ class LimitInfo(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HolderInfo(msgspec.Struct, frozen=True, array_like=True):
-    """A holder. *waits_for* is "slot" or "rate" if its job is blocked, or else "". See ``Holder`` and ``Gate``."""
+    """A holder. *waits_for* is "slot" or "rate" if its job is blocked, or else "". See ``Holder`` and ``Limiter``."""
 
     name: str
     limit: str
@@ -39,7 +39,7 @@ class HolderInfo(msgspec.Struct, frozen=True, array_like=True):
     position: int | None
     has_started: bool
     waits_for: str
-    is_in_line: bool
+    is_in_wait_queue: bool
     job: int
 
 
@@ -52,9 +52,9 @@ def list_limits(reader: StateReader, name: bytes) -> list[LimitInfo]:
     if (queue := read_queue(reader, name)) is None:
         return []
     found = []
-    for limit in islice(queue.gate.limits.stored(), LIMITS_MAX):
-        lines, id = queue.index(BLOCKED), limit_id(limit.name)
-        blocked = lines.rank(id + b"\xff") - lines.rank(id)
+    for limit in islice(queue.limiter.limits.stored(), LIMITS_MAX):
+        index, id = queue.index(BLOCKED), limit_id(limit.name)
+        blocked = index.rank(id + b"\xff") - index.rank(id)
         found.append(LimitInfo(limit.name, limit.rules, limit.is_declared, bool(limit.closed_until), blocked))
     return sorted(found, key=lambda limit: limit.name)
 
@@ -63,8 +63,8 @@ def get_holders(reader: StateReader, name: bytes, holders: Sequence[str]) -> lis
     """Return each of the *holders* in the queue *name*, or None for one that does not exist."""
     if (queue := read_queue(reader, name)) is None:
         return [None] * len(holders)
-    found = [queue.gate.holders[each.encode()] for each in holders]
-    return [None if holder is None else _describe(queue.gate, holder) for holder in found]
+    found = [queue.limiter.holders[each.encode()] for each in holders]
+    return [None if holder is None else _describe(queue.limiter, holder) for holder in found]
 
 
 def list_holders(
@@ -79,7 +79,7 @@ def list_holders(
     for prefix in (base + b"\0" + selection, base + b"\1" + selection):
         if (start := max(prefix, base + after + b"\0")) < (stop := prefix_end(prefix)):
             found += [each[len(base) :] for each, _ in islice(reader.scan(start, stop), count + 1 - len(found))]
-    holders = [_describe(queue.gate, queue.gate.holder(each[POOL_BYTES:].decode())) for each in found[:count]]
+    holders = [_describe(queue.limiter, queue.limiter.holder(each[POOL_BYTES:].decode())) for each in found[:count]]
     return holders, found[count - 1] if len(found) > count else b""
 
 
@@ -96,9 +96,9 @@ def unblocked_jobs(reader: StateReader, name: bytes, before: int) -> tuple[list[
     return [job.id for job in jobs if job.state != BLOCKED], jobs[-1].id if len(jobs) == PAGE_JOBS else 0
 
 
-def _describe(gate: Gate, holder: Holder) -> HolderInfo:
-    waits_for = "" if not holder.line else "rate" if holder.line[ID_BYTES] == RATE else "slot"
-    limit = gate.limit(holder.limit).name
+def _describe(limiter: Limiter, holder: Holder) -> HolderInfo:
+    waits_for = "" if not holder.wait_queue else "rate" if holder.wait_queue[ID_BYTES] == RATE else "slot"
+    limit = limiter.limit(holder.limit).name
     return HolderInfo(
         holder.name,
         limit,
@@ -106,6 +106,6 @@ def _describe(gate: Gate, holder: Holder) -> HolderInfo:
         holder.position,
         holder.has_started,
         waits_for,
-        gate.is_in_line(holder),
+        limiter.is_in_wait_queue(holder),
         holder.job,
     )

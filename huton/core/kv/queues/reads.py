@@ -14,7 +14,7 @@ import msgspec
 
 from huton._util.public import public
 from huton.core.kv.keyspace import prefix_end
-from huton.core.kv.queues.gate import BLOCKED
+from huton.core.kv.queues.limiter import BLOCKED
 from huton.core.kv.queues.state import (
     DEAD,
     DELAY_HEADS,

@@ -13,7 +13,7 @@ from huton.core.kv.keyspace import prefix_end, scan_cleared_prefixes
 from huton.core.kv.keyspace_repair import unused_name
 from huton.core.kv.queues.due_index import NEXT_DUE_KEY
 from huton.core.kv.queues.fields import TIME_BIAS
-from huton.core.kv.queues.gate import BLOCKED, ID_BYTES, Holder
+from huton.core.kv.queues.limiter import BLOCKED, ID_BYTES, Holder
 from huton.core.kv.queues.state import (
     DEAD,
     DELAY_HEADS,
@@ -100,18 +100,18 @@ def _rebuild(state: StateWriter, old: QueueState, records: Iterable[tuple[bytes,
 
 def _rebuild_limits(state: StateWriter, old: QueueState, queue: QueueState) -> dict[str, Holder]:
     """Give *queue* the readable limits and started holders of *old*. Return all holders of those limits by name."""
-    limits, holders = list(old.gate.limits.stored()), list(old.gate.holders.stored())
+    limits, holders = list(old.limiter.limits.stored()), list(old.limiter.holders.stored())
     starts = list(state.scan(old.prefix + b"c", old.prefix + b"d"))
     for prefix in (old.prefix + kind for kind in (b"c", b"g", b"h", b"s")):
         for state_key, _ in list(state.scan(prefix, prefix_end(prefix))):
             state.delete(state_key)
     for limit in limits:
         queue.enable_limits()
-        queue.gate.restore_limit(limit.name, limit.rules, is_declared=limit.is_declared)
+        queue.limiter.restore_limit(limit.name, limit.rules, is_declared=limit.is_declared)
     for state_key, pool in starts:
-        if queue.gate.limits[pool[:ID_BYTES]] is not None:
-            queue.gate.cool(pool, int.from_bytes(state_key[-8:], "big") - TIME_BIAS)
-    readable = {holder.name: holder for holder in holders if queue.gate.limits[holder.limit] is not None}
+        if queue.limiter.limits[pool[:ID_BYTES]] is not None:
+            queue.limiter.cool(pool, int.from_bytes(state_key[-8:], "big") - TIME_BIAS)
+    readable = {holder.name: holder for holder in holders if queue.limiter.limits[holder.limit] is not None}
     for holder in readable.values():
         if holder.has_started:
             _restore_holder(queue, holder)
@@ -119,5 +119,5 @@ def _rebuild_limits(state: StateWriter, old: QueueState, queue: QueueState) -> d
 
 
 def _restore_holder(queue: QueueState, old: Holder) -> Holder:
-    limit = queue.gate.limit(old.limit)
-    return queue.gate.restore_holder(old.name, limit, old.key, old.position, has_started=old.has_started)
+    limit = queue.limiter.limit(old.limit)
+    return queue.limiter.restore_holder(old.name, limit, old.key, old.position, has_started=old.has_started)

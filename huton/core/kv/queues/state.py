@@ -23,7 +23,7 @@ of the lease. A fifth index, DELAY_HEADS, has the time of the first delayed job 
 of all delays, and the priorities that have due jobs, so a take finds the most urgent of a million due jobs without
 moving the others. Times are cluster time.
 
-A job with a *holder* is BLOCKED instead of READY until its limit admits it; see ``huton.core.kv.queues.gate``.
+A job with a *holder* is BLOCKED instead of READY until its limit admits it; see ``huton.core.kv.queues.limiter``.
 
 A queue with delayed or leased jobs has one entry in ``huton.core.kv.queues.due_index``, so that the leader's ``Sweep``
 moves the jobs that are due. Consumers therefore need no timers: they watch ``QUEUE_NAMESPACE``, which gets a change for
@@ -50,7 +50,7 @@ from huton.core.kv.keyspace import discard_prefix
 from huton.core.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX
 from huton.core.kv.queues.due_index import reschedule
 from huton.core.kv.queues.fields import ALONE, APART, FAIR_TRIES_SINCE, PRIORITY_MAX, TIME_BIAS, TOGETHER
-from huton.core.kv.queues.gate import BLOCKED, RATE, TIMERS, Gate, Holder
+from huton.core.kv.queues.limiter import BLOCKED, RATE, TIMERS, Holder, Limiter
 from huton.core.kv.scratch import ScratchState
 from huton.core.kv.trees.pages import Page, PageStore
 from huton.core.kv.trees.tree import Tree
@@ -101,7 +101,7 @@ IDLE_QUEUES_SINCE: Final = 10
 """The first data version that deletes idle queues."""
 
 _LIMITED_BAND: Final = 0xFFFF
-"""Stands for the priority of all delayed jobs that have a holder, so that they reach the gate in the order of time."""
+"""Stands for the priority of all delayed jobs that have a holder, so that they reach the limiter in the order of time."""
 
 PUT_DUE_JOBS_MAX: int = 16
 """A put for a holder first ends this many such delays. If more are due, its job waits behind them."""
@@ -262,7 +262,7 @@ class QueueState:
         self._pages.prefix = self.prefix
         self._indexes: list[Tree | None] = [None] * (TIMERS + 1)
         self._changed = [False] * (TIMERS + 1)
-        self._gate: Gate | None = None
+        self._limiter: Limiter | None = None
         # The priorities, as the first two bytes of their keys, that ``_restore_heads`` must add to ``DELAY_HEADS``.
         self._removed_heads: dict[bytes, None] = {}
         self._has_new_ready = False
@@ -282,11 +282,11 @@ class QueueState:
         return len(self.record.roots) > BLOCKED
 
     @property
-    def gate(self) -> Gate:
+    def limiter(self) -> Limiter:
         """The queue's limits. Call ``enable_limits`` before changing them."""
-        if self._gate is None:
-            self._gate = Gate(self._state, self.prefix, self.index, self._index_to_change)
-        return self._gate
+        if self._limiter is None:
+            self._limiter = Limiter(self._state, self.prefix, self.index, self._index_to_change)
+        return self._limiter
 
     def count(self, *job_states: int) -> int:
         """Return the number of jobs in *job_states*."""
@@ -365,15 +365,15 @@ class QueueState:
         self.attach(job, job.state)
 
     def attach(self, job: JobRecord, job_state: int) -> None:
-        """Store the detached *job* in *job_state*. For a job with a holder, the gate decides whether it is ready."""
+        """Store the detached *job* in *job_state*. For a job with a holder, the limiter decides whether it is ready."""
         if job.holder and job_state != LEASED:
-            holder = self.gate.holder(job.holder)
+            holder = self.limiter.holder(job.holder)
             holder.job, holder.priority = job.id, job.priority
             if job_state in (READY, BLOCKED):
-                job_state = READY if self.gate.arrive(holder, job.at) else BLOCKED
+                job_state = READY if self.limiter.arrive(holder, job.at) else BLOCKED
                 job.position = holder.position or 0
             else:
-                self.gate.free(holder, RATE)
+                self.limiter.free(holder, RATE)
         self._store(job, job_state)
 
     def _store(self, job: JobRecord, job_state: int) -> None:
@@ -395,7 +395,7 @@ class QueueState:
     def detach(self, job: JobRecord) -> JobRecord:
         """Remove *job* from the index of its state, and return it."""
         if job.state == BLOCKED:
-            self.gate.leave_line(self.gate.holder(job.holder))
+            self.limiter.leave_wait_queue(self.limiter.holder(job.holder))
         else:
             key = index_key(job)
             self._index_to_change(job.state, key).remove(key)
@@ -404,12 +404,12 @@ class QueueState:
     def delete(self, job: JobRecord) -> None:
         """Delete the records of the detached *job*, and its holder unless that has started."""
         if job.holder:
-            holder = self.gate.holder(job.holder)
+            holder = self.limiter.holder(job.holder)
             holder.job = 0
             if holder.has_started:
-                self.gate.free(holder, RATE)
+                self.limiter.free(holder, RATE)
             else:
-                self.gate.release(holder)
+                self.limiter.release(holder)
         self._state.delete(self.prefix + b"j" + _ID.pack(job.id))
         if job.value is None:
             self._state.delete(self.prefix + b"v" + _ID.pack(job.id))
@@ -484,9 +484,9 @@ class QueueState:
         for key in list(islice(keys, limit)):
             self.attach(self.detach(self.get_indexed(key)), READY)
         if (timer := self.next_timer()) is not None and timer <= now:
-            self.gate.fire_timers(now, limit)
-            self._advance_lines()
-            self.gate.save_timers(now)
+            self.limiter.fire_timers(now, limit)
+            self._advance_wait_queues()
+            self.limiter.save_timers(now)
         # A queue that still has due jobs waits behind the other due queues, so that its backlog does not delay them.
         due = self.next_due()
         self.record.swept_at = 0 if due is None else max(due, now)
@@ -494,10 +494,10 @@ class QueueState:
     def save(self, context: ApplyContext | None) -> None:
         """Write the changes, and wake the consumers if jobs became ready. A restore has no *context*."""
         record = self.record
-        if self._gate is not None:
-            self._advance_lines()
-            self._gate.save(0 if context is None else context.cluster_time)
-            self._gate = None  # It refers to this object.
+        if self._limiter is not None:
+            self._advance_wait_queues()
+            self._limiter.save(0 if context is None else context.cluster_time)
+            self._limiter = None  # It refers to this object.
             if self._changed[TIMERS] and (timer := self.next_timer()) is not None:
                 record.swept_at = min(timer, record.swept_at or timer)
         if record.swept_at == self._scheduled_at and not any(self._changed) and context is not None:
@@ -518,7 +518,7 @@ class QueueState:
 
     def purge(self, context: ApplyContext) -> int:
         """Apply a ``PurgeQueue``, and return the number of deleted jobs. ``Sweep`` commands reclaim the space."""
-        if self.has_limits and self.gate.is_in_use():
+        if self.has_limits and self.limiter.is_in_use():
             keys = chain.from_iterable(self.index(each).keys() for each in (DEAD, DELAYED, LEASED, READY))
             batch = list(paced(keys))
             for key in paced(batch):
@@ -537,8 +537,8 @@ class QueueState:
         self._is_swept = True
         self._changed[LEASED] = True  # The record must be written even if no job moves.
 
-    def _advance_lines(self) -> None:
-        for id in self.gate.advance():
+    def _advance_wait_queues(self) -> None:
+        for id in self.limiter.advance():
             self._store(self.get_indexed(_ID.pack(id)), READY)
 
     def _index_to_change(self, job_state: int, key: bytes = b"") -> Tree:

@@ -17,8 +17,8 @@ from huton.core.kv.queues.commands import (
     Settlement,
     TakeJobs,
 )
-from huton.core.kv.queues.gate import ID_BYTES, KEY, TOTAL, Holder
 from huton.core.kv.queues.limit_changes import Cool, Declare, Hold, JobSettings, LimitChange, Put, Release, Rules, Start
+from huton.core.kv.queues.limiter import ID_BYTES, KEY, TOTAL, Holder
 from huton.core.kv.queues.state import DEAD, DELAYED, LEASED, READY, JobRecord, read_queue
 from huton.core.statemachine import StateReader
 from huton.sim.options import MS
@@ -69,11 +69,11 @@ class LimitPromises:
     def __init__(self, state: StateReader) -> None:
         queue = read_queue(state, LIMITED_QUEUE)
         self._holders = _holders(state)
-        self._rules = {} if queue is None else {limit.name: limit.rules for limit in queue.gate.limits.stored()}
+        self._rules = {} if queue is None else {limit.name: limit.rules for limit in queue.limiter.limits.stored()}
         self._places: dict[str, tuple[str, str]] = (
             {}
             if queue is None
-            else {name: (queue.gate.limit(holder.limit).name, holder.key) for name, holder in self._holders.items()}
+            else {name: (queue.limiter.limit(holder.limit).name, holder.key) for name, holder in self._holders.items()}
         )
         self._started = {name: None for name, holder in self._holders.items() if holder.has_started}
         self._closed_until: dict[str, int] = {}
@@ -93,7 +93,7 @@ class LimitPromises:
     def _check_queries(self, context: ReadContext) -> Iterator[str]:
         holders = self._holders.values()
         limits, _ = LimitsQuery(LIMITED_QUEUE).evaluate(context)
-        if sum(each.blocked for each in limits) != sum(bool(each.line) for each in holders):
+        if sum(each.blocked for each in limits) != sum(bool(each.wait_queue) for each in holders):
             yield f"the limits {limits} miscount their blocked jobs"
         listed, _ = SlotHoldersQuery(LIMITED_QUEUE).evaluate(context)
         names = tuple([each.name for each in holders if each.slots[KEY] or each.slots[TOTAL]])
@@ -137,7 +137,7 @@ class LimitPromises:
     ) -> Iterator[str]:
         changed = [change.holder for change in changes if not isinstance(change, Declare)]
         released = [change.holder for change in changes if isinstance(change, Release)]
-        waiting = [each for name, each in self._holders.items() if each.line and each == before.get(name)]
+        waiting = [each for name, each in self._holders.items() if each.wait_queue and each == before.get(name)]
         delayed = [job.at for job in _jobs(state, DELAYED) if job.holder and self._holders[job.holder].position is None]
         for name, holder in self._holders.items():
             old = before.get(name)
@@ -147,8 +147,8 @@ class LimitPromises:
             elif holder.position is not None and holder.position > min(delayed, default=holder.position) + MS:
                 yield f"{name} has a position ahead of an overdue job"
             for other in () if name in changed and (holder.has_started or changed.count(name) > 1) else waiting:
-                has_gained = other.line in holder.slots and (old is None or other.line not in old.slots)
-                if has_gained and _rank(other, other.line) < _rank(holder, other.line):
+                has_gained = other.wait_queue in holder.slots and (old is None or other.wait_queue not in old.slots)
+                if has_gained and _rank(other, other.wait_queue) < _rank(holder, other.wait_queue):
                     yield f"{holder} has overtaken {other}"
 
 
@@ -158,7 +158,7 @@ def _rank(holder: Holder, pool: bytes) -> tuple[int, int]:
 
 def _holders(state: StateReader) -> dict[str, Holder]:
     queue = read_queue(state, LIMITED_QUEUE)
-    return {} if queue is None else {holder.name: holder for holder in queue.gate.holders.stored()}
+    return {} if queue is None else {holder.name: holder for holder in queue.limiter.holders.stored()}
 
 
 def _jobs(state: StateReader, job_state: int) -> list[JobRecord]:

@@ -10,7 +10,7 @@ import msgspec
 
 from huton.core.kv.keyspace import prefix_end
 from huton.core.kv.queues.commands import JobSettings
-from huton.core.kv.queues.gate import BLOCKED
+from huton.core.kv.queues.limiter import BLOCKED
 from huton.core.kv.queues.state import LAST_JOB_ID_KEY, MARK_PREFIX, QUEUE_PREFIX, STATE_NAMES, decode_job, read_queue
 from huton.core.statemachine import StateReader
 from huton.sim.workloads.queues.limits import LIMITED_QUEUE
@@ -55,7 +55,7 @@ def _stored_queue(state: StateReader, name: bytes) -> QueueModel:
 
 
 def without_admissions(model: QueuesModel) -> QueuesModel:
-    """Mark the due jobs behind limits in the restored *model* as ready. A restore sends them through the gate again."""
+    """Mark the due jobs behind limits in the restored *model* as ready. A restore sends them through the limiter again."""
     jobs = model.queue(LIMITED_QUEUE).jobs
     for job in list(jobs.values()):
         if job.state == "blocked" or (job.state == "delayed" and job.at <= 0):

@@ -12,7 +12,7 @@ from huton._api.bridge.speculation import SpeculativeTransaction
 from huton._api.bridge.trio_thread import run_in_task
 from huton._api.transactions import Transaction
 from huton._runtime.backend.submit import require_version
-from huton._runtime.runs.gates import declaration_key
+from huton._runtime.runs.limiters import declaration_key
 from huton._runtime.runs.records import index_prefix
 from huton.core.kv.queries import HoldersQuery, LimitsQuery, Query, ScanQuery, SlotHoldersQuery
 from huton.core.kv.queues.limit_changes import LIMITS_SINCE, LimitChange
@@ -57,7 +57,7 @@ def backend_of(source: Any) -> Any:
     return (inner._buffer if isinstance(inner, Transaction) else inner)._backend
 
 
-def may_use_gates(source: Any, bucket: str) -> bool | None:
+def may_use_limiters(source: Any, bucket: str) -> bool | None:
     """Return whether the members, and the workers of *bucket*, know the limits of queues; or None if that is unknown.
 
     If *source* is a transaction, these reads are not a part of it, so they cause no conflict.
@@ -65,7 +65,7 @@ def may_use_gates(source: Any, bucket: str) -> bool | None:
     backend = backend_of(source)
     if not isinstance(source, Transaction):
         loop = (source._node if isinstance(source, SpeculativeTransaction) else source)._loop
-        return run_in_task(loop, partial(_may_use_gates, backend, bucket), None, None)
+        return run_in_task(loop, partial(_may_use_limiters, backend, bucket), None, None)
     if backend.data_version < LIMITS_SINCE:
         return False
     # On trio, the caller cannot wait for the list of workers. A bucket that none has served has no old ones.
@@ -75,7 +75,7 @@ def may_use_gates(source: Any, bucket: str) -> bool | None:
     return True if is_declared or not is_served else None
 
 
-async def _may_use_gates(backend: Any, bucket: str) -> bool | None:
+async def _may_use_limiters(backend: Any, bucket: str) -> bool | None:
     try:
         await require_version(backend, LIMITS_SINCE)
     except NotUpgraded:

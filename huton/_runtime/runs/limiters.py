@@ -1,12 +1,12 @@
-"""How runs use the limits of their queue (``huton.core.kv.queues.gate``). A run's holder has the run's id as its name.
+"""How runs use the limits of their queue (``huton.core.kv.queues.limiter``). A run's holder is named by the run's id.
 
-    key                     value
-    declared/TASK           the ``Declaration`` that governs the task's runs. Until it exists, workers use the old line
-    old-rate/TASK           empty; it expires when the starts of the old line no longer count towards the task's rate
-    stray/ID                a queue, whose holder ID/stray keeps the slots for a function that has outlived its run
+    key                 value
+    declared/TASK       the ``Declaration`` that governs the task's runs. Without it, workers use the legacy limiter
+    old-rate/TASK       empty; it expires when the starts under the legacy limiter no longer count towards the rate
+    stray/ID            a queue, whose holder ID/stray keeps the slots for the run's abandoned thread
 
-``huton.tasks._worker.migration`` maintains the declarations, and ``huton._runtime.runs.legacy_limits`` has the old
-line.
+``huton.tasks._worker.migration`` maintains the declarations. ``huton._runtime.runs.legacy_limits`` has the legacy
+limiter.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ __all__ = [
     "Cool",
     "Declaration",
     "Declare",
-    "Gate",
     "HolderInfo",
     "LimitChange",
+    "Limiter",
     "Migration",
     "Release",
     "Rules",
@@ -58,7 +58,7 @@ KEY_CHARACTERS_MAX: Final = 300
 """A key with longer JSON is replaced by its beginning and its digest."""
 
 
-class Gate(NamedTuple):
+class Limiter(NamedTuple):
     """The limit and key that apply to a run. Version 0.5 drops this from a ``State``, but the holder stays, and a worker finds it again.
 
     Attributes:
@@ -79,7 +79,7 @@ class Gate(NamedTuple):
     is_migrated: bool = False
 
     @classmethod
-    def of(cls, state: State) -> Gate | None:
+    def of(cls, state: State) -> Limiter | None:
         return None if state.gate is None else cls(*state.gate)
 
     @property
@@ -90,7 +90,7 @@ class Gate(NamedTuple):
     def place(self) -> tuple[str, str, str]:
         return self.queue, self.limit, self.key
 
-    def shared_slots(self, other: Gate | None) -> int:
+    def shared_slots(self, other: Limiter | None) -> int:
         """Return the size of the smallest pool in which both runs need a slot until they finish, or 0."""
         if other is None or other.limit != self.limit:
             return 0
@@ -106,12 +106,15 @@ class Gate(NamedTuple):
         return Put(run_id, self.limit, self.key, self.rules, value, settings, to_ns(delay), state.priority, position)
 
 
+Gate = Limiter  # Pickled tasks of 0.6 contain this name.
+
+
 class Migration(msgspec.Struct):
     """What all workers need to give a stored run the same position, in whichever order they find the runs.
 
     Attributes:
         clock_offset: cluster time minus POSIX time, in nanoseconds.
-        line_start: the position of the old line's ticket 0.
+        line_start: the position of the legacy limiter's ticket 0.
         closed: the queue and the name of each limit that is closed meanwhile.
     """
 
@@ -121,14 +124,15 @@ class Migration(msgspec.Struct):
 
 
 class Declaration(msgspec.Struct):
-    """The limit of a task, as a *gate* without a key, or None if the task no longer has one.
+    """The stored limit of a task. The names of the fields are part of the format.
 
     Attributes:
-        refiling: None once all stored runs have been migrated to it.
+        gate: the task's limiter without a key, or None if the task no longer has one.
+        refiling: the migration in progress; None once all stored runs have been migrated to it.
         is_challenged: set by a worker that disagrees, and cleared by any that agrees.
     """
 
-    gate: Gate | None
+    gate: Limiter | None
     refiling: Migration | None = None
     is_challenged: bool = False
 
@@ -140,8 +144,8 @@ class Declaration(msgspec.Struct):
         except (msgspec.DecodeError, ValueError):
             return None
 
-    def places_like(self, gate: Gate | None) -> bool:
-        return (self.gate and self.gate.signature) == (gate and gate.signature)
+    def places_like(self, limiter: Limiter | None) -> bool:
+        return (self.gate and self.gate.signature) == (limiter and limiter.signature)
 
 
 def declaration_key(task: str) -> str:
@@ -168,7 +172,7 @@ def encode_key(key: object) -> str:
 
 def as_waiting(state: State, holder: HolderInfo | None) -> State:
     """Return the state that readers show. A run whose job is blocked is stored as ready."""
-    if holder is None or not holder.is_in_line or state.status != "READY":
+    if holder is None or not holder.is_in_wait_queue or state.status != "READY":
         return state
     label = f"{'the rate' if holder.waits_for == 'rate' else 'a slot'} of {holder.limit}"
     if holder.key:

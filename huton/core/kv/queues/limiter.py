@@ -1,19 +1,19 @@
-"""The limits of a work queue: a *gate* that a job passes on each move to READY.
+"""The limits of a work queue: a *limiter* that a job passes on each move to READY.
 
-Slots belong to a *holder*, which outlives its jobs and has at most one at a time. The gate gives it the slots that it
-lacks in the order below. If a *pool* of slots is full, the job is BLOCKED in that pool's *line*.
+Slots belong to a *holder*, which outlives its jobs and has at most one at a time. The limiter gives it the slots that
+it lacks in the order below. If a *pool* of slots is full, the job is BLOCKED in that pool's *wait queue*.
 
-    stage       pools                   order of the line       a slot is freed
-    entrance    one, without slots      position                -
-    key         one for each key        position                by ``Release``
-    total       one                     priority, position      by ``Release``
-    rate        either                  priority, position      a cool-down after ``Start``
+    stage       pools                   order of the wait queue     a slot is freed
+    admission   one, without slots      position                    -
+    key         one for each key        position                    by ``Release``
+    total       one                     priority, position          by ``Release``
+    rate        either                  priority, position          a cool-down after ``Start``
 
-A holder's *position* is the time at which its first job was due, made unique within the limit. Jobs wait at the
-entrance only while the limit is *closed*, so that a client can add them in any order.
+A holder's *position* is the time at which its first job was due, made unique within the limit. Jobs wait in the
+admission queue only while the limit is *closed*, so that a client can add them in any order.
 
 Closing or tightening a limit begins a new *epoch*. A holder that has started keeps its slots. Any other is refused at
-``Start``, and lines up again at its position.
+``Start``, and waits again at its position.
 
     state key, after the queue's prefix     state value
     "g" limit                               a ``Limit``
@@ -22,8 +22,8 @@ Closing or tightening a limit begins a new *epoch*. A holder that has started ke
     "c" limit time u64                      the pool of a start that is cooling down, from which a repair restores it
     "a" has-not-started u8 limit key name   empty: the holder has a slot of a key or of the total
 
-A limit and a key appear as digests, and a pool as its limit, stage and key. The index BLOCKED holds all lines. The
-index TIMERS holds the next due time of each limit, followed by the starts whose slots are cooling down.
+A limit and a key appear as digests, and a pool as its limit, stage and key. The index BLOCKED holds all wait queues.
+The index TIMERS holds the next due time of each limit, followed by the starts whose slots are cooling down.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ BLOCKED: Final = 5
 TIMERS: Final = 6
 """The numbers of the indexes that only a queue with limits has. The first is also a job's state."""
 
-ENTRANCE: Final = 0
+ADMISSION: Final = 0
 KEY: Final = 1
 TOTAL: Final = 2
 RATE: Final = 3
@@ -59,7 +59,7 @@ _DUE: Final = b"\0"
 _COOLING: Final = b"\1"
 
 ADVANCE_STEPS_MAX: int = 256
-"""A command advances the lines by this many steps at most. Sweeps do the rest."""
+"""A command advances the wait queues by this many steps at most. Sweeps do the rest."""
 
 
 class Limit(msgspec.Struct, array_like=True):
@@ -68,7 +68,7 @@ class Limit(msgspec.Struct, array_like=True):
     Attributes:
         is_declared: False if the rules come from a put.
         closed_until: when the limit opens by itself, or 0 if it is open.
-        cursor: the lines from this pool on may have free slots; b"" if none has.
+        cursor: the wait queues from this pool on may have free slots; b"" if none has.
         due: the time of the limit's entry in TIMERS, or 0.
     """
 
@@ -93,7 +93,7 @@ class Holder(msgspec.Struct, array_like=True):
     Attributes:
         slots: for each stage, the pool of its slot, or b"".
         job, priority: those of its job, if it has one.
-        line: the pool for which that job is blocked, or b"".
+        wait_queue: the pool for which that job is blocked, or b"".
     """
 
     name: str
@@ -105,12 +105,12 @@ class Holder(msgspec.Struct, array_like=True):
     epoch: int = 0
     job: int = 0
     priority: int = 0
-    line: bytes = b""
+    wait_queue: bytes = b""
 
-    def line_key(self) -> bytes:
+    def wait_queue_key(self) -> bytes:
         """Return the key of the blocked job in the index BLOCKED."""
-        band = PRIORITY_MAX - self.priority if self.line[ID_BYTES] >= TOTAL else 0
-        return self.line + band.to_bytes(2) + _pack_time(self.position or 0) + self.job.to_bytes(8)
+        band = PRIORITY_MAX - self.priority if self.wait_queue[ID_BYTES] >= TOTAL else 0
+        return self.wait_queue + band.to_bytes(2) + _pack_time(self.position or 0) + self.job.to_bytes(8)
 
     def listing(self) -> bytes:
         """Return the key that lists the holder of a slot, or b"" if it has none."""
@@ -120,7 +120,7 @@ class Holder(msgspec.Struct, array_like=True):
 
 
 class Pool(msgspec.Struct, array_like=True):
-    """The number of a pool's slots that are in use, of the jobs in its line, and of the used slots that cool down."""
+    """The number of a pool's slots that are in use, of the jobs in its wait queue, and of the used slots that cool down."""
 
     used: int = 0
     waiting: int = 0
@@ -173,7 +173,7 @@ class _Records(dict[bytes, T | None], Generic[T]):
                 self._state.put(self._prefix + key, data)
 
 
-class Gate:
+class Limiter:
     """The limits of the queue with *prefix*, as one command sees them. End a change with ``advance`` and ``save``.
 
     Args:
@@ -190,7 +190,7 @@ class Gate:
         self._state, self._prefix = state, prefix
         self._index, self._index_to_change = index, index_to_change
         self._listings: dict[bytes, bytes] = {}  # The stored listings of the holders whose slots have changed.
-        self._moving_lines: dict[bytes, None] = {}
+        self._pools_to_advance: dict[bytes, None] = {}
         self._changed_timers: dict[bytes, None] = {}
         self._steps_left = ADVANCE_STEPS_MAX
 
@@ -227,7 +227,7 @@ class Gate:
 
     def restore_holder(self, name: str, limit: Limit, key: str, position: int | None, *, has_started: bool) -> Holder:
         """Add a holder without a job. Unless it *has_started*, the caller must give it one."""
-        holder = self.file(name, limit.name, key, limit.rules)
+        holder = self.assign(name, limit.name, key, limit.rules)
         holder.position = position
         if has_started:
             self.hold(holder)
@@ -245,8 +245,8 @@ class Gate:
         assert holder is not None, "the record of a holder is missing"
         return holder
 
-    def file(self, name: str, limit: str, key: str, rules: Rules) -> Holder:
-        """Return the holder *name*, which must be in no line, after creating it or moving it to *limit* and *key*."""
+    def assign(self, name: str, limit: str, key: str, rules: Rules) -> Holder:
+        """Return the holder *name*, which must be in no wait queue, after creating it or moving it to *limit* and *key*."""
         id = self._create_limit(limit, rules)
         if (holder := self.holders[name.encode()]) is None:
             holder = self.holders[name.encode()] = Holder(name, id, key, [b""] * 4, epoch=self.limit(id).epoch)
@@ -294,7 +294,7 @@ class Gate:
                 self._free_slot(pool)
 
     def release(self, holder: Holder) -> None:
-        """Delete *holder*, which must be in no line."""
+        """Delete *holder*, which must be in no wait queue."""
         self.free(holder, KEY, TOTAL, RATE)
         self.holders[holder.name.encode()] = None
 
@@ -309,80 +309,80 @@ class Gate:
         if (name := holder.name.encode()) not in self._listings:
             self._listings[name] = holder.listing()
 
-    # ------------------------------------------------------------------ lines
+    # ------------------------------------------------------------------ wait queues
 
     def arrive(self, holder: Holder, due: int) -> bool:
-        """Return whether the job of *holder*, which became *due*, is admitted. Otherwise it is in a line."""
+        """Return whether the job of *holder*, which became *due*, is admitted. Otherwise it is in a wait queue."""
         limit = self.limit(holder.limit)
         if holder.position is None:
             holder.position = limit.last_position = max(due, limit.last_position + 1)
         return self._admit(holder, limit, b"")
 
-    def is_in_line(self, holder: Holder) -> bool:
+    def is_in_wait_queue(self, holder: Holder) -> bool:
         """Return whether *holder* is blocked, unless it lacks only the rate and either has a slot or starts next."""
-        if not (line := holder.line) or line[ID_BYTES] != RATE:
-            return bool(line)
-        counts = self._pool(line)
-        is_next = counts.used == counts.cooling and self._first_from(BLOCKED, line)[0] == holder.line_key()
+        if not (wait_queue := holder.wait_queue) or wait_queue[ID_BYTES] != RATE:
+            return bool(wait_queue)
+        counts = self._pool(wait_queue)
+        is_next = counts.used == counts.cooling and self._first_from(BLOCKED, wait_queue)[0] == holder.wait_queue_key()
         return not (is_next or any(holder.slots))
 
-    def leave_line(self, holder: Holder) -> None:
-        self._index_to_change(BLOCKED).remove(holder.line_key())
-        self._pool(holder.line).waiting -= 1
-        holder.line = b""
+    def leave_wait_queue(self, holder: Holder) -> None:
+        self._index_to_change(BLOCKED).remove(holder.wait_queue_key())
+        self._pool(holder.wait_queue).waiting -= 1
+        holder.wait_queue = b""
 
     def advance(self) -> list[int]:
-        """Give free slots to the heads of their lines, and return the jobs that are no longer blocked."""
+        """Give free slots to the heads of their wait queues, and return the jobs that are no longer blocked."""
         admitted: list[int] = []
         for id in list(self._changed_timers):
-            self._review_lines(id, admitted)
-        while self._moving_lines:
-            pools, self._moving_lines = self._moving_lines, {}
+            self._review_wait_queues(id, admitted)
+        while self._pools_to_advance:
+            pools, self._pools_to_advance = self._pools_to_advance, {}
             for pool in sorted(pools, key=lambda each: each[ID_BYTES]):
                 limit = self.limit(id := pool[:ID_BYTES])
-                if not self._advance_line(limit, pool, admitted):
+                if not self._advance_wait_queue(limit, pool, admitted):
                     limit.cursor, self._changed_timers[id] = min(limit.cursor or pool, pool), None
         return admitted
 
-    def _review_lines(self, id: bytes, admitted: list[int]) -> None:
-        """Advance the lines of a limit from its cursor on."""
+    def _review_wait_queues(self, id: bytes, admitted: list[int]) -> None:
+        """Advance the wait queues of a limit from its cursor on."""
         limit = self.limit(id)
         while limit.cursor and self._steps_left > 0:
             pool = self._first_from(BLOCKED, limit.cursor)[0][:POOL_BYTES]
             if not pool.startswith(id):
                 limit.cursor = b""
-            elif self._advance_line(limit, pool, admitted):
+            elif self._advance_wait_queue(limit, pool, admitted):
                 limit.cursor = pool + b"\xff"
                 self._steps_left -= 1
 
-    def _advance_line(self, limit: Limit, pool: bytes, admitted: list[int]) -> bool:
+    def _advance_wait_queue(self, limit: Limit, pool: bytes, admitted: list[int]) -> bool:
         """Return False if the command has no steps left to complete this."""
         counts, size = self._pool(pool), limit.size(pool[ID_BYTES])
         while counts.waiting and not limit.closed_until and not 0 < size <= counts.used:
             if self._steps_left <= 0:
                 return False
             self._steps_left -= 1
-            self.leave_line(holder := self.holder(self._first_from(BLOCKED, pool)[1].decode()))
+            self.leave_wait_queue(holder := self.holder(self._first_from(BLOCKED, pool)[1].decode()))
             if self._admit(holder, limit, pool):
                 admitted.append(holder.job)
         return True
 
     def _admit(self, holder: Holder, limit: Limit, head_of: bytes) -> bool:
-        """Give *holder* its missing slots, or put it in a line. It has just left the line *head_of*, if any."""
+        """Give *holder* its missing slots, or put it in a wait queue. It has just left the wait queue *head_of*, if any."""
         if self._is_outdated(holder, limit):
             self.free(holder, *((RATE,) if holder.has_started else (KEY, TOTAL, RATE)))
             holder.epoch = limit.epoch
         is_entering = (limit.closed_until or limit.cursor) and not head_of and not any(holder.slots)
-        for stage in range(ENTRANCE if is_entering else KEY, RATE + 1):
-            if holder.slots[stage] or not ((size := limit.size(stage)) or stage == ENTRANCE):
+        for stage in range(ADMISSION if is_entering else KEY, RATE + 1):
+            if holder.slots[stage] or not ((size := limit.size(stage)) or stage == ADMISSION):
                 continue
             counts = self._pool(pool := self._pool_of(holder, stage))
             if limit.closed_until or 0 < size <= counts.used or (counts.waiting and pool != head_of):
-                holder.line = pool
+                holder.wait_queue = pool
                 counts.waiting += 1
-                self._index_to_change(BLOCKED).put(holder.line_key(), holder.name.encode())
+                self._index_to_change(BLOCKED).put(holder.wait_queue_key(), holder.name.encode())
                 return False
-            if stage != ENTRANCE:
+            if stage != ADMISSION:
                 self._note_listing(holder)
                 holder.slots[stage] = pool
                 counts.used += 1
@@ -401,7 +401,7 @@ class Gate:
         counts = self._pool(pool)
         counts.used -= 1
         if counts.waiting:
-            self._moving_lines[pool] = None
+            self._pools_to_advance[pool] = None
 
     def _first_from(self, index: int, start: bytes) -> tuple[bytes, bytes]:
         tree = self._index(index)
