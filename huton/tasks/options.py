@@ -51,10 +51,10 @@ class TaskOptions(TypedDict, total=False):
     queue, and each slot runs once, also while old and new workers overlap.
 
     With a *limit*, runs get their slots in the order of enqueueing, whatever their priority. A delayed run joins the
-    line when it is due, and a failed one after ``Run.retry``. A child with the task and key of an ancestor is refused,
-    because it could wait forever. A thread that outlives its time limit or ``Run.cancel`` keeps the slot until it ends
-    or its worker dies. A worker that is cut off from the cluster cannot stop its threads, so fence their writes with
-    ``CurrentRun.token``.
+    wait queue when it is due, and a failed one after ``Run.retry``. A child with the task and key of an ancestor is
+    refused, because it could wait forever. A thread that outlives its time limit or ``Run.cancel`` keeps the slot until
+    it ends or its worker dies. A worker that is cut off from the cluster cannot stop its threads, so fence their writes
+    with ``CurrentRun.token``.
 
     A *rate* spaces the starts evenly, in the cluster's time, and also counts retries and a workflow's replays. Up to a
     tenth of the starts can come at once. The spacing grows by the time of about three commits, so the average is lower,

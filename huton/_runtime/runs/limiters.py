@@ -59,7 +59,9 @@ KEY_CHARACTERS_MAX: Final = 300
 
 
 class Limiter(NamedTuple):
-    """The limit and key that apply to a run. Version 0.5 drops this from a ``State``, but the holder stays, and a worker finds it again.
+    """The limit and key that apply to a run.
+
+    Version 0.5 drops this from a ``State``, but the holder stays, and a worker finds it again.
 
     Attributes:
         queue: the full name of the queue that has the limit.
@@ -128,7 +130,7 @@ class Declaration(msgspec.Struct):
 
     Attributes:
         gate: the task's limiter without a key, or None if the task no longer has one.
-        refiling: the migration in progress; None once all stored runs have been migrated to it.
+        refiling: the migration in progress, or None once all stored runs follow this declaration.
         is_challenged: set by a worker that disagrees, and cleared by any that agrees.
     """
 

@@ -379,7 +379,7 @@ class RunStore:
             self.release_slot(run_id)
 
     def resume_wait_queue(self, run_id: str) -> None:
-        """Fill the free slots for which the run waits. A migration leaves them, and an old producer may still add a waiter."""
+        """Fill the free slots for which the run waits. A migration leaves them, and old producers still add waiters."""
         if (place := self.get(ticket_key(run_id))[0]) is not None:
             slots = Slots(self.bucket, place.decode().split("/")[1])
             declaration = self.declaration(state.name) if slots.has_free and (state := self.state(run_id)) else None
@@ -388,7 +388,7 @@ class RunStore:
                 slots.save()
 
     def _pass_on(self, slots: Slots) -> None:
-        """Give the free slots to the first runs in the wait queue. Version 0.4 leaves those that it cancels in there."""
+        """Give the free slots to the first runs in the wait queue. Version 0.4 leaves cancelled runs in there."""
         for left in reversed(range(GRANTS_MAX)):
             if (run_id := slots.pop()) is None:
                 return

@@ -94,11 +94,8 @@ class _Process:
     node: huton.sync.Node | None = None
     locks: dict[int, threading.Lock] = attrs.Factory(dict)
     last_enqueue: tuple[float, float] = (0, 0)  # The clock's reading, and the result of ``enqueue_time``.
-    limiters: tuple[object, bool | None, float] = (
-        None,
-        None,
-        0,
-    )  # A backend, its ``may_use_limiters``, and the time of that.
+    # A backend, its ``may_use_limiters``, and the time of that.
+    limiters: tuple[object, bool | None, float] = None, None, 0
 
 
 @attrs.define
@@ -160,7 +157,7 @@ class Connection:
         return runtime.adapt(self._process().node or await runtime.offload(self.node))
 
     def enqueue_time(self) -> float:
-        """Return the time for a new run. A migration orders runs by it, so it advances even if a coarse clock has not."""
+        """Return the time for a new run. A migration orders runs by it, so it advances even on a coarse clock."""
         process, now = self._process(), time.time()
         reading, last = process.last_enqueue
         unique = now if now < reading else max(now, last + 1e-6)
@@ -177,7 +174,7 @@ class Connection:
         return self._process().limiters[1]
 
     async def prepare_limiters(self, runtime: Runtime) -> bool | None:
-        """Like ``uses_limiters``, without blocking the caller's event loop. The next call of that then has its answer."""
+        """Like ``uses_limiters``, without blocking the caller's event loop. That method then has its answer."""
         if (node := self._process().node) is None or self._must_ask(node, UPGRADE_CHECK_S / 2):
             await runtime.offload(lambda: self.uses_limiters(self.node(), 0))
         return self._process().limiters[1]

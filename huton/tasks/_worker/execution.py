@@ -311,7 +311,7 @@ class _Execution:
         limiter = Limiter.of(state)
         if self._rate_delay is None and (rate := self._application.rate(call)) is not None:
             raise RateCheck(call, rate, state.started_at is not None, has_limiter=limiter is not None)
-        if self._rate_delay and limiter is not None:  # The whole wait queue waits, so the run keeps its position.
+        if self._rate_delay and limiter is not None:  # All waiters are delayed, so the run keeps its position.
             store.change_limit(limiter.queue, Cool(self._id, to_ns(self._rate_delay)))
             return 0
         return self._rate_delay or None

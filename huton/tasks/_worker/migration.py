@@ -201,9 +201,8 @@ class Declarations:
                 # The runs of a new task are probably in place, so its limit stays open until one is not.
                 if before is not None or has_legacy_limiter:
                     _close(migration, limiter, before.gate if before else None)
-                if (
-                    before is None and limiter and limiter.rules.is_rate_per_key
-                ):  # The legacy limiter has no named limits.
+                # The legacy limiter has no named limits.
+                if before is None and limiter and limiter.rules.is_rate_per_key:
                     store.bucket.set(old_rate_key(name), b"", ttl=2 * limiter.rules.cool_down / 1e9 + 1)
             declarations[name] = Declaration(limiter, migration)
         _save(store, declarations)
@@ -317,9 +316,8 @@ class Declarations:
         store.positions[run_id] = position or _position(store, migration, run_id, call)
         after = store.migrate(run_id, before, limiter, passes_on=False)
         assigned = Limiter.of(after)
-        if (
-            assigned is not None and is_busy and not assigned.has_started
-        ):  # The run itself gets no slot until its next try.
+        # The run itself gets no slot until its next try.
+        if assigned is not None and is_busy and not assigned.has_started:
             store.hold_for_abandoned_thread(run_id, assigned)
         # Only its job knows the tries and the backoff of a run that has begun, so ``Start`` refuses that job later.
         is_untried = (

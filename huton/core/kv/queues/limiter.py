@@ -120,7 +120,7 @@ class Holder(msgspec.Struct, array_like=True):
 
 
 class Pool(msgspec.Struct, array_like=True):
-    """The number of a pool's slots that are in use, of the jobs in its wait queue, and of the used slots that cool down."""
+    """The number of a pool's slots that are in use, of its waiting jobs, and of the used slots that cool down."""
 
     used: int = 0
     waiting: int = 0
@@ -246,7 +246,7 @@ class Limiter:
         return holder
 
     def assign(self, name: str, limit: str, key: str, rules: Rules) -> Holder:
-        """Return the holder *name*, which must be in no wait queue, after creating it or moving it to *limit* and *key*."""
+        """Create the holder *name* or move it to *limit* and *key*, and return it. It must be in no wait queue."""
         id = self._create_limit(limit, rules)
         if (holder := self.holders[name.encode()]) is None:
             holder = self.holders[name.encode()] = Holder(name, id, key, [b""] * 4, epoch=self.limit(id).epoch)
@@ -368,7 +368,7 @@ class Limiter:
         return True
 
     def _admit(self, holder: Holder, limit: Limit, head_of: bytes) -> bool:
-        """Give *holder* its missing slots, or put it in a wait queue. It has just left the wait queue *head_of*, if any."""
+        """Give *holder* its missing slots, or put it in a wait queue. It has just left that of *head_of*, if any."""
         if self._is_outdated(holder, limit):
             self.free(holder, *((RATE,) if holder.has_started else (KEY, TOTAL, RATE)))
             holder.epoch = limit.epoch

@@ -101,7 +101,7 @@ IDLE_QUEUES_SINCE: Final = 10
 """The first data version that deletes idle queues."""
 
 _LIMITED_BAND: Final = 0xFFFF
-"""Stands for the priority of all delayed jobs that have a holder, so that they reach the limiter in the order of time."""
+"""Stands for the priority of all delayed jobs that have a holder, so that they reach the limiter in time order."""
 
 PUT_DUE_JOBS_MAX: int = 16
 """A put for a holder first ends this many such delays. If more are due, its job waits behind them."""

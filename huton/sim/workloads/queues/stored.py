@@ -55,7 +55,7 @@ def _stored_queue(state: StateReader, name: bytes) -> QueueModel:
 
 
 def without_admissions(model: QueuesModel) -> QueuesModel:
-    """Mark the due jobs behind limits in the restored *model* as ready. A restore sends them through the limiter again."""
+    """Mark the due jobs behind limits in the restored *model* as ready. Restored jobs pass the limiter again."""
     jobs = model.queue(LIMITED_QUEUE).jobs
     for job in list(jobs.values()):
         if job.state == "blocked" or (job.state == "delayed" and job.at <= 0):
