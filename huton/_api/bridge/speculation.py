@@ -5,8 +5,8 @@ It needs no request before the commit, which it shares with other speculative tr
 uses an ordinary transaction, as it does in any unusual case.
 
 A change that enqueues, starts or ends a run, or saves a step, first runs in such a transaction. The reads come from the
-try's last commit or from direct reads. If they are wrong, or if the function writes nothing or exceeds ``KEYS_MAX`` or
-``BYTES_MAX``, the same function runs again in an ordinary transaction.
+try's last commit or from direct reads. A function that writes nothing, or that exceeds ``KEYS_MAX`` or ``BYTES_MAX``,
+also runs again in an ordinary transaction.
 
 The last speculative transaction of a try also acknowledges, retries or fails its job, while its slot takes the next
 one. With a backlog of short tasks, it may wait for one more command, so that the slots fall into step and share a take.

@@ -3,6 +3,9 @@
 This needs only the job's token, so it can run in a child of the process that holds the lease. The last commit
 usually ends the job too. Otherwise the holder's call of ``settle`` does. If it dies first, the job is delivered again,
 and the run's state shows that the job is obsolete.
+
+A run's start is always committed before its function begins, because ``cancel`` relies on that record to delay the next
+try.
 """
 
 from __future__ import annotations
