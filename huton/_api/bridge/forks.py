@@ -80,7 +80,7 @@ class NodeAttachment:
 
     def __init__(self, node: Node, config: Config | ClientConfig, runner: NodeRunner) -> None:
         self.runner = runner
-        self.is_shared: Final = config.shared
+        self.is_shared: Final = config.shared and node._backend.is_remote  # A simulated node runs in this process.
         self._backend: Final = node._backend
         self._config: Final = config
         self._detached = False
