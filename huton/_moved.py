@@ -39,6 +39,7 @@ MOVED = {
     "huton.node.backups.object_store": "huton._runtime.object_store",
     "huton.node.backups.online": "huton._runtime.backend.backup_stream",
     "huton.node.backups.restore": "huton._runtime.node.restore",
+    "huton.node.core": "huton._runtime.node.local_node",
     "huton.owner": "huton._server.shared.process",
     "huton.peers": "huton.core.peers",
     "huton.raft": "huton.core.raft",

@@ -21,10 +21,10 @@ from huton._runtime.backend.remote.local_clients import serve_key_holder
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.thread_guard import ThreadGuard
 from huton._runtime.node.adoption import check_cluster_id, check_stored_cluster, discard_if_unused, open_storage
-from huton._runtime.node.core import NodeCore
 from huton._runtime.node.credentials_file import CredentialsFile, warn_if_clients_can_join
 from huton._runtime.node.driver import wait_for_tick
 from huton._runtime.node.key_file import load_cluster_keys
+from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.restore import check_restore, read_origin
 from huton._runtime.node.system import system_env
 from huton._runtime.node.transport.listener import listen, watch_address, wrap_tls
@@ -47,9 +47,9 @@ PORTS_MODULE: Final = "huton._server.embedded_ports"
 async def open_embedded(
     config: Config,
     env: Env | None,
-    prepare: Callable[[NodeCore], object] = lambda _: None,
+    prepare: Callable[[LocalNode], object] = lambda _: None,
     restore_time_ms: int | None = None,
-    finish: Callable[[NodeCore, Storage], object] = lambda *_: None,
+    finish: Callable[[LocalNode, Storage], object] = lambda *_: None,
 ) -> AsyncIterator[Node]:
     """Run the node that *config* describes for the duration of the block. See ``open_node``.
 
@@ -96,45 +96,45 @@ async def open_embedded(
             if config.restore or config.backup_dir or config.backup_url:
                 origin = await env.offload.run_sync(partial(read_origin, config.data_dir))
             is_fetched = download is not None or (must_fetch and isinstance(config.restore, Path))
-            core_config = attrs.evolve(config, restore=download) if is_fetched else config
-            core = NodeCore(core_config, env, storage, address, keys, origin=origin, restored=restored)
-            core.credentials = None if credentials_file is None else credentials_file.credentials
-            backend = LocalBackend(core)
+            node_config = attrs.evolve(config, restore=download) if is_fetched else config
+            local_node = LocalNode(node_config, env, storage, address, keys, origin=origin, restored=restored)
+            local_node.credentials = None if credentials_file is None else credentials_file.credentials
+            backend = LocalBackend(local_node)
             allow_pickling(backend, config)
             node = Node(backend)
-            install_rpc_handler(core, node, backend.warning_log)
+            install_rpc_handler(local_node, node, backend.warning_log)
             if keys is not None:
-                core.transport.serve_http_client = partial(serve_key_holder, backend, node)
+                local_node.transport.serve_http_client = partial(serve_key_holder, backend, node)
             is_on_disk = identity.remember(keep_open=False)
-            core.check_directory = partial(_check_directory, core.guard, identity)
+            local_node.check_directory = partial(_check_directory, local_node.guard, identity)
             backups = None
             if config.backup_dir or config.backup_url:
                 from huton._runtime.backups.service import NodeBackups
 
                 backups = NodeBackups(backend, config, origin)
-            prepare(core)
+            prepare(local_node)
             async with (
-                _compacting_afterwards(core),
-                backend.run(wrap_tls(core.tls, listeners), None if backups is None else backups.finish),
+                _compacting_afterwards(local_node),
+                backend.run(wrap_tls(local_node.tls, listeners), None if backups is None else backups.finish),
             ):
                 if is_on_disk:
-                    core.start_soon(_watch_directory, core)
-                core.start_soon(serve_inspection_socket, backend, node)
+                    local_node.start_soon(_watch_directory, local_node)
+                local_node.start_soon(serve_inspection_socket, backend, node)
                 if credentials_file is not None:
-                    core.start_soon(credentials_file.reload_on_change, env)
+                    local_node.start_soon(credentials_file.reload_on_change, env)
                 if keys is not None:
-                    core.start_soon(keys.reload_on_change, env, core.disconnect_all)
+                    local_node.start_soon(keys.reload_on_change, env, local_node.disconnect_all)
                 if listeners:
                     warn_if_clients_can_join(config)
-                    core.start_soon(watch_address, config, env, address)
+                    local_node.start_soon(watch_address, config, env, address)
                 if download is not None:
-                    core.start_soon(_remove_after_restore, backend, env, download)
+                    local_node.start_soon(_remove_after_restore, backend, env, download)
                 if backups is not None:
                     await backups.prepare_to_serve(needs_base=restored is not None and restored.needs_base)
-                    core.start_soon(backups.run)
-                async with nullcontext() if ports is None else ports.serve(core, backend.server_context(node)):
+                    local_node.start_soon(backups.run)
+                async with nullcontext() if ports is None else ports.serve(local_node, backend.server_context(node)):
                     yield node
-            finish(core, storage)
+            finish(local_node, storage)
         except ExceptionGroup as group:
             # Several tasks may notice at once that the directory is gone.
             if (loss := identity.describe_loss()) and group.split((StorageError, trio.ClosedResourceError))[1] is None:
@@ -150,15 +150,15 @@ async def open_embedded(
 
 
 @asynccontextmanager
-async def _compacting_afterwards(core: NodeCore) -> AsyncIterator[None]:
+async def _compacting_afterwards(local_node: LocalNode) -> AsyncIterator[None]:
     """Compact the files after a block that ends normally or is cancelled, which is how an agent stops."""
     try:
         yield
     except BaseException as error:
         if BaseExceptionGroup("", [error]).split(trio.Cancelled)[1] is None:
-            await core.compact_at_close()
+            await local_node.compact_at_close()
         raise
-    await core.compact_at_close()
+    await local_node.compact_at_close()
 
 
 async def _remove_after_restore(backend: LocalBackend, env: Env, download: Path) -> None:
@@ -176,11 +176,11 @@ def _check_directory(guard: ThreadGuard, identity: DirectoryIdentity) -> None:
         raise StorageError(loss)
 
 
-async def _watch_directory(core: NodeCore) -> None:
+async def _watch_directory(local_node: LocalNode) -> None:
     """Stop the node once its data directory is gone. The node also checks before each write to its log."""
     while True:
-        await wait_for_tick(core.env.clock, core.driver)
-        core.check_directory()
+        await wait_for_tick(local_node.env.clock, local_node.driver)
+        local_node.check_directory()
 
 
 def _check_bootstrap_config(config: Config, storage: Storage) -> None:

@@ -46,7 +46,7 @@ from huton.errors import ConfigError, RequestError, StorageError
 
 if TYPE_CHECKING:
     from huton._runtime.backend.remote.backend import RpcBackend
-    from huton._runtime.node.core import NodeCore
+    from huton._runtime.node.local_node import LocalNode
 
 
 log: Final = logging.getLogger("huton.node")
@@ -201,12 +201,12 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
         return
     from huton._api.embedded import open_embedded
 
-    cores: list[NodeCore] = []
+    local_nodes: list[LocalNode] = []
     try:
-        async with _without_sigpipe(), open_embedded(config, env, cores.append) as node:
+        async with _without_sigpipe(), open_embedded(config, env, local_nodes.append) as node:
             yield node
     finally:
-        if cores and (failure := cores[0].final_backup_error):
+        if local_nodes and (failure := local_nodes[0].final_backup_error):
             raise StorageError(failure)
 
 

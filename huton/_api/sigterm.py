@@ -245,22 +245,22 @@ def _back_up(entry: _Entry, is_fatal: bool) -> None:
 
 
 def _back_up_embedded(entry: _Entry, is_fatal: bool) -> str | None:
-    core, replies = cast("LocalBackend", entry.node._backend).core, SimpleQueue[str | None]()
+    local_node, replies = cast("LocalBackend", entry.node._backend).core, SimpleQueue[str | None]()
 
     async def prepare() -> None:
-        assert core.prepare_for_kill is not None, "the node has restore on start"
-        replies.put(await core.prepare_for_kill(None if is_fatal else trio.Event()))
+        assert local_node.prepare_for_kill is not None, "the node has restore on start"
+        replies.put(await local_node.prepare_for_kill(None if is_fatal else trio.Event()))
 
     def start() -> None:
-        if core.guard.is_open:  # Otherwise, the loop may be ending, and refuse a new task.
+        if local_node.guard.is_open:  # Otherwise, the loop may be ending, and refuse a new task.
             trio.lowlevel.spawn_system_task(prepare)
         else:
-            replies.put(core.final_backup_error)
+            replies.put(local_node.final_backup_error)
 
     with _deferring_log(), suppress(trio.RunFinishedError):
         entry.loop.run_sync_soon(start)
         return replies.get(timeout=REPLY_TIMEOUT_S)
-    return core.final_backup_error
+    return local_node.final_backup_error
 
 
 @contextmanager

@@ -10,7 +10,7 @@ import attrs
 import trio
 
 from huton._runtime.backend.server_context import ServerContext
-from huton._runtime.node.core import NodeCore
+from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.transport.listener import bound_address
 from huton._server.agent_ports import log_port_exposures, peer_port_exposure
 from huton._server.client_ports import ListenAddresses, start_client_ports, warn_if_insecure
@@ -53,7 +53,7 @@ class EmbeddedPorts:
         )
 
     @asynccontextmanager
-    async def serve(self, core: NodeCore, context: ServerContext) -> AsyncIterator[None]:
+    async def serve(self, node: LocalNode, context: ServerContext) -> AsyncIterator[None]:
         """Serve the ports during the block, and close them before the node stops.
 
         Raises:
@@ -68,14 +68,14 @@ class EmbeddedPorts:
                 with scope:
                     async with trio.open_nursery() as nursery:
                         try:
-                            await self._start(nursery, core, context)
+                            await self._start(nursery, node, context)
                         except ConfigError as error:
                             errors.append(error)
                         started.set()
             finally:
                 stopped.set()
 
-        core.start_soon(run)
+        node.start_soon(run)
         try:
             await started.wait()
             if errors:
@@ -87,11 +87,11 @@ class EmbeddedPorts:
                 with trio.CancelScope(shield=True):
                     await stopped.wait()
 
-    async def _start(self, nursery: trio.Nursery, core: NodeCore, context: ServerContext) -> None:
+    async def _start(self, nursery: trio.Nursery, node: LocalNode, context: ServerContext) -> None:
         config = self._config
         exposures = [
             attrs.evolve(exposure, securing_options=SETTINGS_BY_OPTION[exposure.securing_options])
-            for exposure in await start_client_ports(nursery, context, core.env, self._addresses)
+            for exposure in await start_client_ports(nursery, context, node.env, self._addresses)
         ]
         if not isinstance(config, DirectoryConfig) or config.listens:
             peers = peer_port_exposure(config, bound_address(config, context.admin.address))

@@ -11,12 +11,12 @@ import trio
 
 from huton._runtime.backend.local import LocalBackend
 from huton._runtime.backend.server_context import NodeAdmin, ServerContext
-from huton._runtime.node.core import NodeCore
+from huton._runtime.node.local_node import LocalNode
 from huton._server.http.auth import AccessPolicy
 from huton._server.http.server import serve_stream
 from huton.core.access.policy import DATA_ACCESS
 
-_contexts: Final[dict[NodeCore, ServerContext]] = {}
+_contexts: Final[dict[LocalNode, ServerContext]] = {}
 """The context of each running node that has had a local HTTP client."""
 
 
@@ -34,18 +34,18 @@ async def serve_peer_port_http(backend: LocalBackend, admin: NodeAdmin, stream: 
 
 
 async def _serve(backend: LocalBackend, admin: NodeAdmin, stream: trio.abc.Stream, policy: AccessPolicy) -> None:
-    core = backend.core
-    if not core.guard.is_open:
+    node = backend.core
+    if not node.guard.is_open:
         return
-    if core not in _contexts:
-        _contexts[core] = backend.server_context(admin)
-        core.start_soon(_sample_metrics, core)
-    await serve_stream(_contexts[core], core.env, stream, policy)
+    if node not in _contexts:
+        _contexts[node] = backend.server_context(admin)
+        node.start_soon(_sample_metrics, node)
+    await serve_stream(_contexts[node], node.env, stream, policy)
 
 
-async def _sample_metrics(core: NodeCore) -> None:
+async def _sample_metrics(node: LocalNode) -> None:
     """Record the history for the status page until the node stops."""
     try:
-        await _contexts[core].metrics_history.run()
+        await _contexts[node].metrics_history.run()
     finally:
-        del _contexts[core]
+        del _contexts[node]

@@ -30,7 +30,7 @@ from huton._runtime.backend.remote.read_only import READERS_SUFFIX
 from huton._runtime.backend.server_context import ServerContext
 from huton._runtime.eventloop.env import Env
 from huton._runtime.node.adoption import open_storage
-from huton._runtime.node.core import NodeCore
+from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.stopped_member import StoppedMember
 from huton._runtime.node.system import accept_with_retry, stream_from_socket, system_env
 from huton._runtime.shared.directory import SharedDirectory, inspection_socket_location
@@ -95,7 +95,7 @@ async def _run(path: Path, loan: int) -> None:
     config = _make_config(path)
     env = system_env(config, may_block=True)
     with closing(open_storage(config, env, env.random.randbytes(16))) as storage:
-        backend = _Backend(_make_core(config, env, storage))
+        backend = _Backend(_make_node(config, env, storage))
         async with backend.run([]):
             await _Server(backend, path, loan).run()
 
@@ -114,7 +114,7 @@ def _make_config(path: Path) -> Config:
     return make_directory_config(path, settings)
 
 
-def _make_core(config: Config, env: Env, storage: Storage) -> NodeCore:
+def _make_node(config: Config, env: Env, storage: Storage) -> LocalNode:
     if storage.cluster_info is None:
         raise StorageError(f"{config.data_dir} belongs to no cluster yet and contains no data")
     config = attrs.evolve(config, name=storage.identity.name, pause_time_while_down=not storage.clock)
@@ -123,10 +123,10 @@ def _make_core(config: Config, env: Env, storage: Storage) -> NodeCore:
     members = {each.id: each.address for each in configuration.members + AddressBook.decode(storage.peers).members()}
     # With its last address, the node has no change of address to record.
     address = members.pop(storage.identity.node_id, "")
-    kind = StoppedMember if members else NodeCore
-    core = kind(config, env, storage, parse_address(address) if address else NO_ADDRESS)
-    core.hold_data_version(True)
-    return core
+    kind = StoppedMember if members else LocalNode
+    node = kind(config, env, storage, parse_address(address) if address else NO_ADDRESS)
+    node.hold_data_version(True)
+    return node
 
 
 def _must_return(path: Path, loan: int) -> bool:

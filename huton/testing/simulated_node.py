@@ -1,4 +1,4 @@
-"""The node core and backends that ``huton._api`` needs, implemented on a simulated member."""
+"""The local node and backends that ``huton._api`` needs, implemented on a simulated member."""
 
 from __future__ import annotations
 
@@ -65,8 +65,8 @@ class SimulatedEnv:
     random: Random
 
 
-class SimulatedNodeCore:
-    """Replaces a node's internals (its ``Core``) in a simulated process. Create it in the node's event loop.
+class SimulatedLocalNode:
+    """Replaces ``LocalNode`` in a simulated process. Create it in the node's event loop.
 
     Args:
         config: the program's configuration; its name is replaced with the member's.
@@ -115,10 +115,10 @@ class SimulatedNodeCore:
     # ------------------------------------------------------------------ requests
 
     @property
-    def driver(self) -> SimulatedNodeCore:
+    def driver(self) -> SimulatedLocalNode:
         return self
 
-    async def wait_for_driver(self) -> SimulatedNodeCore:
+    async def wait_for_driver(self) -> SimulatedLocalNode:
         self.guard.check_task()
         return self
 
@@ -174,29 +174,29 @@ class _SimulatedPeers:
 class SimulatedBackend(InProcessBackend):
     """The backend (see ``huton._runtime.backend.interface``) of a simulated node."""
 
-    def __init__(self, core: SimulatedNodeCore) -> None:
-        super().__init__(core, _MemberReplica(core))
-        self._simulated_core = core
+    def __init__(self, local_node: SimulatedLocalNode) -> None:
+        super().__init__(local_node, _MemberReplica(local_node))
+        self._simulated_node = local_node
 
     def try_get_recent(self, bucket: bytes, key: bytes, staleness_ns: int) -> bytes | Declined | None:
         # A simulated node has no direct reads, but a program's tests must meet stale hits.
-        self._simulated_core._check_open()
+        self._simulated_node._check_open()
         revision = self._recent_revision(staleness_ns)
         return DECLINED if revision is None or self.replica.revision < revision else self.get_local(bucket, key)
 
     def was_delayed_since(self, time: int) -> bool:
         # The member has a clock of its own.
-        return super().was_delayed_since(time - self.clock.now() + self._simulated_core.member.now())
+        return super().was_delayed_since(time - self.clock.now() + self._simulated_node.member.now())
 
     def new_lease(self, command: Acquire, on_lost: Callable[[], object]) -> LockLease:
-        core, call = self._simulated_core, current_call.get()
+        local_node, call = self._simulated_node, current_call.get()
         if call is not None and call.on_lease is not None:
             call.on_lease(command.ttl / 1e9)
 
         def record_loss() -> None:
-            if call is not None and lease.fence and not core.thread.terminating:
+            if call is not None and lease.fence and not local_node.thread.terminating:
                 text = f"loses lock({quote_bytes(command.name)}): {lease.loss_reason}"
-                core.requests.event_log.record(core.thread.now, "note", call.actor, text)
+                local_node.requests.event_log.record(local_node.thread.now, "note", call.actor, text)
             on_lost()
 
         lease = super().new_lease(command, record_loss)
@@ -215,34 +215,34 @@ class SimulatedBackend(InProcessBackend):
 class _MemberReplica:
     """Gives a simulated program read and write access to the replica of the member on which the program runs."""
 
-    def __init__(self, core: SimulatedNodeCore) -> None:
-        self.value_bytes_max: Final = core.config.max_value_bytes
-        self.state: Final[Callable[[], StateReader]] = core.state
-        self.single_key_reader: Final[Callable[[], StateReader]] = core.state
-        self.submit: Final = core.submit
-        self.confirm_read: Final = core.confirm_read
-        self._core = core
+    def __init__(self, local_node: SimulatedLocalNode) -> None:
+        self.value_bytes_max: Final = local_node.config.max_value_bytes
+        self.state: Final[Callable[[], StateReader]] = local_node.state
+        self.single_key_reader: Final[Callable[[], StateReader]] = local_node.state
+        self.submit: Final = local_node.submit
+        self.confirm_read: Final = local_node.confirm_read
+        self._local_node = local_node
 
     @property
     def data_version(self) -> int:
-        return self._core.replica.revisions.version
+        return self._local_node.replica.revisions.version
 
     @property
     def cluster_time(self) -> int:
-        return self._core.replica.cluster_time
+        return self._local_node.replica.cluster_time
 
     @property
     def revision(self) -> int:
-        return self._core.replica.revision
+        return self._local_node.replica.revision
 
     @property
     def watchers(self) -> Watchers:
-        self._core._check_open()
-        return self._core.replica.watchers
+        self._local_node._check_open()
+        return self._local_node.replica.watchers
 
     @property
     def change_history(self) -> ChangeHistory:
-        return self._core.replica.history
+        return self._local_node.replica.history
 
     async def checkpoint(self) -> None:
         await trio.lowlevel.checkpoint()
@@ -252,14 +252,14 @@ class _MemberReplica:
 
     async def wait_for_wakeup(self, watcher: Watcher) -> None:
         await trio.lowlevel.checkpoint()
-        woken, thread = trio.Event(), self._core.thread
+        woken, thread = trio.Event(), self._local_node.thread
         # The member wakes the watcher from outside this event loop, so pass the call to the loop's thread.
         watcher.wait(lambda: thread.send(woken.set))
         try:
             await woken.wait()
         finally:
             watcher.cancel_wait()
-        self._core._check_open()
+        self._local_node._check_open()
 
 
 class LeaderReplica:

@@ -48,7 +48,7 @@ from huton.testing.runtime.private_modules import PrivateModules
 from huton.testing.runtime.sockets import ProcessSockets, SocketTable
 from huton.testing.runtime.stdlib_patches import rng
 from huton.testing.simulated_bridge import SimulatedLoop
-from huton.testing.simulated_node import SimulatedBackend, SimulatedNodeCore
+from huton.testing.simulated_node import SimulatedBackend, SimulatedLocalNode
 
 T = TypeVar("T")
 
@@ -231,8 +231,8 @@ class UserProcess:
             self._data_dir = config.data_dir
         thread = current.thread
         assert thread is not None
-        core = SimulatedNodeCore(config, self.member, thread, self.simulation.requests, self.random)
-        return SimulatedBackend(core)
+        node = SimulatedLocalNode(config, self.member, thread, self.simulation.requests, self.random)
+        return SimulatedBackend(node)
 
     def local(self, factory: Callable[[], T]) -> T:
         if factory not in self._locals:

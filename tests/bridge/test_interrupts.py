@@ -18,7 +18,7 @@ import pytest
 import trio
 
 import huton
-from huton._runtime.node.core import NodeCore
+from huton._runtime.node.local_node import LocalNode
 from tests.bridge.interrupts import Injection, Interrupt, interrupt
 from tests.node.cluster import single_node_config
 from tests.support.waiting import until, wait_until
@@ -67,7 +67,7 @@ class Trial:
 
     def __init__(self, node: Any, server: Any, kind: str) -> None:
         self.node, self.kind = node, kind
-        self.core: NodeCore = inner(server or node)._backend.core
+        self.core: LocalNode = inner(server or node)._backend.core
         self.manager: Any = node.lead("job", ttl=600) if kind == "term" else None
         self.error: BaseException | None = None
         self.acquired = False

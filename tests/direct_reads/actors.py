@@ -29,9 +29,9 @@ from huton._lmdb.mapped.publisher import ChangePublisher
 from huton._lmdb.mapped.tree import MappedTree
 from huton._lmdb.state import LmdbState
 from huton._lmdb.storage import LmdbStorage
-from huton._runtime.node.core import NodeCore
 from huton._runtime.node.direct_reads import DirectReads
 from huton._runtime.node.driver import ReplicaDriver
+from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.system import _ThreadOffload
 from huton._runtime.rpc.mapped_reader import MappedReader, _PublishedState, _Subscription
 from huton._runtime.shared.directory import AGENT_FILE, SharedDirectory
@@ -61,7 +61,7 @@ PAUSE_POINTS = {
     "change applied": PausePoint(Overlay, "_commit", is_after=True),
     "change publication": PausePoint(ChangePublisher, "publish", lambda self, *_: self._overlay.recorded),
     "file locked": PausePoint(ChangePublisher, "_create_file", is_after=True),
-    "failure noticed": PausePoint(NodeCore, "_fail", is_after=True),
+    "failure noticed": PausePoint(LocalNode, "_fail", is_after=True),
     "thread has permission": PausePoint(DirectReads, "_find_prefix", is_after=True),
     "worker has header": PausePoint(_PublishedState, "get_cached"),
     "worker copies changes": PausePoint(_Subscription, "latest_state"),

@@ -15,7 +15,7 @@ import trio.testing
 
 import huton
 from huton._lmdb.mapped.layout import CHANGES_FILE
-from huton._runtime.node.core import NodeCore
+from huton._runtime.node.local_node import LocalNode
 from huton._util.declined import DECLINED
 from huton.errors import InvalidRequest, NameTaken
 from tests.node.cluster import free_address, local_cluster, single_node_config
@@ -32,7 +32,7 @@ for _ in sys.stdin:
 """
 
 
-def core_of(node: huton.Node) -> NodeCore:
+def core_of(node: huton.Node) -> LocalNode:
     return node._backend.core
 
 

@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from huton._runtime.node.interface import Core
+from huton._runtime.node.interface import LocalNodeProtocol
 from huton.core.kv.backup import backup_blocks
 from huton.core.kv.timeline import TIMELINE_KEY
 from huton.errors import ViewExpired
@@ -20,7 +20,7 @@ PAUSE_NS_MAX: Final = 100_000_000
 
 
 async def stream_backup(
-    core: Core, *, local: bool, on_start: Callable[[], None] = lambda: None
+    node: LocalNodeProtocol, *, local: bool, on_start: Callable[[], None] = lambda: None
 ) -> AsyncGenerator[bytes, None]:
     """Yield the blocks of a backup that includes every write committed before this call.
 
@@ -29,7 +29,7 @@ async def stream_backup(
     block for ``view_age_max`` seconds (a node setting).
 
     Args:
-        core: the node.
+        node: the node.
         local: back up the local state as it is, without contacting the leader.
         on_start: called in the event loop, before the first block.
 
@@ -39,14 +39,14 @@ async def stream_backup(
         Closed: the node is closed.
     """
     if local:
-        core.guard.check_task()
+        node.guard.check_task()
         await trio.lowlevel.checkpoint()
     else:
-        await (await core.wait_for_driver()).confirm_read()
+        await (await node.wait_for_driver()).confirm_read()
     on_start()
-    snapshot, clock = core.open_read_snapshot(), core.env.clock
+    snapshot, clock = node.open_read_snapshot(), node.env.clock
     try:
-        cluster_id, driver = core.cluster_id, core.driver
+        cluster_id, driver = node.cluster_id, node.driver
         assert cluster_id is not None, "a read snapshot implies a cluster"
         assert driver is not None, "a read snapshot implies a driver"
         revision, started_at = snapshot.revision, clock.now()
@@ -70,7 +70,7 @@ async def stream_backup(
             try:
                 snapshot.renew()
             except ViewExpired:
-                seconds = core.config.view_age_max
+                seconds = node.config.view_age_max
                 text = f"the backup was aborted because it was not read for {seconds:g} seconds (view_age_max)"
                 raise ViewExpired(text) from None
     finally:

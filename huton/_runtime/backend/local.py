@@ -35,9 +35,9 @@ from huton._runtime.backend.waiting.waiters import Waiter
 from huton._runtime.eventloop.slices import TaskRunner
 from huton._runtime.node.admin import MembershipAdmin
 from huton._runtime.node.backend import ReactorBackend, TaskBackend
-from huton._runtime.node.core import NodeCore
-from huton._runtime.node.interface import Core
+from huton._runtime.node.interface import LocalNodeProtocol
 from huton._runtime.node.lifecycle import run_in_background
+from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.read_snapshots import ReadSnapshot
 from huton._runtime.node.thread_writes import WriteInbox
 from huton._util.declined import Declined
@@ -56,16 +56,16 @@ class InProcessBackend(ReplicaBackend, ABC):
 
     is_remote: Final = False
 
-    def __init__(self, core: Core, replica: LocalReplica) -> None:
+    def __init__(self, node: LocalNodeProtocol, replica: LocalReplica) -> None:
         super().__init__(replica)
-        self.name: Final = core.config.name
-        self.guard: Final = core.guard
-        self.clock: Final = core.env.clock
-        self.random: Final = core.env.random
+        self.name: Final = node.config.name
+        self.guard: Final = node.guard
+        self.clock: Final = node.env.clock
+        self.random: Final = node.env.random
         self.held_leases: Final = HeldLeases()
-        self.start_soon: Final = core.start_soon
+        self.start_soon: Final = node.start_soon
         self.on_backup: Callable[[], None] = lambda: None
-        self._core = core
+        self._node = node
         self._confirmation = Confirmation()
 
     @asynccontextmanager
@@ -73,7 +73,7 @@ class InProcessBackend(ReplicaBackend, ABC):
         self, listeners: list[trio.abc.Listener[trio.abc.Stream]], finish: Callable[[], Awaitable[None]] | None = None
     ) -> AsyncIterator[None]:
         """Run the node in the background during the block. At the end, release its locks, and then call *finish*."""
-        async with run_in_background(self._core, listeners):
+        async with run_in_background(self._node, listeners):
             try:
                 yield
             finally:
@@ -85,18 +85,18 @@ class InProcessBackend(ReplicaBackend, ABC):
     @property
     def last_write(self) -> int:
         """See ``Revisions.last_write``."""
-        driver = self._core.driver
+        driver = self._node.driver
         return 0 if driver is None else driver.replica.revisions.last_write
 
     @property
     def is_disputed(self) -> bool:
         """Whether this member's state differs from another member's, and no majority confirms it."""
-        driver = self._core.driver
+        driver = self._node.driver
         return driver is not None and driver.replica.comparison.is_disputed
 
     @property
     def address(self) -> Address:
-        return parse_address(self._core.me.address)
+        return parse_address(self._node.me.address)
 
     async def query(self, query: Query[R], min_revision: int | None = None) -> R:
         started_at = self.clock.now()
@@ -110,13 +110,13 @@ class InProcessBackend(ReplicaBackend, ABC):
 
     def _recent_revision(self, staleness_ns: int) -> int | None:
         """Return the ``min_revision`` for ``try_get_recent``."""
-        driver = self._core.driver
+        driver = self._node.driver
         if driver is None or driver.replica.lags_acknowledged_writes:
             return None
         return self._confirmation.min_revision(self.clock.now() - staleness_ns)
 
     def was_delayed_since(self, time: int) -> bool:
-        driver = self._core.driver
+        driver = self._node.driver
         return driver is not None and driver.replica.long_entries.was_delayed_since(time)
 
     def new_lease(self, command: Acquire, on_lost: Callable[[], object]) -> LockLease:
@@ -129,35 +129,35 @@ class InProcessBackend(ReplicaBackend, ABC):
         return JobWaiter(self.replica, name)
 
     def new_snapshot(self) -> _LocalSnapshot:
-        return _LocalSnapshot(self._core)
+        return _LocalSnapshot(self._node)
 
     def backup(self, *, local: bool) -> AsyncGenerator[bytes, None]:
-        return stream_backup(self._core, local=local, on_start=self.on_backup)
+        return stream_backup(self._node, local=local, on_start=self.on_backup)
 
     async def wait_ready(self) -> None:
-        core = self._core
-        core.guard.check_task()
+        node = self._node
+        node.guard.check_task()
         try:
-            await core.bootstrapped.wait()
+            await node.bootstrapped.wait()
             while True:
-                driver = await core.wait_for_driver()
+                driver = await node.wait_for_driver()
                 try:
                     await driver.confirm_read()
                 except (NoLeader, Overloaded):
-                    await trio.sleep(core.config.heartbeat_interval)
+                    await trio.sleep(node.config.heartbeat_interval)
                 else:
                     if not driver.replica.autopilot.delays_readiness:
                         return
-                    await trio.sleep(core.config.heartbeat_interval / 4)
+                    await trio.sleep(node.config.heartbeat_interval / 4)
         except trio.Cancelled as cancelled:
-            cancelled.add_note(f"still waiting for {core.report_not_ready()}")
+            cancelled.add_note(f"still waiting for {node.report_not_ready()}")
             raise
 
     def status(self) -> NodeStatus:
         self.guard.check_process()
-        status = build_status(self._core)
+        status = build_status(self._node)
         # In another thread the state can change while the status is built, so repeat until two results agree.
-        while not self.guard.in_loop_thread and status != (again := build_status(self._core)):
+        while not self.guard.in_loop_thread and status != (again := build_status(self._node)):
             status = again
         return status
 
@@ -172,21 +172,21 @@ class InProcessBackend(ReplicaBackend, ABC):
 
 
 class LocalBackend(InProcessBackend):
-    """The backend of *core*, a real (not simulated) node that runs in this process.
+    """The backend of *node*, a real (not simulated) node that runs in this process.
 
     Attributes:
         thread_writer: accepts the writes of other threads.
         warning_log, connection_stats: used by the node's Redis and HTTP servers, if there are any.
     """
 
-    def __init__(self, core: NodeCore) -> None:
-        super().__init__(core, TaskBackend(core))
+    def __init__(self, node: LocalNode) -> None:
+        super().__init__(node, TaskBackend(node))
         self._runner = TaskRunner()
-        self.core: Final = core
-        self.thread_writer: Final = WriteInbox(core)
+        self.core: Final = node
+        self.thread_writer: Final = WriteInbox(node)
         self.warning_log: Final = RateLimitedLog(log.warning)
         self.connection_stats: Final[dict[str, ConnectionStats]] = {}
-        self.try_get = core.direct_reads.try_get  # type: ignore[method-assign]  # a wrapper would add a call
+        self.try_get = node.direct_reads.try_get  # type: ignore[method-assign]  # a wrapper would add a call
 
     def try_read_point(self) -> ReadPoint | None:
         """Return the point of the latest committed state, or None if only the event loop can. For any thread."""
@@ -195,27 +195,27 @@ class LocalBackend(InProcessBackend):
 
     def server_context(self, admin: NodeAdmin) -> ServerContext:
         """Return the interface to this node that the Redis and HTTP servers use."""
-        core = self.core
+        node = self.core
         return ServerContext(
             admin,
             self.replica,
             self.clock,
-            core.reactor,
-            ReactorBackend(core),
-            partial(build_status_details, core),
+            node.reactor,
+            ReactorBackend(node),
+            partial(build_status_details, node),
             self.warning_log,
             self.connection_stats,
             MetricsHistory(self.clock, self.collect_metrics),
-            ClientLockService(core, self.replica).acquire,
-            partial(verify_members, core, self.replica),
-            core.credentials,
-            lambda: core.driver is not None and core.driver.is_ready_but_delayed,
-            None if core.keys is None else core.keys.make_server_context,
+            ClientLockService(node, self.replica).acquire,
+            partial(verify_members, node, self.replica),
+            node.credentials,
+            lambda: node.driver is not None and node.driver.is_ready_but_delayed,
+            None if node.keys is None else node.keys.make_server_context,
             self._is_in_contact,
-            partial(setattr, core, "is_broker", True),
-            redis_ports=core.redis_ports,
-            compact_member=core.compact_member,
-            disconnect_peers=core.disconnect_all,
+            partial(setattr, node, "is_broker", True),
+            redis_ports=node.redis_ports,
+            compact_member=node.compact_member,
+            disconnect_peers=node.disconnect_all,
         )
 
     def _is_in_contact(self) -> bool:
@@ -238,16 +238,16 @@ class LocalBackend(InProcessBackend):
 
 
 class _LocalSnapshot:
-    """Holds the point-in-time state that a ``View`` reads from *core*, a node in this process."""
+    """Holds the point-in-time state that a ``View`` reads from *node*, a node in this process."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, node: LocalNodeProtocol) -> None:
         self.revision = 0
-        self._core = core
+        self._node = node
         self._snapshot: ReadSnapshot | None = None
         self._token: trio.lowlevel.TrioToken | None = None
 
     def open(self) -> None:
-        self._snapshot = self._core.open_read_snapshot()
+        self._snapshot = self._node.open_read_snapshot()
         self._token = trio.lowlevel.current_trio_token()
         self.revision = self._snapshot.revision
 
@@ -264,7 +264,7 @@ class _LocalSnapshot:
             self._snapshot.close(error)
 
     def close_soon(self) -> None:
-        guard = self._core.guard
+        guard = self._node.guard
 
         def close() -> None:
             if guard.is_open:

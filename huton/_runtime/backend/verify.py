@@ -9,7 +9,7 @@ import trio
 
 from huton._runtime.backend.monitoring.status import MemberDigest, Verification
 from huton._runtime.backend.submit import WatchBackend, require_version
-from huton._runtime.node.core import NodeCore
+from huton._runtime.node.local_node import LocalNode
 from huton.core.raft.events import Timeout
 from huton.core.raft.types import MemberRole, NodeId
 from huton.core.replica import Replica
@@ -20,19 +20,19 @@ from huton.errors import RequestError
 POLL_INTERVAL_S: Final = 0.05
 
 
-async def verify_members(core: NodeCore, backend: WatchBackend, timeout_s: float) -> Verification:
+async def verify_members(local_node: LocalNode, backend: WatchBackend, timeout_s: float) -> Verification:
     """Have all members scan their states at one new log entry, and return the results that arrive in *timeout_s*.
 
     Raises:
         NoLeader, Overloaded, NotUpgraded: the scan cannot start.
         RequestError: this member has not finished its own scan in time.
     """
-    driver = await core.wait_for_driver()
+    driver = await local_node.wait_for_driver()
     await driver.confirm_read()
     await require_version(backend, COMPARISON_SINCE)
     raft, comparison = driver.replica.raft, driver.replica.comparison
     requested_at, index = raft.applied, 0
-    comparison.request_scan(core.env.clock.now())
+    comparison.request_scan(local_node.env.clock.now())
     driver.post_event(Timeout())
     with trio.move_on_after(timeout_s):
         while True:
@@ -48,7 +48,7 @@ async def verify_members(core: NodeCore, backend: WatchBackend, timeout_s: float
             await trio.sleep(POLL_INTERVAL_S)
     if not index:
         raise RequestError(f"this member has not scanned its state within {timeout_s:g} s; use a longer timeout")
-    return _summarize(driver.replica, index, core.peers.is_reachable)
+    return _summarize(driver.replica, index, local_node.peers.is_reachable)
 
 
 def _summarize(replica: Replica, index: int, is_reachable: Callable[[NodeId], bool]) -> Verification:

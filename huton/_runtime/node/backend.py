@@ -21,7 +21,7 @@ from huton.core.statemachine import StateReader
 from huton.errors import NoLeader, RequestError
 
 if TYPE_CHECKING:
-    from huton._runtime.node.core import NodeCore
+    from huton._runtime.node.local_node import LocalNode
 
 
 class _NodeBackend:
@@ -31,18 +31,18 @@ class _NodeBackend:
         value_bytes_max: the maximum value size that this node accepts.
     """
 
-    def __init__(self, core: NodeCore) -> None:
-        self.value_bytes_max: Final[int] = core.config.max_value_bytes
-        self._core = core
+    def __init__(self, node: LocalNode) -> None:
+        self.value_bytes_max: Final[int] = node.config.max_value_bytes
+        self._node = node
 
     @property
     def data_version(self) -> int:
-        driver = self._core.driver
+        driver = self._node.driver
         return 0 if driver is None else driver.replica.revisions.version
 
     @property
     def cluster_time(self) -> int:
-        return (self._core.driver or _raise_no_cluster()).replica.cluster_time
+        return (self._node.driver or _raise_no_cluster()).replica.cluster_time
 
 
 class TaskBackend(_NodeBackend):
@@ -55,38 +55,38 @@ class TaskBackend(_NodeBackend):
         single_key_reader: returns a reader that can look up one key in the local state. Any thread may call it.
     """
 
-    def __init__(self, core: NodeCore) -> None:
-        super().__init__(core)
-        self.state: Final[Callable[[], StateReader]] = core.state
-        self.single_key_reader: Final[Callable[[], StateReader]] = core.single_key_reader
+    def __init__(self, node: LocalNode) -> None:
+        super().__init__(node)
+        self.state: Final[Callable[[], StateReader]] = node.state
+        self.single_key_reader: Final[Callable[[], StateReader]] = node.single_key_reader
 
     @property
     def revision(self) -> int:
-        return (self._core.driver or _raise_no_cluster()).replica.revision
+        return (self._node.driver or _raise_no_cluster()).replica.revision
 
     @property
     def watchers(self) -> Watchers:
-        self._core.guard.check_task()
-        return (self._core.driver or _raise_no_cluster()).replica.watchers
+        self._node.guard.check_task()
+        return (self._node.driver or _raise_no_cluster()).replica.watchers
 
     @property
     def change_history(self) -> ChangeHistory:
-        return (self._core.driver or _raise_no_cluster()).replica.history
+        return (self._node.driver or _raise_no_cluster()).replica.history
 
     async def checkpoint(self) -> None:
-        self._core.guard.check_task()
+        self._node.guard.check_task()
         await trio.lowlevel.checkpoint()
 
     async def wait_for_cluster(self) -> None:
-        await self._core.wait_for_driver()
+        await self._node.wait_for_driver()
 
     def submit(self, command: CommandSource) -> Awaitable[bytes]:
-        self._core.guard.check_task()
-        return (self._core.driver or _raise_no_cluster()).submit(command)
+        self._node.guard.check_task()
+        return (self._node.driver or _raise_no_cluster()).submit(command)
 
     def confirm_read(self) -> Awaitable[object]:
-        self._core.guard.check_task()
-        return (self._core.driver or _raise_no_cluster()).confirm_read()
+        self._node.guard.check_task()
+        return (self._node.driver or _raise_no_cluster()).confirm_read()
 
     async def wait_for_wakeup(self, watcher: Watcher) -> None:
         if watcher.consume_wakeup():
@@ -112,30 +112,30 @@ class ReactorBackend(_NodeBackend):
     """
 
     def state(self) -> StateReader:
-        driver = self._core.driver
+        driver = self._node.driver
         # No thread check is needed: the reactor runs in the node's own thread.
-        return driver.replica.state if driver is not None and driver.is_open else self._core.state()
+        return driver.replica.state if driver is not None and driver.is_open else self._node.state()
 
     @property
     def watchers(self) -> Watchers:
-        return (self._core.driver or _raise_no_cluster()).replica.watchers
+        return (self._node.driver or _raise_no_cluster()).replica.watchers
 
     async def wait_for_cluster(self) -> None:
-        await InTask(self._core.wait_for_driver)
+        await InTask(self._node.wait_for_driver)
 
     def submit(self, command: CommandSource) -> Awaitable[bytes]:
-        driver = self._core.driver or _raise_no_cluster()
+        driver = self._node.driver or _raise_no_cluster()
         driver.check_open()
         return CallbackFuture(lambda on_done: driver.start_write(command, on_done))
 
     def submit_all(self, commands: list[bytes]) -> Awaitable[list[bytes | RequestError]]:
         """Submit *commands*, which put no jobs, in order. Return the result or error of each."""
-        driver = self._core.driver or _raise_no_cluster()
+        driver = self._node.driver or _raise_no_cluster()
         driver.check_open()
         return CallbackFuture(partial(driver.start_writes, commands))
 
     def confirm_read(self) -> Awaitable[object]:
-        driver = self._core.driver or _raise_no_cluster()
+        driver = self._node.driver or _raise_no_cluster()
         driver.check_open()
         return driver.read_barrier
 
@@ -146,7 +146,7 @@ class ReactorBackend(_NodeBackend):
         def on_wakeup() -> None:
             resume(Closed("this node is closed") if self.watchers.closed else None)
 
-        watcher.wait(partial(self._core.reactor.call_soon, on_wakeup))
+        watcher.wait(partial(self._node.reactor.call_soon, on_wakeup))
 
 
 def _raise_no_cluster() -> NoReturn:

@@ -1,4 +1,4 @@
-"""``Core``: the part of ``NodeCore`` that the simulated nodes of ``huton.testing`` implement too."""
+"""``LocalNodeProtocol``: the part of ``LocalNode`` that the simulated nodes of ``huton.testing`` implement too."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ class _Peers(Protocol):
     def is_reachable(self, node: NodeId, /) -> bool: ...
 
 
-class Core(Protocol):
-    """A node that runs in this process. ``NodeCore`` documents the methods and attributes."""
+class LocalNodeProtocol(Protocol):
+    """A node that runs in this process. ``LocalNode`` documents the methods and attributes."""
 
     @property
     def config(self) -> Config: ...

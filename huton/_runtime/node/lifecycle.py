@@ -7,12 +7,14 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from huton._runtime.node.interface import Core
+from huton._runtime.node.interface import LocalNodeProtocol
 
 
 @asynccontextmanager
-async def run_in_background(core: Core, listeners: list[trio.abc.Listener[trio.abc.Stream]]) -> AsyncIterator[None]:
-    """Run the node *core* in the background for the duration of the ``async with`` block.
+async def run_in_background(
+    node: LocalNodeProtocol, listeners: list[trio.abc.Listener[trio.abc.Stream]]
+) -> AsyncIterator[None]:
+    """Run *node* in the background for the duration of the ``async with`` block.
 
     An error from the node or from the block is raised directly, not wrapped in an exception group. Cancelling the block
     also stops the node, but only after the node has transferred its leadership.
@@ -22,7 +24,7 @@ async def run_in_background(core: Core, listeners: list[trio.abc.Listener[trio.a
 
     async def run(task_status: trio.TaskStatus[None]) -> None:
         with node_scope:
-            await core.run(listeners, task_status=task_status)
+            await node.run(listeners, task_status=task_status)
 
     try:
         async with trio.open_nursery() as nursery:
@@ -35,7 +37,7 @@ async def run_in_background(core: Core, listeners: list[trio.abc.Listener[trio.a
                     body_errors.append(error)
                 raise
             finally:
-                await core.transfer_before_shutdown()
+                await node.transfer_before_shutdown()
                 node_scope.cancel()
     except BaseExceptionGroup as group:
         if len(group.exceptions) > 1:

@@ -9,8 +9,8 @@ from typing import Any, Final, cast
 import attrs
 import trio
 
-from huton._runtime.node.core import NodeCore
 from huton._runtime.node.driver import ReplicaDriver
+from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.recovery.startup import recover_replica
 from huton.core.bootstrap.force_new_cluster import apply_all_entries
 from huton.core.kv.timeline import TIMELINES_SINCE, read_timeline
@@ -24,7 +24,7 @@ from huton.errors import CorruptRecord
 READ_BYTES: Final = 1 << 22
 
 
-class StoppedMember(NodeCore):
+class StoppedMember(LocalNode):
     """A node whose replica never runs: it sends no message, and changes neither its log nor its term.
 
     Reads see the whole log. The commit index is not stored, so the last entries may never have been committed.

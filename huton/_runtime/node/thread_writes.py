@@ -12,7 +12,7 @@ import trio
 from huton.core.replica import CommandSource
 
 if TYPE_CHECKING:  # A client of a shared node imports this module too.
-    from huton._runtime.node.core import NodeCore
+    from huton._runtime.node.local_node import LocalNode
     from huton._runtime.node.request_waiters import Result
 
 
@@ -48,10 +48,10 @@ class ThreadWrite:
 
 
 class WriteInbox:
-    """Passes the writes of other threads to *core*. Each thread waits for its write, which bounds the queue."""
+    """Passes the writes of other threads to *node*. Each thread waits for its write, which bounds the queue."""
 
-    def __init__(self, core: NodeCore) -> None:
-        self._core: Final = core
+    def __init__(self, node: LocalNode) -> None:
+        self._node: Final = node
         self._token: Final = trio.lowlevel.current_trio_token()
         # A signal handler may interrupt and reenter ``SimpleQueue.put``.
         self._queue: Final[SimpleQueue[ThreadWrite]] = SimpleQueue()
@@ -72,16 +72,16 @@ class WriteInbox:
             self._refuse_queued()
 
     def _wake(self) -> None:
-        if not self._core.guard.is_open:
+        if not self._node.guard.is_open:
             self._refuse_queued()
             return
         self._is_awake = True
         try:
-            self._core.reactor.run_now(self._batches())
+            self._node.reactor.run_now(self._batches())
         except Exception as error:
             # An error must stop this node. Raising it here would stop all nodes of the event loop.
             with suppress(RuntimeError):  # The node has stopped already.
-                self._core.start_soon(_raise, error)
+                self._node.start_soon(_raise, error)
             self._refuse_queued()
         self._is_awake = False
         if not self._queue.empty():
@@ -89,7 +89,7 @@ class WriteInbox:
 
     def _batches(self) -> Iterator[Callable[[], None]]:
         """Yield an action that starts the queued writes, and another whenever more writes follow at once."""
-        queue, batch, now = self._queue, self._batch, self._core.env.clock.now
+        queue, batch, now = self._queue, self._batch, self._node.env.clock.now
         until = now() + SLICE_NS
         while True:
             while not queue.empty():
@@ -123,7 +123,7 @@ class WriteInbox:
         return True
 
     def _start_batch(self) -> None:
-        driver = self._core.driver
+        driver = self._node.driver
         while self._batch:
             write = self._batch.pop(0)
             if driver is not None and driver.is_open and (command := write.command) is not None:

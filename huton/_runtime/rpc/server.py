@@ -46,7 +46,7 @@ from huton.core.wire.rpc import (
 from huton.errors import FrameError, HutonError, NoLeader, NotCertified, Overloaded, RemoteError, RequestError
 
 if TYPE_CHECKING:
-    from huton._runtime.node.core import NodeCore
+    from huton._runtime.node.local_node import LocalNode
 
 
 RECEIVE_BYTES: Final = 1 << 18
@@ -101,7 +101,7 @@ NodeCallStarter = Callable[[str, bytes, Reply], bool]
 
 
 async def serve_connection(
-    core: NodeCore,
+    node: LocalNode,
     stream: trio.abc.Stream,
     get_welcome: WelcomeFactory,
     call_node: NodeCallHandler,
@@ -122,52 +122,52 @@ async def serve_connection(
         RemoteError: the client violated the protocol.
         BrokenResourceError, ClosedResourceError: the connection broke, or the node is closed.
     """
-    with closing(core.reactor.open_stream(stream)) as polled_stream:
-        connection = _ServerConnection(core, polled_stream, get_welcome, call_node, start_call, permissions=permissions)
+    with closing(node.reactor.open_stream(stream)) as polled_stream:
+        connection = _ServerConnection(node, polled_stream, get_welcome, call_node, start_call, permissions=permissions)
         async with trio.open_nursery() as nursery:
             connection.start_soon, connection.close = nursery.start_soon, nursery.cancel_scope.cancel
-            nursery.start_soon(core.reactor.run_coroutine, connection.send_loop())
-            with _announcing(core, get_welcome, connection):
-                await core.reactor.run_coroutine(connection.receive_loop(admitted))
+            nursery.start_soon(node.reactor.run_coroutine, connection.send_loop())
+            with _announcing(node, get_welcome, connection):
+                await node.reactor.run_coroutine(connection.receive_loop(admitted))
             nursery.cancel_scope.cancel()
 
 
-_connections_by_node: Final[dict[NodeCore, dict[_ServerConnection, None]]] = {}
+_connections_by_node: Final[dict[LocalNode, dict[_ServerConnection, None]]] = {}
 """The open RPC connections of each node. One task per node sends status updates to all of that node's connections."""
 
 
 @contextmanager
-def _announcing(core: NodeCore, get_welcome: WelcomeFactory, connection: _ServerConnection) -> Iterator[None]:
+def _announcing(node: LocalNode, get_welcome: WelcomeFactory, connection: _ServerConnection) -> Iterator[None]:
     """Send status updates to *connection* while the block runs.
 
     An update contains the member list, and says whether this member is in contact with its cluster.
     """
-    connections = _connections_by_node.setdefault(core, {})
+    connections = _connections_by_node.setdefault(node, {})
     if not connections:
-        core.start_soon(_announce, core, get_welcome, connections)
+        node.start_soon(_announce, node, get_welcome, connections)
     connections[connection] = None
     try:
         yield
     finally:
         del connections[connection]
         if not connections:
-            del _connections_by_node[core]
+            del _connections_by_node[node]
 
 
-async def _announce(core: NodeCore, get_welcome: WelcomeFactory, connections: dict[_ServerConnection, None]) -> None:
+async def _announce(node: LocalNode, get_welcome: WelcomeFactory, connections: dict[_ServerConnection, None]) -> None:
     announced = get_welcome()
     while connections:
-        welcome, now = get_welcome(), core.env.clock.now()
+        welcome, now = get_welcome(), node.env.clock.now()
         if welcome != announced:
             announced = welcome  # Connections recognize an unchanged welcome by its identity.
         for connection in connections:
             connection.announce(now, announced)
             connection.keep_alive(now)
-        await wait_for_tick(core.env.clock, core.driver)
+        await wait_for_tick(node.env.clock, node.driver)
 
 
 async def authenticate_client(
-    core: NodeCore, stream: trio.abc.Stream, reader: FrameReader, first_frame: Frame, warning_log: RateLimitedLog
+    node: LocalNode, stream: trio.abc.Stream, reader: FrameReader, first_frame: Frame, warning_log: RateLimitedLog
 ) -> tuple[ClientHello, Permissions]:
     """Authenticate the client that sent *first_frame*, and return the hello in that frame and its permissions.
 
@@ -180,12 +180,12 @@ async def authenticate_client(
     hello = decode_client_frame(first_frame.kind, first_frame.payload)
     if not isinstance(hello, ClientHello):
         raise FrameError("expected a handshake (ClientHello) as the client's first message")
-    token, credentials = core.config.client_token, core.credentials
+    token, credentials = node.config.client_token, node.credentials
     if token is None and credentials is None:
-        _check_access_without_token(core, stream)
+        _check_access_without_token(node, stream)
         return hello, DATA_ACCESS
     nonce_key = (token or "").encode() + (b"" if credentials is None else credentials.nonce_key)
-    nonce = hmac.digest(nonce_key, core.env.random.randbytes(16), "sha256")[:16]
+    nonce = hmac.digest(nonce_key, node.env.random.randbytes(16), "sha256")[:16]
     await stream.send_all(encode_client_frame(ClientChallenge(nonce)))
     with trio.move_on_after(AUTH_TIMEOUT_S):
         while (frame := reader.next_frame()) is None:
@@ -199,13 +199,13 @@ async def authenticate_client(
                 return hello, named
             if token is not None and hmac.compare_digest(proof.mac, compute_proof(token, nonce)):
                 return hello, DATA_ACCESS
-        warning_log.add(core.env.clock.now(), WRONG_TOKEN, core.env.network.peer_host(stream))
+        warning_log.add(node.env.clock.now(), WRONG_TOKEN, node.env.network.peer_host(stream))
         alternative = "" if credentials is None else ", or the secret of a named credential"
         raise NotCertified(f"wrong client token: expected the members' client_token{alternative}")
     raise RemoteError("timed out waiting for the client to authenticate with its token")
 
 
-def _check_access_without_token(core: NodeCore, stream: trio.abc.Stream) -> None:
+def _check_access_without_token(node: LocalNode, stream: trio.abc.Stream) -> None:
     """Check that a client may connect without a token.
 
     That is allowed only if the client has a client key, or if its credentials would also let it join the cluster as a
@@ -214,7 +214,7 @@ def _check_access_without_token(core: NodeCore, stream: trio.abc.Stream) -> None
     Raises:
         NotCertified: a client token is required.
     """
-    config, driver = core.config, core.driver
+    config, driver = node.config, node.driver
     has_own_ca = config.tls is not None and config.key_source is None
     if config.peer_secret is not None or (has_own_ca and config.allow_members):
         raise NotCertified("this node does not accept remote clients: set client_token on the members")
@@ -240,7 +240,7 @@ class _ServerConnection:
 
     def __init__(
         self,
-        core: NodeCore,
+        node: LocalNode,
         polled_stream: PolledStream,
         get_welcome: WelcomeFactory,
         call_node: NodeCallHandler,
@@ -250,7 +250,7 @@ class _ServerConnection:
     ) -> None:
         self.start_soon: Callable[..., object]
         self.close: Callable[[], object]
-        self._core = core
+        self._node = node
         self._stream = polled_stream
         self._get_welcome = get_welcome
         self._welcome = get_welcome()
@@ -266,11 +266,11 @@ class _ServerConnection:
         self._unsent_bytes = 0
         self._node_calls = self._long_polls = self._long_reads = 0
         self._hello: ClientHello | None = None
-        self._keep_until = core.env.clock.now() + CONNECTION_AGE_MIN_NS
+        self._keep_until = node.env.clock.now() + CONNECTION_AGE_MIN_NS
         # Whether the client has started a long poll since ``announce`` last checked.
         self._has_long_polled = False
-        self._send_wakeup = ReactorWakeup(core.reactor)
-        self._read_wakeup = ReactorWakeup(core.reactor)
+        self._send_wakeup = ReactorWakeup(node.reactor)
+        self._read_wakeup = ReactorWakeup(node.reactor)
 
     def _send_reply(self, frame: bytes) -> None:
         """Send the reply to the client's only request at once. Other replies are sent together."""
@@ -334,7 +334,7 @@ class _ServerConnection:
 
     def keep_alive(self, now: int) -> None:
         """Tell the client to keep waiting, if a long command or read delays its requests."""
-        driver = self._core.driver
+        driver = self._node.driver
         if driver is None or self._hello is None or self._hello.data_version < KEEP_ALIVES_SINCE:
             return
         is_waiting = self._node_calls or self._long_polls or (self._handler is not None and self._handler.pending)
@@ -391,13 +391,13 @@ class _ServerConnection:
             self._node_calls += 1
             self._start_node_call(message)
             return
-        if self._core.driver is None and not isinstance(message, EndSession):
+        if self._node.driver is None and not isinstance(message, EndSession):
             try:
-                await InTask(self._core.wait_for_driver)
+                await InTask(self._node.wait_for_driver)
             except NoLeader as error:
                 self._send(encode_client_frame(error_reply(getattr(message, "id", 0), error, 0)))
                 return
-        driver = self._core.driver
+        driver = self._node.driver
         if driver is None:
             return
         try:
@@ -410,7 +410,7 @@ class _ServerConnection:
             self._handler = RpcRequestHandler(
                 driver,
                 self._send_reply,
-                self._core.config.max_value_bytes,
+                self._node.config.max_value_bytes,
                 self._permissions,
                 version=self._version,
                 strings_only=self._strings_only,
@@ -424,7 +424,7 @@ class _ServerConnection:
     ) -> None:
         async def run() -> None:
             try:
-                reply(await read_in_slices(self._core.state, read))
+                reply(await read_in_slices(self._node.state, read))
             except HutonError as error:
                 reply(NoLeader(str(error)))
             self._long_reads -= 1
@@ -462,9 +462,9 @@ class _ServerConnection:
             # An unexpected error, such as from malformed arguments, fails only this request.
             reply = error_reply(request.id, RequestError(f"{type(result).__name__}: {result}"), 0)
         else:
-            driver = self._core.driver
+            driver = self._node.driver
             reply = ClientReply(request.id, result, position=None if driver is None else driver.replica.position)
         if self._hello is not None and self._hello.updates and not self._welcome.in_contact:
             # A watch that opens right after an election must not look out of contact.
-            self.announce(self._core.env.clock.now(), self._get_welcome())
+            self.announce(self._node.env.clock.now(), self._get_welcome())
         self._send(encode_client_frame(reply))

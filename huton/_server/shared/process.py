@@ -28,8 +28,8 @@ from huton._api.node import Node, serve_shared_stream
 from huton._runtime.backend.remote.local_clients import peek_data_version
 from huton._runtime.eventloop.ticker import TICK_NS
 from huton._runtime.node.closed_state import leave_closed_state, wait_until_settled
-from huton._runtime.node.core import NodeCore
 from huton._runtime.node.driver import wait_for_tick
+from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.system import accept_with_retry, stream_from_socket, system_env
 from huton._runtime.shared.config import decode_settings, describe_deployment
 from huton._runtime.shared.deployments import DataVersionHold
@@ -148,7 +148,7 @@ class _SharedNodeProcess:
         self._programs = AttachedPrograms(self._deployment, self._start_handover)
         # The clients of an earlier owner need time to reconnect and show their versions.
         self._hold = DataVersionHold(is_held=role is not Role.FIRST)
-        self._core: NodeCore | None = None
+        self._local_node: LocalNode | None = None
         self._node: Node | None = None
         # Set once the node has opened or has failed to open.
         self._startup_done = trio.Event()
@@ -266,10 +266,10 @@ class _SharedNodeProcess:
                         # Later clients start a new process once the standby has gone.
                         self._accepting.cancel()
                         self._unlock_standby()
-                        if self._core is not None:
-                            await wait_until_settled(self._core)
-                    elif self._core is not None:
-                        self._core.is_handing_over = True
+                        if self._local_node is not None:
+                            await wait_until_settled(self._local_node)
+                    elif self._local_node is not None:
+                        self._local_node.is_handing_over = True
             except Exception as error:
                 if isinstance(error, AddressUnavailable) and self._node is not None:
                     # As after a crash, the standby takes over and the clients reconnect. It chooses the new address.
@@ -280,7 +280,7 @@ class _SharedNodeProcess:
             else:
                 return
 
-    def _prepare(self, core: NodeCore) -> None:
+    def _prepare(self, local_node: LocalNode) -> None:
         def exit_if_directory_is_gone() -> None:
             try:
                 check_directory()
@@ -290,13 +290,13 @@ class _SharedNodeProcess:
                 self._stop_standby()
                 exit_at_once()
 
-        check_directory, core.check_directory = core.check_directory, exit_if_directory_is_gone
-        self._core = core
+        check_directory, local_node.check_directory = local_node.check_directory, exit_if_directory_is_gone
+        self._local_node = local_node
         self._update_hold()
 
     def _check_directory(self) -> None:
-        if self._core is not None:
-            self._core.check_directory()
+        if self._local_node is not None:
+            self._local_node.check_directory()
 
     async def _report_failure(self, error: Exception) -> None:
         """Tell the predecessor or the clients why the node did not open, or has stopped."""
@@ -358,13 +358,13 @@ class _SharedNodeProcess:
         # Without the standby's lock, the standby is one that another program has started.
         has_older = min(versions, default=DATA_VERSION) < DATA_VERSION or self._standby_lock is None
         self._hold.update(trio.current_time(), has_older=has_older, has_current=bool(versions))
-        if self._core is not None:
-            self._core.hold_data_version(self._hold.is_held)
+        if self._local_node is not None:
+            self._local_node.hold_data_version(self._hold.is_held)
 
     async def _start_handover(self, successor: Successor) -> None:
         """Disconnect the clients and close the node, if *successor* is still wanted."""
         with trio.move_on_after(VIEWS_TIMEOUT_S):
-            while self._core is not None and self._core.has_read_snapshots:  # noqa: ASYNC110  # there is no event
+            while self._local_node is not None and self._local_node.has_read_snapshots:  # noqa: ASYNC110  # there is no event
                 await trio.sleep(DRAIN_POLL_S)
         is_serving = self._node is not None and not self._shutdown.is_set()
         if not is_serving or self._standby_lock is None or successor.deployment != self._programs.wanted:
@@ -406,13 +406,13 @@ class _SharedNodeProcess:
     async def _monitor(self) -> None:
         """Follow the clients: keep a standby and the right deployment for them, and shut down once they have left."""
         while True:
-            if self._core is not None and self._clients and not self._shutdown_requested:
-                await wait_for_tick(self._core.env.clock, self._core.driver)
+            if self._local_node is not None and self._clients and not self._shutdown_requested:
+                await wait_for_tick(self._local_node.env.clock, self._local_node.driver)
             else:
                 await trio.sleep(TICK_NS / 1e9)
             self._check_directory()
             if self._shutdown.is_set():
-                if self._core is None:
+                if self._local_node is None:
                     self._running.cancel()  # The node may wait forever for an address.
                 continue
             if self._clients:
@@ -421,7 +421,11 @@ class _SharedNodeProcess:
             elif self._shutdown_requested or trio.current_time() - self._idle_since >= IDLE_TIMEOUT_S:
                 self._shutdown.set()
             self._update_hold()
-            if self._node is not None and self._core is not None and (driver := self._core.driver) is not None:
+            if (
+                self._node is not None
+                and self._local_node is not None
+                and (driver := self._local_node.driver) is not None
+            ):
                 data_version = driver.replica.raft.log.configurations.newest.version
                 await self._programs.update(
                     trio.current_time(), data_version, has_legacy_programs=0 in self._clients.values()
@@ -446,7 +450,7 @@ class _SharedNodeProcess:
                         remove_file(self._directory.path / name)
 
     def _report_final_backup(self) -> None:
-        if self._core is not None and (failure := self._core.final_backup_error):
+        if self._local_node is not None and (failure := self._local_node.final_backup_error):
             for request in self._releases:
                 with suppress(OSError):
                     request.send(failure.encode())
@@ -461,8 +465,12 @@ class _SharedNodeProcess:
         survived = trio.Event()
         with program, suppress(OSError):
             await self._startup_done.wait()
-            if self._node is not None and self._core is not None and self._core.prepare_for_kill is not None:
-                reason = await self._core.prepare_for_kill(survived)
+            if (
+                self._node is not None
+                and self._local_node is not None
+                and self._local_node.prepare_for_kill is not None
+            ):
+                reason = await self._local_node.prepare_for_kill(survived)
                 await program.send(f"{reason or ''}\n".encode())
                 await program.recv(1)
         await trio.sleep(KILL_DELAY_S_MAX)

@@ -149,17 +149,17 @@ def _check_is_folder(source: Path | str, option: str) -> None:
 async def _restore(config: Config, time_ms: int | None) -> tuple[str | None, str | None]:
     """Restore the backup. Return the id of the new cluster, and the time of the backup if huton has chosen it."""
     from huton._api.embedded import open_embedded
-    from huton._runtime.node.core import NodeCore
+    from huton._runtime.node.local_node import LocalNode
     from huton.core.archive.catalog import format_time
     from huton.core.kv.backup import BackupReader
 
     until = None
 
-    def check_is_new(core: NodeCore) -> None:
+    def check_is_new(local_node: LocalNode) -> None:
         nonlocal until
-        if core.cluster_id is not None:
+        if local_node.cluster_id is not None:
             raise ConfigError(f"{config.data_dir} already belongs to a cluster: restore into a new directory")
-        if isinstance(fetched := core.config.restore, Path) and fetched != config.restore:
+        if isinstance(fetched := local_node.config.restore, Path) and fetched != config.restore:
             with fetched.open("rb") as file:
                 until = format_time(BackupReader(open_decompressed(file)).written_ns // 10**6)
 

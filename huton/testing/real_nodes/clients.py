@@ -223,8 +223,8 @@ class ThreadClient(Client):
         self._node_process = process
         self._bucket: sync.Bucket = process.node.bucket(BUCKET)
         self.is_direct = is_direct
-        assert process.core is not None
-        self._direct_reads = process.core.direct_reads
+        assert process.local_node is not None
+        self._direct_reads = process.local_node.direct_reads
 
     @property
     def is_published(self) -> bool:

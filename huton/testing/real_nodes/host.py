@@ -18,7 +18,7 @@ from huton import sync
 from huton._api.embedded import open_embedded
 from huton._lmdb.storage import LmdbStorage
 from huton._runtime.backend.local import LocalBackend
-from huton._runtime.node.core import NodeCore
+from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.system import system_env
 from huton._runtime.node.thread_writes import WriteInbox
 from huton._util.system.locks import _pack_lock
@@ -88,7 +88,7 @@ class NodeProcess(Process):
         self.network: Final = ProcessNetwork(self, self.main, host.config.bind.host, host.listening)
         self.node: sync.Node
         self.storage: LmdbStorage
-        self.core: NodeCore | None = None
+        self.local_node: LocalNode | None = None
         self.inbox: WriteInbox | None = None
         self._loop = SimulatedLoop(self.main, self.main, None)
         self._stop = trio.Event()
@@ -98,7 +98,7 @@ class NodeProcess(Process):
 
     @property
     def is_stopping(self) -> bool:
-        driver = None if self.core is None else self.core.driver
+        driver = None if self.local_node is None else self.local_node.driver
         has_stopped = driver is not None and not driver.is_open  # The main thread raises the reason.
         return has_stopped or self.is_dead or self._stop.is_set() or self.host.disk.has_failed
 
@@ -107,7 +107,7 @@ class NodeProcess(Process):
         """Whether the node is open, has handled an event, and all its threads wait for input or for a timer."""
         if not self.is_loop_idle or self.paused_count or self.inbox is None or self.is_stopping:
             return False
-        driver = None if self.core is None else self.core.driver
+        driver = None if self.local_node is None else self.local_node.driver
         has_started = driver is not None and driver.replica.raft.stepped_at is not None
         return has_started and not any(thread.is_runnable for thread in self.threads)
 
@@ -127,11 +127,11 @@ class NodeProcess(Process):
 
         A node may do so if it is stopping. It may also report that it lags, but only after a client has had to wait.
         """
-        if self.core is None or self.core.driver is None or self.is_stopping:
+        if self.local_node is None or self.local_node.driver is None or self.is_stopping:
             return False
         is_waiting = any(self.scheduler.now - each >= APPLY_WAIT_NS for each in self._writes_started_at)
         may_lag = is_waiting or started_at <= self._may_lag_until
-        return not (may_lag and self.core.driver.replica.lags_acknowledged_writes)
+        return not (may_lag and self.local_node.driver.replica.lags_acknowledged_writes)
 
     def stop(self) -> None:
         """Close the node cleanly."""
@@ -148,8 +148,8 @@ class NodeProcess(Process):
         is_asleep = self.is_loop_idle and not self.main.callbacks and not self.preempted_count
         if is_asleep and self.inbox is not None and not self.inbox._queue.empty():
             raise Violation("node-progress", f"{self.name} sleeps although a thread's write is waiting")
-        if self.core is not None and self.core.driver is not None:
-            raft, written = self.core.driver.replica.raft, self.host.durable_logs[0].last_index
+        if self.local_node is not None and self.local_node.driver is not None:
+            raft, written = self.local_node.driver.replica.raft, self.host.durable_logs[0].last_index
             if raft.state.durability.index > written and not raft.is_restoring:
                 raise Violation(
                     "ack-durable", f"{self.name} relies on entry {raft.state.durability.index}, but wrote {written}"
@@ -180,10 +180,10 @@ class NodeProcess(Process):
             self._handles.callback(storage._close_files)
             return cast("Storage", CheckedStorage(storage, self.host.disk, self.host.durable_logs))
 
-        def prepare(core: NodeCore) -> None:
-            self.core = core
-            self._handles.callback(core.direct_reads.close)
-            core.direct_reads.publish_in(config.data_dir)
+        def prepare(local_node: LocalNode) -> None:
+            self.local_node = local_node
+            self._handles.callback(local_node.direct_reads.close)
+            local_node.direct_reads.publish_in(config.data_dir)
 
         env = attrs.evolve(real, network=self.network, open_storage=open_storage, boot_id=b"simulated")
         async with open_embedded(config, env, prepare) as node:

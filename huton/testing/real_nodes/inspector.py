@@ -90,11 +90,11 @@ class Inspector:
         self._expect(self.reader.try_get(BUCKET, KEYS[0], 0), DECLINED, when)
 
     def _inspect(self, process: NodeProcess) -> None:
-        assert process.core is not None
-        assert process.core.driver is not None
-        replica, history = process.core.driver.replica, self._history
+        assert process.local_node is not None
+        assert process.local_node.driver is not None
+        replica, history = process.local_node.driver.replica, self._history
         keys = [*history.recent_keys, history.expiring_key, *self._scheduler.random.sample(KEYS, 3)]
-        reads: list[_Read] = [process.core.direct_reads.try_get]
+        reads: list[_Read] = [process.local_node.direct_reads.try_get]
         if self._host.disk.has_failed_publication:
             for key in keys:
                 self._check_unpublished(replica, key)

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from huton._api.node import Node
-from huton._runtime.node.core import NodeCore
+from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.recovery import repair, startup
 from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, is_disputed, open_salvaged_directories
 from huton._server.http.diagnostics import diagnose
@@ -30,7 +30,7 @@ def _short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(repair, "RETRY_DELAY_NS", 100_000_000)
 
 
-def core(node: Node) -> NodeCore:
+def core(node: Node) -> LocalNode:
     return node._backend.core
 
 

@@ -11,7 +11,7 @@ import trio
 from huton._runtime.backend.leases.lock_lease import LockLease, local_lease
 from huton._runtime.backend.leases.lock_tasks import TOKEN_BYTES, TaskSleeper, acquire_within
 from huton._runtime.backend.submit import WatchBackend
-from huton._runtime.node.core import NodeCore
+from huton._runtime.node.local_node import LocalNode
 from huton._util.text import quote_bytes
 from huton.core.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt
 from huton.errors import LockTaken, RequestError
@@ -29,7 +29,7 @@ class ClientLockService:
         core, backend: the node that serves the clients.
     """
 
-    core: NodeCore
+    node: LocalNode
     backend: WatchBackend
 
     async def acquire(
@@ -51,8 +51,8 @@ class ClientLockService:
             await self.backend.wait_for_cluster()
         # Older members have no attempt ids. A release could then undo another request, so the lock is left to expire.
         if has_attempt_id := self.backend.data_version >= COMMAND_SINCE[AcquireAttempt]:
-            command = AcquireAttempt.from_acquire(command, self.core.env.random.randbytes(TOKEN_BYTES))
-        lease = local_lease(self.backend, TaskSleeper(self.backend, self.core.env.clock), command)
+            command = AcquireAttempt.from_acquire(command, self.node.env.random.randbytes(TOKEN_BYTES))
+        lease = local_lease(self.backend, TaskSleeper(self.backend, self.node.env.clock), command)
         errors: list[Exception] = []
         disconnected = trio.Event()
 
@@ -66,14 +66,14 @@ class ClientLockService:
                 nursery.start_soon(watch_disconnect, nursery.cancel_scope)
                 try:
                     await acquire_within(
-                        lease, self.core.env.clock, wait_s if command.waits else 0, self._was_delayed_since
+                        lease, self.node.env.clock, wait_s if command.waits else 0, self._was_delayed_since
                     )
                 except Exception as error:
                     errors.append(error)  # The nursery would wrap it in an exception group.
                 nursery.cancel_scope.cancel()
         finally:
             if has_attempt_id and (disconnected.is_set() or not lease.fence):
-                self.core.start_soon(self._release, lease)
+                self.node.start_soon(self._release, lease)
         if disconnected.is_set():
             raise trio.BrokenResourceError("the client disconnected")
         if errors:
@@ -83,7 +83,7 @@ class ClientLockService:
         return lease.fence
 
     def _was_delayed_since(self, time: int) -> bool:
-        driver = self.core.driver
+        driver = self.node.driver
         return driver is not None and driver.replica.long_entries.was_delayed_since(time)
 
     async def _release(self, lease: LockLease) -> None:

@@ -20,9 +20,9 @@ from huton._runtime.backend.monitoring.status import (
     NodeStatus,
     StatusDetails,
 )
-from huton._runtime.node.core import NodeCore
 from huton._runtime.node.histogram import BOUNDS_NS, LatencyHistogram
-from huton._runtime.node.interface import Core
+from huton._runtime.node.interface import LocalNodeProtocol
+from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.logs.events import describe_decision
 from huton._util.log_limiter import WRONG_PASSWORD, WRONG_TOKEN, RateLimitedLog
 from huton.core.kv.backup_schedule import read_schedule
@@ -61,12 +61,12 @@ MEMBER_ROLE_NAMES: Final = {
 """The public name of each member role."""
 
 
-def build_status(core: Core) -> NodeStatus:
-    """Return the current status of the node *core*."""
-    name, driver, cluster_id = core.config.name, core.driver, core.cluster_id
+def build_status(local_node: LocalNodeProtocol) -> NodeStatus:
+    """Return the current status of *local_node*."""
+    name, driver, cluster_id = local_node.config.name, local_node.driver, local_node.cluster_id
     if driver is None:
         return NodeStatus(name, "unborn", 0, None, 0, 0, None, ())
-    status, closed = driver.replica.status(), core.guard.is_closed
+    status, closed = driver.replica.status(), local_node.guard.is_closed
     is_outvoted = driver.replica.comparison.is_outvoted  # The replica has stopped, whatever its role was.
     leader = None if closed or is_outvoted else status.leader
     return NodeStatus(
@@ -77,34 +77,34 @@ def build_status(core: Core) -> NodeStatus:
         commit_index=status.commit_index,
         applied_index=status.applied,
         cluster_id=None if cluster_id is None else cluster_id.hex(),
-        members=tuple(_member_status(core, member, leader) for member in status.configuration.members),
+        members=tuple(_member_status(local_node, member, leader) for member in status.configuration.members),
         data_version=status.configuration.version,
     )
 
 
-def _member_status(core: Core, member: Member, leader: NodeId | None) -> MemberStatus:
+def _member_status(local_node: LocalNodeProtocol, member: Member, leader: NodeId | None) -> MemberStatus:
     name, _, incarnation = member.id.partition("#")
     return MemberStatus(
         name=name,
-        address=core.peers.address(member.id) or member.address,
+        address=local_node.peers.address(member.id) or member.address,
         incarnation=incarnation,
         leader=member.id == leader,
-        reachable=member.id == core.me.id or core.peers.is_reachable(member.id),
+        reachable=member.id == local_node.me.id or local_node.peers.is_reachable(member.id),
         part=MEMBER_ROLE_NAMES[member.part],
     )
 
 
 def collect_metrics(
-    core: NodeCore, connection_stats: Mapping[str, ConnectionStats], warning_log: RateLimitedLog
+    local_node: LocalNode, connection_stats: Mapping[str, ConnectionStats], warning_log: RateLimitedLog
 ) -> Metrics:
     """Return the node's counters, without accessing its disk or data.
 
     Args:
-        core: the node.
+        local_node: the node.
         connection_stats: the counters of its Redis and HTTP servers.
         warning_log: the log that counts failed authentication attempts.
     """
-    driver, behind, reports = core.driver, {}, {}
+    driver, behind, reports = local_node.driver, {}, {}
     latencies = [LatencyHistogram()] * 4
     if driver is not None:
         latencies = [driver.commit_latency, driver.read_latency, driver.disk.sync_latency, driver.apply_latency]
@@ -117,18 +117,18 @@ def collect_metrics(
     commit, read, sync, apply = [
         Histogram(HISTOGRAM_BOUNDS_S, tuple(histogram.counts), histogram.total_ns / 1e9) for histogram in latencies
     ]
-    node_status = build_status(core)
+    node_status = build_status(local_node)
     return Metrics(
         status=node_status,
         failures_tolerated=node_status.failures_tolerated(reports),
-        elections=core.event_log.elections,
+        elections=local_node.event_log.elections,
         behind=behind,
         commit=commit,
         read=read,
         sync=sync,
         apply=apply,
         refused_messages=0 if driver is None else driver.refused_messages.count,
-        quota=core.config.map_size_bytes,
+        quota=local_node.config.map_size_bytes,
         clients={
             name: ClientMetrics(
                 stats.connections, stats.connections_max, dict(stats.requests.items()), dict(stats.errors)
@@ -138,31 +138,32 @@ def collect_metrics(
         wrong_passwords=warning_log.counts.get(WRONG_PASSWORD, 0),
         wrong_tokens=warning_log.counts.get(WRONG_TOKEN, 0),
         agreed_index=0 if driver is None else driver.replica.comparison.agreed_index,
-        state_differences=core.event_log.differences,
+        state_differences=local_node.event_log.differences,
         watches=0 if driver is None else len(driver.replica.watchers),
-        autopilot=_autopilot_status(core),
-        differing_members=_differing_members(core),
-        quarantined=core.is_quarantined,
-        other_cluster_addresses=core.peers.other_clusters(core.env.clock.now()) or core.conflicting_addresses(),
+        autopilot=_autopilot_status(local_node),
+        differing_members=_differing_members(local_node),
+        quarantined=local_node.is_quarantined,
+        other_cluster_addresses=local_node.peers.other_clusters(local_node.env.clock.now())
+        or local_node.conflicting_addresses(),
     )
 
 
-async def add_storage_metrics(core: NodeCore, metrics: Metrics) -> Metrics:
+async def add_storage_metrics(local_node: LocalNode, metrics: Metrics) -> Metrics:
     """Return *metrics* with the node's disk usage, the counts of keys, locks and jobs, and the backup status added.
 
     Raises:
         Closed: the node is closed.
     """
-    core.guard.check_task()
+    local_node.guard.check_task()
     with suppress(NoLeader):  # The node has no cluster yet, or is receiving a snapshot.
-        state = core.state()
+        state = local_node.state()
         evicted = {name: count for name, _, _, count in islice(limited_buckets(state), BUCKETS_MAX)}
         metrics = attrs.evolve(metrics, keys=dict(bucket_counts(state, BUCKETS_MAX)), evicted_keys=evicted)
-        metrics = attrs.evolve(_add_lock_metrics(state, metrics), backups=_backup_status(core, state))
-        queues, more = await _count_queues(core)
+        metrics = attrs.evolve(_add_lock_metrics(state, metrics), backups=_backup_status(local_node, state))
+        queues, more = await _count_queues(local_node)
         metrics = attrs.evolve(metrics, queues=queues, queues_omitted=more)
     try:
-        free_space = await core.free_space()
+        free_space = await local_node.free_space()
     except CorruptRecord:
         return metrics
     return attrs.evolve(
@@ -175,12 +176,12 @@ async def add_storage_metrics(core: NodeCore, metrics: Metrics) -> Metrics:
     )
 
 
-async def _count_queues(core: NodeCore) -> tuple[dict[bytes, QueueCounts], bool]:
+async def _count_queues(local_node: LocalNode) -> tuple[dict[bytes, QueueCounts], bool]:
     """Return the counts of up to ``QUEUES_MAX`` queues, preferring those with jobs, and whether there are more."""
     busy: list[bytes] = []
     empty: list[bytes] = []
     after = b""
-    while len(busy) <= QUEUES_MAX and (page := scan_queue_names(core.state(), after, QUEUE_SCAN_STEP)):
+    while len(busy) <= QUEUES_MAX and (page := scan_queue_names(local_node.state(), after, QUEUE_SCAN_STEP)):
         busy += [name for name, has_jobs in page if has_jobs]
         if len(empty) <= QUEUES_MAX:
             empty += [name for name, has_jobs in page if not has_jobs]
@@ -188,7 +189,9 @@ async def _count_queues(core: NodeCore) -> tuple[dict[bytes, QueueCounts], bool]
         await trio.lowlevel.checkpoint()
     counts = {}
     for name in sorted((busy + empty)[:QUEUES_MAX]):
-        counts[name] = queue_counts(core.state(), name, core.driver.replica.cluster_time if core.driver else 0)
+        counts[name] = queue_counts(
+            local_node.state(), name, local_node.driver.replica.cluster_time if local_node.driver else 0
+        )
         await trio.lowlevel.checkpoint()  # A queue with many priorities takes milliseconds.
     return counts, len(busy) + len(empty) > QUEUES_MAX
 
@@ -204,8 +207,8 @@ def _add_lock_metrics(state: StateReader, metrics: Metrics) -> Metrics:
     )
 
 
-def _autopilot_status(core: NodeCore) -> AutopilotStatus | None:
-    replica = None if core.driver is None else core.driver.replica
+def _autopilot_status(local_node: LocalNode) -> AutopilotStatus | None:
+    replica = None if local_node.driver is None else local_node.driver.replica
     if replica is None or replica.config.autopilot is None:
         return None
     decisions = replica.status().configuration.decisions
@@ -213,37 +216,39 @@ def _autopilot_status(core: NodeCore) -> AutopilotStatus | None:
         expect=replica.config.autopilot.expect,
         ready=not replica.autopilot.delays_readiness,
         waiting_for=replica.autopilot.obstacle,
-        decisions_seen=core.event_log.decisions,
+        decisions_seen=local_node.event_log.decisions,
         decisions=tuple(
             (max(0, replica.cluster_time - each.stamp) / 1e9, describe_decision(each)) for each in decisions
         ),
     )
 
 
-def _differing_members(core: NodeCore) -> tuple[str, ...]:
-    if core.driver is None:
+def _differing_members(local_node: LocalNode) -> tuple[str, ...]:
+    if local_node.driver is None:
         return ()
-    comparison = core.driver.replica.comparison
+    comparison = local_node.driver.replica.comparison
     return tuple(map(member_name, sorted({*comparison.differing, *comparison.rivals})))
 
 
-def _backup_status(core: NodeCore, state: StateReader) -> BackupStatus | None:
-    schedule, enabled = read_schedule(state), bool(core.config.backup_dir or core.config.backup_url)
+def _backup_status(local_node: LocalNode, state: StateReader) -> BackupStatus | None:
+    schedule, enabled = read_schedule(state), bool(local_node.config.backup_dir or local_node.config.backup_url)
     if not (enabled or schedule.interval):
         return None
     last, failure = schedule.last, schedule.failure
     status = BackupStatus(
         enabled=enabled,
-        interval=schedule.interval / 1e9 or float(core.config.backup_interval),
+        interval=schedule.interval / 1e9 or float(local_node.config.backup_interval),
         failures=schedule.failures,
         error=None if failure is None else f"{failure.member}: {failure.reason}",
     )
-    if (shipper := core.shipper) is not None:
+    if (shipper := local_node.shipper) is not None:
         reason = getattr(shipper.error, "strerror", None) or shipper.error
-        error = f"{core.config.backup_url or core.config.backup_dir}: {reason}".encode(errors="backslashreplace")
+        error = f"{local_node.config.backup_url or local_node.config.backup_dir}: {reason}".encode(
+            errors="backslashreplace"
+        )
         status = attrs.evolve(
             status,
-            log_interval=core.config.backup_log_interval,
+            log_interval=local_node.config.backup_log_interval,
             log_lag=shipper.lag_ns() / 1e9,
             log_error=None if reason is None else error.decode(),
         )
@@ -252,7 +257,7 @@ def _backup_status(core: NodeCore, state: StateReader) -> BackupStatus | None:
     return attrs.evolve(
         status,
         written_at=last.written / 1e9,
-        age=max(0, core.env.clock.utc() - last.written) / 1e9,
+        age=max(0, local_node.env.clock.utc() - last.written) / 1e9,
         member=last.member,
         file=last.file,
         size=last.size,
@@ -276,17 +281,17 @@ def build_member_reports(reply: AdminReply) -> dict[str, MemberReport]:
     }
 
 
-def build_status_details(core: NodeCore) -> StatusDetails:
-    """Return the current human-readable status details of the node *core*."""
-    event_log, now = core.event_log, core.env.clock.utc()
-    full = () if core.driver is None else core.driver.replica.raft.disk_full_members()
+def build_status_details(local_node: LocalNode) -> StatusDetails:
+    """Return the current human-readable status details of *local_node*."""
+    event_log, now = local_node.event_log, local_node.env.clock.utc()
+    full = () if local_node.driver is None else local_node.driver.replica.raft.disk_full_members()
     return StatusDetails(
-        core.not_ready_reason(),
+        local_node.not_ready_reason(),
         tuple([(event.at / 1e9, event.text) for event in event_log.events()]),
         {member_name(node): max(0, now - since) / 1e9 for node, since in event_log.unreachable_since.items()},
-        autopilot=_autopilot_status(core),
-        differing_members=_differing_members(core),
-        quarantined=core.is_quarantined,
-        other_cluster_addresses=core.peers.other_clusters(core.env.clock.now()),
+        autopilot=_autopilot_status(local_node),
+        differing_members=_differing_members(local_node),
+        quarantined=local_node.is_quarantined,
+        other_cluster_addresses=local_node.peers.other_clusters(local_node.env.clock.now()),
         full_members=tuple(map(member_name, full)),
     )

@@ -34,7 +34,7 @@ from huton._runtime.backend.waiting.job_waiter import JobWaiter
 from huton._runtime.backend.waiting.waiters import Waiter
 from huton._runtime.backend.waiting.watch_cursor import KEEP_ALIVE_NS, WatchCursor
 from huton._runtime.node.backend import ReactorBackend, TaskBackend
-from huton._runtime.node.core import NodeCore
+from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.logs.errors import ErrorLog
 from huton._runtime.node.read_snapshots import ReadSnapshot
 from huton._runtime.node.system import accept_with_retry, stream_from_socket
@@ -167,7 +167,7 @@ class RpcConnectionState:
     """The watches, views and backups of one RPC connection, and their request handlers.
 
     Args:
-        core: the node.
+        node: the node.
         backup: starts a backup of the node. It takes the *local* flag of ``Node.backup``.
         permissions: what the client may do.
 
@@ -176,19 +176,19 @@ class RpcConnectionState:
     """
 
     def __init__(
-        self, core: NodeCore, backup: Callable[[bool], AsyncGenerator[bytes, None]], permissions: Permissions
+        self, node: LocalNode, backup: Callable[[bool], AsyncGenerator[bytes, None]], permissions: Permissions
     ) -> None:
         self.strings_only = False
         self._permissions = permissions
-        self._core = core
-        self._backend = TaskBackend(core)
+        self._node = node
+        self._backend = TaskBackend(node)
         self._backup = backup
         self._watches: dict[bytes, _WatchState] = {}
         self._subscriptions: dict[bytes, ServedSubscription] = {}
         self._snapshots: dict[bytes, ReadSnapshot] = {}
         self._backups: dict[bytes, _BackupState] = {}
-        self._reactor_backend = ReactorBackend(core)
-        self._waiters = ServedWaiters(core, HANDLES_MAX)
+        self._reactor_backend = ReactorBackend(node)
+        self._waiters = ServedWaiters(node, HANDLES_MAX)
         self.handlers: Final = {
             "turn": self._handle_lock_wait,
             "changes": self._handle_watch_poll,
@@ -246,7 +246,7 @@ class RpcConnectionState:
         A compacted entry cannot be compared, and counts as present.
         """
         number, stamp = _position_decoder.decode(arguments)
-        index, driver = Index(number), await self._core.wait_for_driver()
+        index, driver = Index(number), await self._node.wait_for_driver()
         raft = driver.replica.raft
         if raft.applied < index:
             await linearizable_state(self._backend)
@@ -264,7 +264,7 @@ class RpcConnectionState:
         name, token, wait_ns = _lock_wait_decoder.decode(arguments)
         self._permissions.check(rpc_rule("turn"), "waiting for a lock", name)
         with trio.move_on_after(wait_ns / 1e9):
-            await wait_until_available(self._backend, TaskSleeper(self._backend, self._core.env.clock), name, token)
+            await wait_until_available(self._backend, TaskSleeper(self._backend, self._node.env.clock), name, token)
         return b""
 
     # ------------------------------------------------------------------ blocking pops and queues
@@ -337,7 +337,7 @@ class RpcConnectionState:
         if since is None or self._backend.revision < since:
             await linearizable_state(self._backend)
         await self._close_handle(handle)
-        snapshot = self._snapshots[handle] = self._core.open_read_snapshot()
+        snapshot = self._snapshots[handle] = self._node.open_read_snapshot()
         return msgspec.msgpack.encode(snapshot.revision)
 
     async def _handle_view_query(self, arguments: bytes) -> bytes:
@@ -394,7 +394,7 @@ ADMIN_METHODS: Final = ("add_member", "promote_member", "remove_member", "replac
 
 
 async def serve_rpc_client(
-    core: NodeCore,
+    node: LocalNode,
     admin: NodeAdmin,
     stream: trio.abc.Stream,
     admitted: tuple[FrameReader, ClientHello] | None = None,
@@ -404,7 +404,7 @@ async def serve_rpc_client(
     """Serve the RPC client on *stream* until the connection ends.
 
     Args:
-        core: the node that executes the client's requests.
+        node: the node that executes the client's requests.
         admin: that node's status and administration methods.
         admitted: the frame reader and the first message of an already authenticated client; see ``serve_connection``.
         permissions: what the client may do.
@@ -413,7 +413,7 @@ async def serve_rpc_client(
         RemoteError: the client violated the protocol.
         BrokenResourceError, ClosedResourceError: the connection broke, or the node is closed.
     """
-    state = RpcConnectionState(core, lambda local: admin.backup(local=local), permissions)
+    state = RpcConnectionState(node, lambda local: admin.backup(local=local), permissions)
 
     async def dispatch(method: str, arguments: bytes, strings_only: bool) -> bytes:
         state.strings_only = strings_only
@@ -428,7 +428,7 @@ async def serve_rpc_client(
         if method == "metrics":
             return msgspec.msgpack.encode(restrict_metrics(await admin.metrics(), permissions))
         if method in ("settings", "not_ready_reason"):
-            report = describe_settings(core.config) if method == "settings" else core.not_ready_reason()
+            report = describe_settings(node.config) if method == "settings" else node.not_ready_reason()
             return msgspec.msgpack.encode(report)
         if method in state.handlers:
             return await state.handlers[method](arguments)
@@ -441,9 +441,9 @@ async def serve_rpc_client(
 
     try:
         await serve_connection(
-            core,
+            node,
             stream,
-            partial(_build_welcome, core, admin),
+            partial(_build_welcome, node, admin),
             dispatch,
             admitted,
             start_call=state.start_waiter_call,
@@ -454,17 +454,17 @@ async def serve_rpc_client(
             await state.close()
 
 
-def _build_welcome(core: NodeCore, admin: NodeAdmin) -> ClientWelcome:
-    status, driver = admin.status(), core.driver
+def _build_welcome(node: LocalNode, admin: NodeAdmin) -> ClientWelcome:
+    status, driver = admin.status(), node.driver
     return ClientWelcome(
         version=1,
         process=os.getpid(),
         name=status.name,
         address=str(admin.address),
-        value_bytes_max=core.config.max_value_bytes,
+        value_bytes_max=node.config.max_value_bytes,
         members=tuple([member.address for member in status.members]),
         cluster_id=status.cluster_id or "",
-        in_contact=driver is not None and driver.replica.contact.is_in_contact(core.env.clock.now()),
+        in_contact=driver is not None and driver.replica.contact.is_in_contact(node.env.clock.now()),
         has_positions=True,
     )
 
@@ -530,8 +530,8 @@ async def serve_unix_socket(
             remove_file(directory.path / name)
 
 
-def install_rpc_handler(core: NodeCore, admin: NodeAdmin, warning_log: RateLimitedLog) -> None:
-    """Make *core* serve remote clients on its peer port, and count wrong tokens in *warning_log*."""
+def install_rpc_handler(node: LocalNode, admin: NodeAdmin, warning_log: RateLimitedLog) -> None:
+    """Make *node* serve remote clients on its peer port, and count wrong tokens in *warning_log*."""
     connections_max, admitted = rpc_clients_max(), 0
     # Clients that are still authenticating may use the connection slots that admitted clients leave free.
     pending: PendingConnections[trio.CancelScope] = PendingConnections(lambda: max(1, connections_max - admitted))
@@ -539,20 +539,20 @@ def install_rpc_handler(core: NodeCore, admin: NodeAdmin, warning_log: RateLimit
     async def authenticate(
         stream: trio.abc.Stream, reader: FrameReader, first_frame: Frame
     ) -> tuple[ClientHello, Permissions]:
-        now = core.env.clock.now()
+        now = node.env.clock.now()
         if admitted >= connections_max or pending.must_wait(now):
             raise RemoteError("too many remote clients are connected")
         with trio.CancelScope() as scope:
             for evicted in pending.add(now, scope):
                 evicted.cancel()
             try:
-                return await authenticate_client(core, stream, reader, first_frame, warning_log)
+                return await authenticate_client(node, stream, reader, first_frame, warning_log)
             finally:
                 pending.discard(scope)
         warning_log.add(
-            core.env.clock.now(),
+            node.env.clock.now(),
             EVICTION_WARNING_KIND,
-            core.env.network.peer_host(stream),
+            node.env.network.peer_host(stream),
             "the peer port is at its connection limit",
         )
         raise trio.BrokenResourceError(EVICTION_WARNING_KIND)
@@ -563,12 +563,12 @@ def install_rpc_handler(core: NodeCore, admin: NodeAdmin, warning_log: RateLimit
         try:
             hello, permissions = await authenticate(stream, reader, first_frame)
             admitted += 1
-            scope, credentials = trio.CancelScope(), core.credentials
+            scope, credentials = trio.CancelScope(), node.credentials
             with (
                 scope,
                 credentials.closing_on_change(lambda: permissions, scope.cancel) if credentials else nullcontext(),
             ):
-                await serve_rpc_client(core, admin, stream, (reader, hello), permissions=permissions)
+                await serve_rpc_client(node, admin, stream, (reader, hello), permissions=permissions)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # The client disconnected, or this node is closing.
         except NotCertified as error:
@@ -577,4 +577,4 @@ def install_rpc_handler(core: NodeCore, admin: NodeAdmin, warning_log: RateLimit
         finally:
             admitted -= hello is not None
 
-    core.serve_rpc_client = serve
+    node.serve_rpc_client = serve

@@ -16,7 +16,7 @@ from huton.errors import Overloaded
 
 if TYPE_CHECKING:
     from huton._runtime.backend.remote.connection import RpcConnection
-    from huton._runtime.node.core import NodeCore
+    from huton._runtime.node.local_node import LocalNode
     from huton._runtime.rpc.server import Reply
 
 
@@ -64,9 +64,9 @@ class ServedWaiters:
     the polls and claims whose time has passed.
     """
 
-    def __init__(self, core: NodeCore, count_max: int) -> None:
-        self._core = core
-        self._clock = core.env.clock
+    def __init__(self, node: LocalNode, count_max: int) -> None:
+        self._node = node
+        self._clock = node.env.clock
         self._count_max = count_max
         self._waiters: dict[bytes, Waiter] = {}
         self._polls: dict[bytes, tuple[Coroutine[bool], Reply]] = {}
@@ -129,7 +129,7 @@ class ServedWaiters:
         deadline = self._deadlines[handle] = self._clock.now() + duration_ns
         if self._timer_at is None:
             self._timer_at = deadline
-            self._core.start_soon(self._run_timer)
+            self._node.start_soon(self._run_timer)
         elif deadline < self._timer_at:
             self._timer_scope.cancel()
 

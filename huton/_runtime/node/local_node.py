@@ -76,7 +76,7 @@ QUARANTINE_LINGER_S: Final = 0.25
 """A quarantined member keeps its connections for this long, to deliver its last hashes and answer ``huton verify``."""
 
 
-class NodeCore:
+class LocalNode:
     """Owns and runs all components of one node.
 
     Args:
