@@ -27,7 +27,7 @@ async def by_acquire(node: huton.Node, seconds: float) -> None:
 async def by_http(node: huton.Node, seconds: float) -> None:
     """Acquire the lock as ``PUT /v1/locks/job?wait=`` does."""
     command = Acquire(b"job", b"token", 600 * 10**9, node.name, "", seconds > 0)
-    await ClientLockService(node._backend.core, node._backend.replica).acquire(command, seconds, trio.sleep_forever)
+    await ClientLockService(node._backend._node, node._backend.replica).acquire(command, seconds, trio.sleep_forever)
 
 
 ACQUIRE_METHODS = pytest.mark.parametrize("acquire", [by_lock, by_acquire, by_http])
