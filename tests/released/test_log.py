@@ -52,7 +52,8 @@ newest_log_in_the_gate = pytest.mark.parametrize(
 NOT_LIMITS = {
     "used outside the log": (
         "backup.* backup_records.* queries.* reads.* client.* turns.CONTENDED_MAX table.SEQUENCE_GAP_MAX "
-        "leases.RECORDS_MAX parts.PARTS_RPC_VERSION patterns.PAGE_COMPARISONS size_limit._REPAIRED_GENERATION"
+        "leases.RECORDS_MAX parts.PARTS_RPC_VERSION patterns.PAGE_COMPARISONS size_limit._REPAIRED_GENERATION "
+        "pushes.* limit_reads.*"
     ),
     "local to a member": (
         "machine.EVICTIONS_MAX store.CACHE_TOKENS_MAX compiler._COMPILER_FRAMES runtime._DEPTH_STEP "
@@ -66,7 +67,8 @@ NOT_LIMITS = {
         "state.DELAY_HEADS state._TIME_BIAS pages.SCORE_BYTES ttl.LONG_TIME_BASE expiry.*SECOND_NS keys._NEVER "
         "scores._SIGN scores._ALL_BITS streams.ID_BYTES numbers._INTEGER_LIMIT parser._UNARY_PRIORITY patterns._ANY "
         "patterns._PERCENT encoding.* table.CLIENT_SESSION_ID_BASE table._OWNER_SHIFT "
-        "stream_metadata.ID_BYTES groups.UNKNOWN fields.TOGETHER fields.APART fields.ALONE"
+        "stream_metadata.ID_BYTES groups.UNKNOWN fields.TOGETHER fields.APART fields.ALONE fields.TIME_BIAS "
+        "state._LIMITED_BAND gate.BLOCKED gate.TIMERS gate.ENTRANCE gate.KEY gate.TOTAL gate.RATE gate.*_BYTES"
     ),
 }
 """Patterns for the constants that need no section, by reason."""
@@ -95,13 +97,16 @@ QUICK_SECTIONS = ("commands", "consumer", "downtime", "queues", "table")
 QUICK_MUTATIONS = (".KEY_SCAN_WORK", ".JOB_SWEEP_COST", ".IDLE_NS")
 
 
+def replay_marks(log: Log, section: str) -> list[pytest.MarkDecorator]:
+    """The gate replays the oldest and the newest log, which between them have every value of every limit."""
+    if log is LOGS[-1] and section.startswith(QUICK_SECTIONS):
+        return []
+    return [pytest.mark.slow] if log in (LOGS[0], LOGS[-1]) or section == "unknown_commands" else [pytest.mark.long]
+
+
 @pytest.mark.parametrize(
     ("log", "section"),
-    [
-        pytest.param(log, name, marks=() if log is LOGS[-1] and name.startswith(QUICK_SECTIONS) else pytest.mark.slow)
-        for log in LOGS
-        for name in log.index.sections
-    ],
+    [pytest.param(log, name, marks=replay_marks(log, name)) for log in LOGS for name in log.index.sections],
     ids=str,
 )
 def test_log_replays_as_recorded(log: Log, section: str) -> None:

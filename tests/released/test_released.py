@@ -9,7 +9,7 @@
 locks) and ``session`` (an open client session with its last command and the stored result). It also has ``backup.gz``,
 a backup of ``log-only``, and ``schedule.jsonl``, a simulator run. Format 9 adds the samples of ``test_features.py`` and
 ``test_log.py``. Format 10 adds ``written_at``, the Unix time from which downtime counts, and the samples of
-``test_tasks.py``.
+``test_tasks.py``. Format 11 adds those of ``test_timelines.py``.
 
 Formats 3, 5, 6 and ``format-7-prerelease`` come from development builds. From format 5 on they have ``ttl`` instead of
 ``ttls``, only the fence of each lock, and a file ``backup`` in the archive.
@@ -76,9 +76,9 @@ newest_format_in_the_gate = pytest.mark.parametrize(
 
 BACKUPS = [path for path, contents in EXPECTED.items() if "backup" in contents]
 
-since_format_7 = pytest.mark.parametrize(
-    "released", [path for path in FORMATS if "session" in EXPECTED[path]["three"]], ids=lambda path: path.name
-)
+SINCE_FORMAT_7 = [path for path in FORMATS if "session" in EXPECTED[path]["three"]]
+
+since_format_7 = pytest.mark.parametrize("released", SINCE_FORMAT_7, ids=lambda path: path.name)
 
 NEW_BUCKET = b"written since"
 """The name of a bucket that no released directory contains."""
@@ -251,8 +251,14 @@ async def test_the_lock_and_the_session_still_work(tmp_path: Path, released: Pat
         await check_lock(node, expected)
 
 
-@since_format_7
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    "released",
+    [
+        pytest.param(path, id=path.name, marks=() if path == NEWEST_FORMAT else pytest.mark.long)
+        for path in SINCE_FORMAT_7
+    ],
+)
 def test_a_released_schedule_replays(released: Path) -> None:
     """Simulator runs that users saved stay valid, although their traces may change."""
     command = [sys.executable, "-m", "huton.sim", "replay", str(released / "schedule.jsonl")]

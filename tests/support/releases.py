@@ -14,7 +14,7 @@ from tests.support.archives import extract
 
 ROOT = Path(__file__).parents[2]
 
-RELEASED = {"82a8ff4": 1, "877e56a": 4, "d02a733": 7, "8d4e31dd": 9, "6e0c706b": 10, "7a52dae2": 10}
+RELEASED = {"82a8ff4": 1, "877e56a": 4, "d02a733": 7, "8d4e31dd": 9, "6e0c706b": 10, "7a52dae2": 10, "7cad2922": 11}
 """Maps the commit of each release to the highest data version that it supports."""
 
 LAST_RELEASE = list(RELEASED)[-1]

@@ -14,6 +14,7 @@ from huton.core.kv.coordination.locks import Acquire
 from huton.core.kv.coordination.rate_limits import Hit
 from huton.core.kv.coordination.semaphores import AcquirePermit
 from huton.core.kv.queues.commands import (
+    ChangeLimits,
     DeleteDeadJobs,
     DeleteJobs,
     JobSettings,
@@ -25,6 +26,7 @@ from huton.core.kv.queues.commands import (
     TakeJobs,
     TakeJobsApart,
 )
+from huton.core.kv.queues.limit_changes import Declare, Put, Rules, Start
 from huton.core.kv.redis.replies import decode_reply
 from huton.core.kv.scripts.operation import ScriptCall
 from huton.core.kv.values.keys import Clear, Get
@@ -50,7 +52,7 @@ def names(count: int, prefix: str = "v") -> str:
 
 
 @section(
-    limits="KEY_BYTES_MAX V9_VALUE_BYTES_MAX INTEGER_MIN INTEGER_MAX RAISED_LIMITS_SINCE",
+    limits="KEY_BYTES_MAX V9_VALUE_BYTES_MAX INTEGER_MIN INTEGER_MAX",
     messages="CHANNEL_BYTES_MAX",
     decimals="FLOAT_BYTES_MAX EXPONENT_MAX _REDIS_BUFFER_BYTES",
     scores="SCORE_TEXT_BYTES_MAX",
@@ -144,8 +146,21 @@ def collections(log: Recorder) -> None:
         log.add(PutBack(BUCKET, Popped(b"source", (b"moved",), (), False, key, False)))
 
 
+@section(bits="BITS_SINCE CHUNK_BYTES FIELD_WORK")
+def bitmaps(log: Recorder) -> None:
+    for beyond in (0, 1):
+        log.add(Set(BUCKET, b"long", FILLER * (65_536 + beyond)))
+        for text in ("BITCOUNT long", "BITPOS long 0 9 -1 BIT", "BITOP NOT inverse long"):
+            log.each_way(*text.split())
+        # Redis accepts the first offset, so it is a refusal, which aborts a transaction or script.
+        log.each_way("SETBIT", "k", 8 * 512 * MIB - 1 + beyond, 1)
+    log.row_limit(lambda n: ("BITFIELD", "k", "INCRBY", f"i{n}", 3, -1), 64)
+    log.row_limit(lambda n: ("BITFIELD", "k", "INCRBY", f"u{n}", 3, -1), 63)
+    log.row_limit(lambda n: ("GETBIT", "k", n), 8 * 512 * MIB - 1)
+    log.row_limit(lambda n: ("SETBIT", "k", n, 1), 8 * MIB - 1)
+
+
 @section(
-    streams="GROUPS_SINCE",
     stream_groups="AUTOCLAIM_SCAN_FACTOR",
     stream_info="FULL_COUNT_DEFAULT",
 )
@@ -166,8 +181,7 @@ def consumer_groups(log: Recorder) -> None:
 
 
 @section(
-    cursors="_DIGITS NUMERIC_CURSORS_SINCE",
-    key_commands="RANDOM_KEY_SINCE",
+    cursors="_DIGITS",
     random_keys="RANDOM_KEY_SAMPLES SAMPLE_BYTES_MAX",
     transactions="FEW_OPERATIONS",
 )
@@ -272,6 +286,26 @@ def queues(log: Recorder) -> None:
         log.add(PutJobs(b"long", (FILLER * (4 * MIB - 1 + beyond), b"x")), TakeJobs(b"long", 2))
 
 
+@section(gate="ADVANCE_STEPS_MAX", limit_changes="BURST_SHARE", state="PUT_DUE_JOBS_MAX")
+def limited_jobs(log: Recorder) -> None:
+    def puts(count: int, rules: Rules, first: int = 0, delay: int = 0) -> list[Put]:
+        return [Put(str(number), "limit", "", rules, b"", delay=delay) for number in range(first, first + count)]
+
+    log.limit(lambda n: ChangeLimits(b"names", (Put("h" * n, "limit", "", Rules(), b""),)), 64)
+    log.add(ChangeLimits(b"total", tuple(puts(300, Rules(total=1)))))
+    log.add(ChangeLimits(b"total", (Declare("limit", Rules(total=300)),)))
+    log.sweep()
+    first_id = log.add(ChangeLimits(b"rate", tuple(puts(15, Rules(starts=100, period=SECOND))))).id
+    for job in log.add(TakeJobs(b"rate", 15)).jobs:
+        log.add(ChangeLimits(b"rate", (Start(str(job.id - first_id), job.id),)))
+    log.sweep(after=SECOND // 10 - 1)
+    log.sweep(after=1)
+    for count in (16, 17):
+        log.add(ChangeLimits(b"%d" % count, tuple(puts(count, Rules(total=1), delay=SECOND))))
+        log.add(ChangeLimits(b"%d" % count, tuple(puts(1, Rules(), first=count))), after=SECOND)
+        log.sweep()
+
+
 @section(commands="TAKE_SKIPPED_MAX", state="ALONE_FROM_ATTEMPT EXPIRED_LEASES_MAX")
 def suspects(log: Recorder) -> None:
     for tries, action in product((1, 2, 20), ("ack", "retry", "fail", "release")):
@@ -291,7 +325,7 @@ def suspects(log: Recorder) -> None:
     assert log.add(TakeJobsApart(b"many")).jobs
 
 
-@section(state="IDLE_NS IDLE_QUEUES_SINCE", retention="QUEUES_KEPT")
+@section(state="IDLE_NS", retention="QUEUES_KEPT")
 def idle_queues(log: Recorder) -> None:
     for name, _ in items(103):
         log.add(DeleteJobs(name, (log.add(PutJobs(name, (b"",))).id,)))
@@ -337,7 +371,7 @@ def evictions(log: Recorder) -> None:
     log.add(Sweep())
 
 
-@section(table="SHORT_RESULT_BYTES_MAX V9_CACHED_RESULTS_BYTES_MAX")
+@section(table="SHORT_RESULT_BYTES_MAX V9_CACHED_RESULTS_BYTES_MAX SALTED_SESSIONS_SINCE")
 def sessions(log: Recorder) -> None:
     def send(session: int, sequence: int, command: bytes, acked_below: int = 1, after: int = 0) -> bytes:
         return log.entry(encode_command(session, sequence, acked_below, command), after)[0].data
@@ -348,6 +382,7 @@ def sessions(log: Recorder) -> None:
     increment = encode(call("INCR", "n"))
     member = int.from_bytes(log.entry(REGISTER_SESSION)[0].data)
     clients = [int.from_bytes(send(member, 1 + owner, encode_open_client_session(owner))) for owner in (0, 1)]
+    log.entry(encode_batch([(0, 0, [(0, encode_open_client_session(owner, salt=7)) for owner in (0, 1, 1)])]))
     for sequence, acked_below in ((1, 1), (1, 1), (3, 1), (2, 1), (4, 4), (1, 4)):
         send(clients[0], sequence, increment, acked_below)
     send(member, 3, encode_close_client_session(clients[0]))

@@ -1,7 +1,7 @@
 """Record the log of a release, as ``tests/released/format-N/log.zip``.
 
 Always record with the release's own package, never with later code. The recorder imports private modules, so run it
-from a commit in which they have the same paths as in the release:
+before any of them moves, or else from a copy of ``tests/`` whose imports have the release's paths:
 
     git worktree add --detach ../release RELEASE
     git -C ../release sparse-checkout set huton

@@ -17,6 +17,7 @@ from huton.core.kv.coordination.rate_limits import Hit
 from huton.core.kv.coordination.semaphores import AcquirePermit
 from huton.core.kv.declarations import Operation
 from huton.core.kv.queues.commands import (
+    ChangeLimits,
     JobSettings,
     PurgeQueue,
     PutJobs,
@@ -25,6 +26,7 @@ from huton.core.kv.queues.commands import (
     Settlement,
     TakeJobs,
 )
+from huton.core.kv.queues.limit_changes import Cool, Declare, Hold, Put, Release, Rules, Start
 from huton.core.kv.receipts import PopWithReceipt, SettleReceipts
 from huton.core.kv.redis.command_table import TABLE
 from huton.core.kv.scripts.missing import MISSING_COMMANDS, MISSING_NAMES
@@ -49,6 +51,7 @@ FIELD_VALUES = {
     "name": [b"n"],
     "scores": [()],
     "member": ["a", "b"],
+    "holder": ["a", "b", "c"],
     "words": [(b"RPUSH", b"1", b"2", b"3"), (b"LPOP", b"1"), (b"EVAL", b"return redis.call('INCR', 2)", b"0")],
     **dict.fromkeys(
         ("ttl", "lease", "period", "delay", "backoff_min", "backoff_max"), (SECOND // 9, SECOND, 3 * SECOND)
@@ -124,7 +127,7 @@ def both_sides(low: int | None, high: int | None) -> list[int]:
     return ([] if low is None else [low - 1, low]) + ([] if high is None else [high + 1, high])
 
 
-@section(rate_limits="SWEEP_INTERVAL_NS", locks="CLAIM_WINDOW_NS SWEEP_INTERVAL_TTLS", commands="START_MARKS_SINCE")
+@section(rate_limits="SWEEP_INTERVAL_NS", locks="CLAIM_WINDOW_NS SWEEP_INTERVAL_TTLS", timeline="TIMELINES_SINCE")
 def commands(log: Recorder) -> None:
     """Mix the commands of each module, so that they meet each other's state, and then all commands."""
     source, known = Commands(), list(TYPES.values())
@@ -147,6 +150,7 @@ def commands(log: Recorder) -> None:
     backup_schedule="REASON_CHARACTERS_MAX",
     semaphores="PERMITS_MAX",
     receipts="RECEIPT_ID_BYTES",
+    timeline="FLOOR_MAX",
 )
 def field_limits(log: Recorder) -> None:
     # Small commands come first, so that a difference shows early.
@@ -202,7 +206,7 @@ RARE_COMMANDS = """
     store="NEW_TOKEN_WORK STORED_TOKEN_WORK",
     streams="FIELDS_PER_UNIT",
     sorted_set_algebra="MEMBER_WORK",
-    expiry="OPTIONS_FIRST_SINCE",
+    messages="SHARD_CHANNELS_SINCE",
 )
 def table_rows(log: Recorder) -> None:
     for elements in (6, 20, 200):
@@ -218,7 +222,8 @@ def table_rows(log: Recorder) -> None:
                 log.add(*[way(*generator.command(name)) for way in WAYS])
             log.sweep()
         log.add(call("FLUSHDB"))
-    log.each_way("PUBLISH", "channel", "message")
+    for name in ("PUBLISH", "SPUBLISH"):
+        log.each_way(name, "channel", "message")
     for way in WAYS:
         log.add(call("FLUSHDB"))
         for text in RARE_COMMANDS.split(";"):
@@ -265,7 +270,7 @@ def downtime(log: Recorder) -> None:
     log.add(call("XINFO", "CONSUMERS", "x", "g"), call("LLEN", "l"))
 
 
-@section(fields="FAIR_TRIES_SINCE")
+@section()
 def queues_settlements(log: Recorder) -> None:
     """End a job's first and last try in every pair of ways. A renewed lease expires."""
     ways = ("ack", "renew", "retry", "fail", "release")
@@ -275,6 +280,30 @@ def queues_settlements(log: Recorder) -> None:
             for job in log.add(TakeJobs(b"q")).jobs:
                 log.add(SettleJobs(b"q", (Settlement(job.id, job.fence, action, "why", delay),)), after=1)
                 log.sweep(after=5 * SECOND)
+
+
+@section(limit_changes="LIMITS_SINCE")
+def queues_with_limits(log: Recorder) -> None:
+    """Jobs start, retry and end under limits whose rules change."""
+    choice, holders = Random(0).choice, {}
+    for step in range(400):
+        holder, limit, key = choice("abcdefgh"), choice("llm"), choice("xy")
+        rules = Rules(choice((0, 1, 2)), choice((0, 2, 3)), choice((0, 2, 20)), SECOND, choice((False, True)))
+        put = Put(holder, limit, key, rules, b"", JobSettings(SECOND, 2), choice((0, 0, SECOND)), choice((0, 0, 5)))
+        others = (
+            Declare(limit, choice((rules, None)), choice((0, 0, SECOND))),
+            Hold(holder, limit, key, rules),
+            Release(holder, choice((False, True))),
+            Cool(holder, SECOND // 9),
+            replace(put, position=step),
+        )
+        result = log.add(ChangeLimits(b"q", (choice((put, choice(others))),)), after=SECOND // 8)
+        holders[result.id] = holder
+        for job in log.add(TakeJobs(b"q", 2)).jobs if step % 3 == 0 else ():
+            log.add(ChangeLimits(b"q", (Start(holders[job.id], job.id),)))
+            settle = SettleJobs(b"q", (Settlement(job.id, job.fence, choice(("ack", "renew", "retry", "release"))),))
+            log.add(settle, *[ChangeLimits(b"q", (Release(holders[job.id]),))] * choice((0, 1)))
+            log.sweep()
 
 
 LUA_ARGUMENTS = (
@@ -302,7 +331,6 @@ LUA_ARGUMENTS = (
     expressions="CALL_FUEL",
     maths="_RANDOM_MAX",
     cmsgpack="VALUE_FUEL",
-    redis_api="EXTENDED_API_SINCE",
 )
 def lua_libraries(log: Recorder) -> None:
     functions = lua_functions(DATA_VERSION)
@@ -377,7 +405,7 @@ def lua_programs(log: Recorder) -> None:
         log.add(*[call(*words, kind=ScriptCall) for words in runs + manage + wrong])
 
 
-@section(refusals="REFUSALS_ABORT_SINCE")
+@section()
 def unknown_commands(log: Recorder) -> None:
     """What a later version adds must still fail at this version."""
     log.add(*[[tag, *[BUCKET] * count] for tag in range(128) for count in range(4)])
