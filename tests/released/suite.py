@@ -2,12 +2,13 @@
 
 Usage: python -m tests.released.suite [PYTEST OPTIONS]
 
-Our own tests change together with the code, so they can miss a change of behavior. These tests come unchanged from the
-git history. ``suite.toml`` selects them, and gives the reason for each exclusion.
+Our own tests change together with the code, so they can miss a change of behavior. These tests come from the git
+history, unchanged except for private names. ``suite.toml`` selects them, and gives the reason for each exclusion.
 """
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -15,9 +16,27 @@ import tempfile
 import tomllib
 from pathlib import Path
 
+from tests.support.files import find_files
 from tests.support.releases import LAST_RELEASE, ROOT, extract_release
 
 SELECTION = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
+
+RENAMED = {
+    "Guess": "SpeculativeTransaction",
+    "Journal": "ReplayLog",
+    "NodeCore": "LocalNode",
+    "STRAYS_MIN": "ABANDONED_THREADS_MIN",
+    "_backend._core": "_backend._node",
+    "_refile_run": "_migrate_run",
+}
+"""The private names that the last release's tests use, and their current names."""
+
+
+def update_private_names(tests: Path) -> None:
+    pattern = re.compile(rf"\b(?:{'|'.join(map(re.escape, RENAMED))})\b")
+    for path in find_files(tests, "**/*.py"):
+        text = pattern.sub(lambda match: RENAMED[match[0]], path.read_text(encoding="utf-8"))
+        path.write_text(text, encoding="utf-8")
 
 
 def main() -> int:
@@ -28,6 +47,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(dir=ROOT / "build") as directory:
         extract_release(LAST_RELEASE, Path(directory))
         shutil.rmtree(Path(directory, "huton"))
+        update_private_names(Path(directory, "tests"))
         command = [sys.executable, "-m", "pytest", *SELECTION["include"], *options, *sys.argv[1:]]
         return subprocess.call(command, cwd=directory)
 
