@@ -1,9 +1,14 @@
-"""The retry policy of ``transact``, which trio, asyncio and threads all use.
+"""Decide when ``transact`` tries again after a conflict. trio, asyncio and threads all use this policy.
 
-A conflict normally leads to a random backoff. After a second conflict, the caller instead queues with the other callers
-that contend for the changed key, and retries when its *turn* comes (``huton._runtime.backend.transactions.turns``). An
-attempt that is about to overwrite a key on which other callers are taking turns is *deferred*: it does not commit, and
-its caller joins the queue.
+For example, many callers increment one counter. With random backoff alone, a slow caller could lose every race:
+
+1. A's first attempt conflicts. A sleeps for a random backoff, which is enough if conflicts are rare.
+2. Its second attempt conflicts too. A joins a wait queue for the counter's key, and tries again when its *turn* comes
+   (``huton._runtime.backend.transactions.turns``).
+3. B arrives, and has had no conflict yet, but its commit would spoil A's turn. So B's attempt is *deferred*: it does
+   not commit, and B joins the wait queue.
+
+Turns only reduce conflicts. Each commit still checks what its transaction has read.
 """
 
 from __future__ import annotations

@@ -1,4 +1,18 @@
-"""Where a typed value keeps its patch. See ``huton._api.values.patches`` and ``docs/internals/formats.md``."""
+"""Find or add the patch in a stored value. A patch restores what JSON or MessagePack would lose.
+
+For example, a bucket with ``type=dict[str, Any]`` stores ``{"at": (1, 2)}``. Both formats turn the tuple into a list,
+so the value gets the patch ``["items",[["at",["replace",["tuple",[1,2]]]]]]``. Other programs must still be able to
+decode the value, so the patch goes where their decoders ignore it:
+
+    JSON           {"at":[1,2]}, followed by whitespace: a marker, and the patch in base 4
+    MessagePack    {"at": "$huton:0000002e6d941295" + patch, "at": [1, 2]}
+
+The JSON's digits are space, tab, LF and CR. In MessagePack, the second entry for "at" overwrites the first. The stamp
+is followed by the patch's length and a CRC-32 of the value, so readers ignore the patch of an edited value. If the
+type ignores unknown keys, the extra entry has the key "$huton" instead.
+
+``huton._api.values.patches`` computes and applies patches, and docs/internals/formats.md specifies the bytes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""When to try a task or a step again, and ``StepTries``, which gives a step its own tries and time limit."""
+"""When to try a task or a step again, and ``StepTries``, which gives a step its own tries and time limit.
+
+For example, ``context.using(tries=3, timeout=10).step("charge", charge)`` calls a plain function that is slow:
+
+1. After 10 s, the first try fails with ``TaskTimeout``. Python cannot stop a thread, so ``charge`` keeps running.
+2. After a backoff, the second try waits for that same call, because another call could charge twice. If the call
+   returns within this try, its result is the step's result.
+3. If the call raises instead, the third try calls ``charge`` again, unless ``may_retry`` rejects the error.
+
+An async function is cancelled at its time limit, so each try calls it again. The tries of a step wait for their
+backoffs in the worker, and the deadline of an enclosing ``Context.timeout`` ends them early.
+"""
 
 from __future__ import annotations
 
