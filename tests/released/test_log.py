@@ -82,6 +82,9 @@ RETIRED = {
 }
 """The constants that have no effect on the log from a data version on. An earlier log has a section for each value."""
 
+RENAMED_MODULES = {"gate": "limiter"}
+"""The current name of each module that had another one when a log was recorded."""
+
 SMALLEST_CHANGES = {
     "ttl.LONG_TTL_NS_MAX": (-1, 10**6),
     "expiry.TIME_MAX": (-1, 10**9),
@@ -197,9 +200,10 @@ def mutations() -> Iterator[Any]:
     for log in LOGS:
         for constant, section in log.section_of.items():
             module, _, name = constant.partition(".")
+            module = RENAMED_MODULES.get(module, module)
             # The released value of a limit that has been raised has a constant of its own.
             kept = f"V{log.version}_{name.upper()}"
-            names = (f"{module}.{kept}", constant, f"limits.{kept}")
+            names = (f"{module}.{kept}", f"{module}.{name}", f"limits.{kept}")
             current = next((each for each in names if each in files), constant)
             if current not in seen:
                 seen.add(current)
