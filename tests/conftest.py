@@ -15,7 +15,9 @@ from huton.core.kv.limits import LIMITS, V9_LIMITS
 from huton.core.raft.types import DATA_VERSION
 from tests.support.ports import worker_ports
 
-pytest_plugins = [f"tests.support.{name}" for name in ("costs", "skips", "stalls", "steady_clock", "timing")]
+pytest_plugins = [
+    f"tests.support.{name}" for name in ("costs", "gate", "shares", "skips", "stalls", "steady_clock", "timing")
+]
 
 settings.register_profile("default", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("ci", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])

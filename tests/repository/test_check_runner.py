@@ -1,12 +1,14 @@
 """``tools/checks`` resumes a release, continues the nightly searches, and keeps their findings."""
 
+import os
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
 
-from tools.checks import job, level, nightly
+from tools.checks import job, level, nightly, release
 from tools.checks.job import Job
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -14,51 +16,135 @@ pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
 @pytest.fixture(autouse=True)
 def checkout(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+    (tmp_path / "first").mkdir()
+    monkeypatch.chdir(tmp_path / "first")
+    monkeypatch.setenv("CALLS", str(tmp_path / "calls"))
+    (tmp_path / "calls").touch()
     monkeypatch.setattr(job, "POLL_S", 0.01)
-    Path(".gitignore").write_text("build/\n")
-    for directory in ("build", "sim/schedules"):
+    Path(".gitignore").write_text("build/\ndist/\n")
+    for directory in (".ci", "build", "sim/schedules"):
         Path(directory).mkdir(parents=True)
-    subprocess.run(
-        "git init -q && git -c user.name=a -c user.email=a@b commit -qm a --allow-empty", shell=True, check=True
-    )
+    release.RESULTS.touch()
+    subprocess.run(["git", "init", "-q"], check=True)
+    commit({"pyproject.toml": 'project.version = "1"'})
+
+
+def commit(files):
+    """Write *files*, commit all changes, and return the commit."""
+    for name, text in files.items():
+        Path(name).write_text(text)
+    script = "git add -A && git -c user.name=a -c user.email=a@b commit -qm a && git rev-parse --short=12 HEAD"
+    return subprocess.check_output(script, shell=True, text=True).strip()
 
 
 def shell(name, script="", minutes=5, **options):
-    return Job(name, ["sh", "-c", f"echo {name} >> build/calls; {script}"], minutes, **options)
+    return Job(name, ["sh", "-c", f"echo {name} >> $CALLS; {script}"], minutes, **options)
 
 
 def take_calls():
-    calls = Path("build/calls").read_text().split()
-    Path("build/calls").write_text("")
+    calls = Path("../calls").read_text().split()
+    Path("../calls").write_text("")
     return calls
 
 
 def test_a_second_call_runs_only_what_has_not_passed_on_this_tree():
     jobs = [shell("a", "test -e build/fixed"), shell("b"), shell("c", "echo > build/c.whl", outputs="build/*.whl")]
 
-    assert (level.run_level(jobs), take_calls()) == (False, ["a", "b", "c"])
+    assert (level.run_gate(jobs), take_calls()) == (False, ["a", "b", "c"])
     Path("build/fixed").touch()
-    assert (level.run_level(jobs), take_calls()) == (True, ["a"])
+    assert (level.run_gate(jobs), take_calls()) == (True, ["a"])
     Path("build/c.whl").write_text("from another tree")
-    assert (level.run_level(jobs), take_calls()) == (True, ["c"])
-    assert (level.run_level(jobs, again=True), take_calls()) == (True, ["a", "b", "c"])
+    assert (level.run_gate(jobs), take_calls()) == (True, ["c"])
+    assert (level.run_gate(jobs, again=True), take_calls()) == (True, ["a", "b", "c"])
     Path("uncommitted.py").touch()
-    assert (level.run_level(jobs), take_calls()) == (True, ["a", "b", "c"])
+    assert (level.run_gate(jobs), take_calls()) == (True, ["a", "b", "c"])
+
+
+def test_the_gate_changes_no_tracked_file_and_keeps_the_durations_of_tests():
+    assert level.run_gate([shell("a", 'echo 1.5 > "$PYTEST_DURATIONS_FILE"')])
+
+    assert not subprocess.check_output(["git", "status", "--short"])
+    assert [file.read_text() for file in Path("build").rglob("a.durations")] == ["1.5\n"]
+
+
+def recorded():
+    results = tomllib.loads(release.RESULTS.read_text())
+    return {name: (result["outcome"], result["revision"]) for name, result in results.items()}
+
+
+def test_an_interrupted_release_resumes_in_a_new_clone(monkeypatch):
+    """The new clone lacks the wheel, so it builds that again."""
+    first = commit({"code": "1"})
+    jobs = [shell("a"), shell("wheel", "echo > dist/a.whl", outputs="dist/*.whl"), shell("b"), shell("c")]
+
+    def interrupt_b(running):
+        job.charge_idle_time(running)
+        if "b" in Path(os.environ["CALLS"]).read_text().split():
+            raise KeyboardInterrupt
+
+    with monkeypatch.context() as patches, pytest.raises(KeyboardInterrupt):
+        patches.setattr(level, "charge_idle_time", interrupt_b)
+        release.run_release([*jobs[:2], shell("b", "while :; do sleep 0.01; done"), jobs[3]])
+    assert take_calls() == ["a", "wheel", "b"]
+    assert recorded() == {"a": ("passed", first), "wheel": ("passed", first)}
+
+    second = commit({})
+    subprocess.run(["git", "clone", "-q", ".", "../second"], check=True)
+    monkeypatch.chdir("../second")
+
+    assert (release.run_release(jobs), take_calls()) == (True, ["wheel", "b", "c"])
+    assert recorded() == {"a": ("passed", first)} | dict.fromkeys(("wheel", "b", "c"), ("passed", second))
+    assert Path("dist/a.whl").exists()
+    assert (release.run_release(jobs), take_calls()) == (True, [])
+    assert (release.run_release(jobs, again=True), take_calls()) == (True, ["a", "wheel", "b", "c"])
+
+
+def test_after_a_fix_a_release_repeats_the_failed_checks_and_those_that_follow_fixes():
+    jobs = [shell("gate", follows_fixes=True), shell("passes"), shell("fails", "test -e fix")]
+    first = commit({"code": "1"})
+    assert (release.run_release(jobs), take_calls()) == (False, ["gate", "passes", "fails"])
+    assert recorded()["fails"] == ("failed", first)
+
+    second = commit({"fix": ""})
+
+    assert (release.run_release(jobs, after_fix=True), take_calls()) == (True, ["gate", "fails"])
+    assert recorded() == {"gate": ("passed", second), "passes": ("passed", first), "fails": ("passed", second)}
+    assert (release.run_release(jobs, after_fix=True), take_calls()) == (True, [])
+    assert (release.run_release(jobs), take_calls()) == (True, ["passes"])
+
+
+def test_the_results_of_another_version_or_an_unknown_commit_do_not_count():
+    jobs = [shell("a")]
+    assert release.run_release(jobs)
+    second = commit({"pyproject.toml": 'project.version = "2"'})
+    assert release.run_release(jobs, after_fix=True)
+    release.RESULTS.write_text(release.RESULTS.read_text().replace(second, "a" * 12))
+    assert release.run_release(jobs, after_fix=True)
+
+    assert take_calls() == ["a", "a", "a"]
+
+
+def test_a_release_checks_the_commit_and_not_the_working_tree():
+    commit({"code": "committed"})
+    edits = shell("edits", f"echo edited > {Path('code').resolve()}")
+
+    assert release.run_release([edits, shell("reads", 'grep committed code && test -z "$(git status --short)"')])
+    with pytest.raises(SystemExit, match="commit or revert these changes first:\n M code"):
+        release.run_release([edits])
 
 
 def test_a_job_that_runs_alone_has_nothing_beside_it():
     slow = shell("slow", "until test -e build/quick; do sleep 0.01; done; touch build/slow", lane="background")
     jobs = [slow, shell("alone", "test -e build/slow", lane="alone"), shell("quick", "touch build/quick")]
 
-    assert level.run_level(jobs)
+    assert level.run_gate(jobs)
     assert take_calls()[-1] == "alone"
 
 
 def test_a_job_over_its_budget_is_stopped(monkeypatch, capsys):
     monkeypatch.setattr(job, "DOWNLOAD_MINUTES", 0)
 
-    assert not level.run_level([shell("spin", "(while :; do :; done) & wait", minutes=0.001), shell("next")])
+    assert not level.run_gate([shell("spin", "(while :; do :; done) & wait", minutes=0.001), shell("next")])
 
     assert "spin: over budget" in capsys.readouterr().out
     assert take_calls()[-1] == "next"
@@ -68,7 +154,7 @@ class Clock:
     """Replaces the module ``time``: each job that has started takes one minute."""
 
     def monotonic(self):
-        return 60 * len(Path("build/calls").read_text().split()) if Path("build/calls").exists() else 0
+        return 60 * len(Path("../calls").read_text().split())
 
     def strftime(self, _):
         return "2000-01-01"

@@ -1,12 +1,18 @@
 """The table of checks in the noxfile fits its budgets, and the docs agree with it."""
 
 import re
+from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from huton.sim.mix import MIX, ROTATIONS
-from noxfile import COMMIT_MINUTES, SESSIONS
+from noxfile import COMMIT_MINUTES, COMPILER_MINUTES, LARGE_REQUESTS, LONG_TESTS, TOOL_TESTS
+from tests.cluster.sizes import CASES
+from tests.support import gate
 from tests.support.files import find_files
 from tools.checks.__main__ import level_jobs, searches
+from tools.checks.table import SESSIONS, describe
 
 ROOT = Path(__file__).parents[2]
 
@@ -14,10 +20,66 @@ LEVELS = ("commit", "gate", "release", "nightly")
 
 
 def test_the_budgets_add_up():
-    gate, release = (sum(job.minutes for job in level_jobs(level)) for level in ("gate", "release"))
+    """The nightly searches compile two wheels: one for the default Python, and one for the Python whose turn it is."""
+    in_gate, in_release = (sum(job.minutes for job in level_jobs(level)) for level in ("gate", "release"))
+    nightly = sum(search(0).minutes for search in searches().values())
 
-    assert COMMIT_MINUTES + gate <= 42
-    assert COMMIT_MINUTES + gate + release <= 145
+    assert COMMIT_MINUTES <= 4
+    assert COMMIT_MINUTES + in_gate <= 30
+    assert COMMIT_MINUTES + in_gate + in_release <= 130
+    assert 2 * COMPILER_MINUTES + nightly <= 170
+
+
+def test_the_gate_checks_each_feature_that_the_readme_names():
+    features = (ROOT / "README.md").read_text().partition("\n## Features\n")[2].partition("\n## ")[0]
+
+    assert set(re.findall(r"\[([^\]]+)\]\(", features)) == set(gate.FEATURES)
+    assert all(gate.FEATURES.values())
+
+
+@pytest.mark.parametrize("prefix", [*gate.DEFERRED, *gate.IN_GATE])
+def test_the_selection_of_the_gate_names_existing_tests(prefix):
+    path, _, test = prefix.partition("::")
+    function, _, page = test.removesuffix("]").partition("[")
+
+    assert (ROOT / "tests" / path).exists()
+    assert not test or f"def {function}" in (ROOT / "tests" / path).read_text()
+    assert not page.endswith(".md") or (ROOT / page).exists()
+
+
+@pytest.mark.parametrize(
+    ("test", "markers", "is_deferred"),
+    [
+        ("tests/cli/test_main.py::test_a", {"slow", "real_time"}, True),
+        ("tests/cli/test_main.py::test_a", {"real_time"}, False),
+        ("tests/cli/test_main.py::test_a", {"slow", "timing"}, False),
+        ("tests/cli/test_every_command.py::test_a", {"slow"}, False),
+        ("tests/new/test_model.py::test_a", {"slow"}, False),
+    ],
+)
+def test_only_slow_tests_of_the_listed_directories_are_deferred(test, markers, is_deferred):
+    assert gate.is_deferred(test, markers) == is_deferred
+
+
+def test_the_release_runs_each_deferred_test_once():
+    """The check ``long-engine`` takes the directories that no other check names."""
+    named = Counter(name for names in (*LONG_TESTS.values(), TOOL_TESTS) for name in names.split())
+
+    assert set(named.values()) == {1}
+    assert all((ROOT / "tests" / name).is_dir() for name in named)
+    assert {prefix.partition("/")[0] for prefix in gate.DEFERRED}.isdisjoint(TOOL_TESTS.split())
+    assert {f"release-tests-long-{name}" for name in LONG_TESTS} <= {job.name for job in level_jobs("release")}
+
+
+def test_only_one_check_installs_the_newest_versions():
+    jobs = [*level_jobs("gate"), *level_jobs("release"), *(search(0) for search in searches().values())]
+
+    assert [job.name for job in jobs if "UV_EXCLUDE_NEWER" not in job.variables] == ["newest-dependencies"]
+
+
+def test_a_fix_repeats_the_gate_and_the_compiled_wheels():
+    assert all(job.follows_fixes for job in level_jobs("gate"))
+    assert all(job.follows_fixes == job.name.startswith("release-compiled-") for job in level_jobs("release"))
 
 
 def test_the_gate_runs_each_frequent_profile_of_the_mix():
@@ -37,23 +99,18 @@ def test_a_release_tests_the_compiled_wheel_on_the_oldest_and_the_newest_python(
 def test_the_rounds_of_a_search_cover_all_mutants_and_new_seeds():
     mutants, mix = searches()["sim-mutants"], searches()["compiled-mix"]
 
-    tested = {name for number in range(1003, 1011) for name in mutants(number).command}
+    tested = {name for number in range(1003, 1033) for name in mutants(number).command}
 
     assert {file.stem for file in find_files(ROOT, "tests/mutants/*.toml")} <= tested
-    assert [mix(number).command[-1] for number in (2, 3)] == ["1000..1499", "1500..1999"]
+    assert [mix(number).command[-1] for number in (2, 3)] == ["800..1199", "1200..1599"]
+    assert LARGE_REQUESTS.split() == [case.__name__ for case in CASES]
 
 
-def test_contributing_lists_each_check_at_each_of_its_levels():
-    rows = re.findall(r"^\| `(\w+)` \|(.*)\|$", (ROOT / "CONTRIBUTING.md").read_text(), re.MULTILINE)
-    cells = {name: dict(zip(LEVELS, row.split("|"), strict=True)) for name, row in rows if name in SESSIONS}
+def test_the_list_gives_each_check_its_levels_and_a_sentence():
+    checks = [check for session in SESSIONS.values() for check in session.values()]
 
-    assert not [
-        (session, label, level)
-        for session, checks in SESSIONS.items()
-        for label, check in checks.items()
-        for level in LEVELS
-        if (getattr(check, level) is not None) != (f"`{label}`" in cells[session][level])
-    ]
+    assert len(re.findall(r"(?m)^  [a-z-]+ +[a-z, ]+ +[A-Z].+\.$", describe())) == len(checks)
+    assert re.search(r"(?m)^  power-loss +gate, nightly +Cuts the power", describe())
 
 
 def test_only_the_coverage_reports_and_the_unoptimized_wheel_run_at_no_level():
@@ -68,7 +125,7 @@ def test_only_the_coverage_reports_and_the_unoptimized_wheel_run_at_no_level():
 
 
 def test_the_docs_name_existing_sessions_and_checks():
-    known = SESSIONS | {"wheel": {}, "generate": {}}
+    known = SESSIONS | {"checks": {}, "wheel": {}, "generate": {}}
     pages = [
         page for pattern in ("*.md", "docs/**/*.md", "sim/*.md", "specs/*.md") for page in find_files(ROOT, pattern)
     ]

@@ -2,6 +2,7 @@
 
     python -m tests.testing.mistakes          run both versions of each program with many seeds
     python -m tests.testing.mistakes given    do so with the default settings of one of WAYS
+    python -m tests.testing.mistakes given 3  do so for the program with this index
 
 Each program is called as ``program(node, seen)`` on all members at once, and restarts with its member. It records its
 external side effects in ``seen``. The result is checked at the end, after all faults have been healed.
@@ -467,10 +468,10 @@ def is_found(way: str, mistake: Mistake, program: Program, **options: Any) -> bo
     return False
 
 
-def check_way(way: str) -> int:
+def check_way(way: str, indexes: list[int]) -> int:
     """Like ``main``, for one of ``WAYS``."""
     wrong = 0
-    for mistake in MISTAKES:
+    for mistake in [MISTAKES[index] for index in indexes] or MISTAKES:
         found = is_found(way, mistake, mistake.wrong, derandomize=True)
         false_alarm = is_found(way, mistake, mistake.right)
         wrong += not found or false_alarm
@@ -501,5 +502,6 @@ def main(seeds: int = 200, right: int = 1000) -> int:
 
 if __name__ == "__main__":
     if sys.argv[1:] and sys.argv[1] in WAYS:
-        sys.exit(bool(sum(map(check_way, sys.argv[1:]))))
+        indexes = [int(word) for word in sys.argv[1:] if word not in WAYS]
+        sys.exit(bool(sum(check_way(word, indexes) for word in sys.argv[1:] if word in WAYS)))
     sys.exit(bool(main(*map(int, sys.argv[1:]))))

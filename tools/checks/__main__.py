@@ -6,21 +6,34 @@ import argparse
 import shlex
 import signal
 import sys
+import tomllib
 from collections.abc import Callable
+from dataclasses import replace
 from fnmatch import fnmatch
 from functools import partial
 from pathlib import Path
 
-from noxfile import COMMIT_MINUTES, SESSIONS, Form
+from noxfile import COMMIT_MINUTES, COMPILER_MINUTES
 from tools.checks.job import Job
-from tools.checks.level import run_level
+from tools.checks.level import run_gate
 from tools.checks.nightly import report, run_searches
+from tools.checks.release import run_release
+from tools.checks.table import ROOT, SESSIONS, Form
+
+
+def lock() -> dict[str, str]:
+    """Return the environment variables that make uv and npm install the locked versions."""
+    published_before = tomllib.loads((ROOT / ".ci/lock.toml").read_text())["published_before"]
+    return {"UV_EXCLUDE_NEWER": published_before, "npm_config_before": published_before}
 
 
 def level_jobs(level: str) -> list[Job]:
     """Return the jobs that *level* adds. The compiler starts first, because other checks wait for its wheel."""
     return [
-        _job(f"{level}-{session}-{label}", session, label, form, python, f"--{level}", label)
+        replace(
+            _job(f"{level}-{session}-{label}", session, label, form, python, f"--{level}", label),
+            follows_fixes=level == "gate" or session == "compiled",
+        )
         for session, checks in sorted(SESSIONS.items(), key=lambda item: item[0] != "compiled")
         for label, check in checks.items()
         if (form := getattr(check, level))
@@ -40,7 +53,8 @@ def searches() -> dict[str, Callable[[int], Job]]:
 
 def _round(session: str, label: str, form: Form, number: int) -> Job:
     python = form.pythons[number % len(form.pythons)] if form.pythons else None
-    return _job(f"{session}-{label}", session, label, form, python, label, *shlex.split(form.arguments_for(number)))
+    job = _job(f"{session}-{label}", session, label, form, python, label, *shlex.split(form.arguments_for(number)))
+    return replace(job, setup_minutes=COMPILER_MINUTES if session == "compiled" else 0)
 
 
 def _job(name: str, session: str, label: str, form: Form, python: str | None, *arguments: str) -> Job:
@@ -48,7 +62,8 @@ def _job(name: str, session: str, label: str, form: Form, python: str | None, *a
     option, suffix = (["--force-python", python], f"-{python}") if python else ([], "")
     command = [str(Path(sys.executable).with_name("nox")), "-s", session, *option, "--", *arguments]
     outputs = check.outputs.format(abi=f"cp{python}".replace(".", ""))
-    return Job(name + suffix, command, form.minutes, session + suffix, check.lane, outputs)
+    variables = lock() if check.is_locked else {}
+    return Job(name + suffix, command, form.minutes, session + suffix, check.lane, outputs, variables)
 
 
 def main() -> int:
@@ -61,7 +76,10 @@ def main() -> int:
     nightly.add_argument("--minutes", type=float, required=True, help="stop after this time")
     for each in (gate, release):
         each.add_argument("--first", required=True, help=argparse.SUPPRESS)  # The README's test command.
-        each.add_argument("--again", action="store_true", help="also run the checks that have passed on this tree")
+        each.add_argument("--again", action="store_true", help="also run the checks that have passed")
+    release.add_argument(
+        "--after-fix", action="store_true", help="repeat only the gate, the failed checks and the compiled wheels"
+    )
     for each in (gate, release, nightly):
         each.add_argument("--only", default="*", metavar="PATTERN", help="select checks by name, such as '*redis*'")
     arguments = parser.parse_args()
@@ -71,13 +89,15 @@ def main() -> int:
         if not (selected := {name: each for name, each in searches().items() if fnmatch(name, arguments.only)}):
             parser.error(f"no search matches {arguments.only!r}")
         return not run_searches(selected, arguments.minutes)
-    jobs = [Job("nox", ["bash", "-c", arguments.first.strip()], COMMIT_MINUTES, lane="alone"), *level_jobs("gate")]
-    if arguments.level == "release":
-        jobs += level_jobs("release")
-    if not (jobs := [job for job in jobs if fnmatch(job.name, arguments.only)]):
+    command = ["bash", "-c", arguments.first.strip()]
+    first = Job("nox", command, COMMIT_MINUTES, lane="alone", variables=lock(), follows_fixes=True)
+    jobs = [first, *level_jobs("gate"), *(level_jobs("release") if arguments.level == "release" else ())]
+    if not (chosen := [job for job in jobs if fnmatch(job.name, arguments.only)]):
         parser.error(f"no check matches {arguments.only!r}")
-    has_passed = run_level(jobs, again=arguments.again)
-    has_no_findings = arguments.level == "gate" or report(searches())
+    if arguments.level == "gate":
+        return not run_gate(chosen, again=arguments.again)
+    has_passed = run_release(chosen, again=arguments.again, after_fix=arguments.after_fix)
+    has_no_findings = report(searches())
     return not (has_passed and has_no_findings)
 
 

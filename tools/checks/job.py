@@ -8,7 +8,7 @@ import subprocess
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
 
@@ -30,6 +30,9 @@ class Job:
         environment: jobs with the same value share a virtual environment, so they run one at a time, in order.
         lane: "background" runs at the lowest priority, beside one "foreground" job. "alone" has nothing beside it.
         outputs: patterns for the files that the job builds. If they change, the job must run again.
+        variables: additions to its environment variables.
+        setup_minutes: time beyond the budget for a build that it may have to do first.
+        follows_fixes: whether a release repeats it after every fix, even if it has passed.
     """
 
     name: str
@@ -38,6 +41,9 @@ class Job:
     environment: str = ""
     lane: Literal["foreground", "background", "alone"] = "foreground"
     outputs: str = ""
+    variables: Mapping[str, str] = field(default_factory=dict)
+    setup_minutes: float = 0
+    follows_fixes: bool = False
 
 
 class RunningJob:
@@ -58,7 +64,7 @@ class RunningJob:
         log.parent.mkdir(parents=True, exist_ok=True)
         with log.open("w") as file:
             print("$", shlex.join(job.command), file=file, flush=True)
-            environment = {**os.environ, **variables}
+            environment = {**os.environ, **job.variables, **variables}
             self._process = psutil.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
 
     @property
@@ -77,7 +83,7 @@ class RunningJob:
             with suppress(psutil.Error):
                 used += sum(process.cpu_times()[:4])  # With the children that it has waited for.
         self.cpu_s = max(self.cpu_s, used)
-        if self.minutes > OVERRUN * self.job.minutes + DOWNLOAD_MINUTES:
+        if self.minutes > OVERRUN * (self.job.minutes + self.job.setup_minutes) + DOWNLOAD_MINUTES:
             self.kill()
             return "over budget"
         code = self._process.poll()

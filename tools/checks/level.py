@@ -1,36 +1,25 @@
-"""Run the jobs of the gate or of a release, and record their results under the hash of the git tree."""
+"""Run the jobs of the gate or of a release, and record their results."""
 
 from __future__ import annotations
 
-import hashlib
-import json
 import os
 import re
 import subprocess
 import tempfile
-from collections.abc import Sequence
-from dataclasses import asdict, dataclass, replace
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from tools.checks.job import Job, RunningJob, charge_idle_time
+from tools.checks.results import Result, Results, digest
 
-RESULTS: Final = Path("build/checks")
+LOGS: Final = Path("build/checks")
 
 BACKGROUND_JOBS_MAX: Final = os.cpu_count() or 1
 
 FAILURE_LINE: Final = re.compile(r"^(?:E  |FAILED |ERROR ).{0,200}", re.MULTILINE)
 RETRY_LINE: Final = re.compile(r"^nox > Retrying (.*)", re.MULTILINE)
-
-
-@dataclass(frozen=True)
-class Result:
-    """How a job ended. *outputs* maps each file that it built to the file's SHA-256."""
-
-    outcome: str
-    minutes: float
-    wall_minutes: float
-    outputs: dict[str, str]
 
 
 def tree_hash() -> str:
@@ -42,33 +31,48 @@ def tree_hash() -> str:
     return output.strip()
 
 
-def run_level(jobs: Sequence[Job], *, again: bool = False) -> bool:
-    """Run the *jobs* that have not passed on this tree, or all *again*. Return whether all have passed."""
-    directory = RESULTS / tree_hash()
-    pending = [job for job in jobs if again or not _has_passed(directory, job)]
-    print(f"Running {len(pending)} of {len(jobs)} checks. The logs are in {directory}.", flush=True)
+def run_gate(jobs: Sequence[Job], *, again: bool = False) -> bool:
+    """Run the *jobs* that have not passed on the working tree, or all *again*. Return whether all have passed."""
+    tree = tree_hash()[:12]
+    return run_level(jobs, Results(LOGS / tree / "results.toml"), tree, LOGS / tree, lambda _job, _result: not again)
+
+
+def run_level(
+    jobs: Sequence[Job], results: Results, revision: str, logs: Path, still_counts: Callable[[Job, Result], bool]
+) -> bool:
+    """Run the *jobs*, except those with a pass that *still_counts*. Return whether all have passed.
+
+    Args:
+        revision: the git object that the new results belong to.
+        logs: the directory for the output of each job, and for the durations of its tests.
+    """
+    pending = [job for job in jobs if not (results.has_passed(job) and still_counts(job, results[job.name]))]
+    print(f"Running {len(pending)} of {len(jobs)} checks. The logs are in {logs}.", flush=True)
     running: list[RunningJob] = []
     used: set[str] = set()
+    outputs: dict[str, str] = {}
     try:
         while pending or running:
             while job := _next_job(pending, [each.job for each in running]):
                 pending.remove(job)
-                _result_file(directory, job).unlink(missing_ok=True)
                 if job.environment and job.environment in used:
                     job = replace(job, command=[job.command[0], "--reuse-venv=yes", *job.command[1:]])
                 used.add(job.environment)
-                running.append(RunningJob(job, _log_file(directory, job), {}))
+                durations = logs.resolve() / f"{job.name}.durations"
+                durations.unlink(missing_ok=True)
+                running.append(RunningJob(job, logs / f"{job.name}.log", {"PYTEST_DURATIONS_FILE": str(durations)}))
             charge_idle_time(running)
             for each in list(running):
                 if outcome := each.poll():
                     running.remove(each)
-                    result = Result(outcome, each.minutes, each.wall_minutes, _digests(each.job.outputs))
-                    _result_file(directory, each.job).write_text(json.dumps(asdict(result)))
-                    print(f"{each.log.read_text(errors='replace')}{each.job.name}: {outcome}\n", flush=True)
+                    minutes = round(each.minutes, 2), round(each.wall_minutes, 2)
+                    results.record(each.job.name, Result(outcome, revision, *minutes, digest(each.job.outputs)))
+                    outputs[each.job.name] = each.log.read_text(errors="replace")
+                    print(f"{outputs[each.job.name]}{each.job.name}: {outcome}\n", flush=True)
     finally:
         for each in running:
             each.kill()
-    return _summarize(directory, jobs)
+    return _summarize(jobs, results, outputs, logs)
 
 
 def _next_job(pending: Sequence[Job], running: Sequence[Job]) -> Job | None:
@@ -89,46 +93,15 @@ def _next_job(pending: Sequence[Job], running: Sequence[Job]) -> Job | None:
     return None
 
 
-def _summarize(directory: Path, jobs: Sequence[Job]) -> bool:
-    results = [(job, result) for job in jobs if (result := _read_result(directory, job))]
-    logs = {job.name: _log_file(directory, job).read_text(errors="replace") for job in jobs}
-    failed = [job for job, result in results if result.outcome != "passed"]
-    print(f"{'check':<40} {'outcome':<12} minutes  budget    wall")
-    for job, result in results:
-        print(
-            f"{job.name:<40} {result.outcome:<12} {result.minutes:7.2f} {job.minutes:7.2f} {result.wall_minutes:7.2f}"
-        )
-    print("Retried timing tests:", ", ".join(RETRY_LINE.findall("".join(logs.values()))) or "none")
-    for job in failed:
-        print(
-            f"{job.name} failed; see {_log_file(directory, job)}",
-            *FAILURE_LINE.findall(logs[job.name])[-30:],
-            sep="\n  ",
-        )
+def _summarize(jobs: Sequence[Job], results: Results, outputs: dict[str, str], logs: Path) -> bool:
+    print(f"{'check':<40} {'outcome':<12} minutes  budget    wall  revision")
+    for job in jobs:
+        result = results[job.name]
+        minutes = f"{result.minutes:7.2f} {job.minutes:7.2f} {result.wall_minutes:7.2f}"
+        print(f"{job.name:<40} {result.outcome:<12} {minutes}  {result.revision}")
+    print("Retried timing tests:", ", ".join(RETRY_LINE.findall("".join(outputs.values()))) or "none")
+    failed = [job.name for job in jobs if results[job.name].outcome != "passed"]
+    for name in failed:
+        print(f"{name} failed; see {logs / name}.log", *FAILURE_LINE.findall(outputs[name])[-30:], sep="\n  ")
     print(f"checks: {len(jobs) - len(failed)} passed, {len(failed)} failed", flush=True)
     return not failed
-
-
-def _has_passed(directory: Path, job: Job) -> bool:
-    result = _read_result(directory, job)
-    return result is not None and (result.outcome, result.outputs) == ("passed", _digests(job.outputs))
-
-
-def _read_result(directory: Path, job: Job) -> Result | None:
-    try:
-        return Result(**json.loads(_result_file(directory, job).read_text()))
-    except (FileNotFoundError, ValueError):
-        return None
-
-
-def _digests(patterns: str) -> dict[str, str]:
-    files = [file for pattern in patterns.split() for file in Path().glob(pattern)]
-    return {str(file): hashlib.sha256(file.read_bytes()).hexdigest() for file in files}
-
-
-def _result_file(directory: Path, job: Job) -> Path:
-    return directory / f"{job.name}.json"
-
-
-def _log_file(directory: Path, job: Job) -> Path:
-    return directory / f"{job.name}.log"

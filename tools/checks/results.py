@@ -1,0 +1,65 @@
+"""``Results``: a TOML file with the latest result of each check."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import tomllib
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from tools.checks.job import Job
+
+HEADER: Final = (
+    '# The latest result of each check. Only tools/checks writes this file; see "Release" in CONTRIBUTING.md.\n'
+)
+
+
+class Result(NamedTuple):
+    """How a job ended.
+
+    Attributes:
+        revision: the commit that it ran on; for the gate, which takes uncommitted files, the git tree.
+        outputs: the ``digest`` of the files that it built.
+    """
+
+    outcome: str
+    revision: str
+    minutes: float
+    wall_minutes: float
+    outputs: str = ""
+
+
+class Results:
+    """The results in the file *path*, which need not exist yet."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        tables = tomllib.loads(path.read_text()) if path.exists() else {}
+        self._results = {name: Result(**table) for name, table in tables.items()}
+
+    def __getitem__(self, name: str) -> Result:
+        return self._results[name]
+
+    def has_passed(self, job: Job) -> bool:
+        """Return whether *job* has passed, and the files that it built are still there."""
+        result = self._results.get(job.name)
+        return result is not None and (result.outcome, result.outputs) == ("passed", digest(job.outputs))
+
+    def record(self, name: str, result: Result) -> None:
+        """Save *result*. An interruption leaves the old file or the new one."""
+        self._results[name] = result
+        new = self._path.with_suffix(".new")
+        new.write_text(HEADER + "".join(_line(*item) for item in sorted(self._results.items())))
+        new.replace(self._path)
+
+
+def _line(name: str, result: Result) -> str:
+    fields = ", ".join(f"{key} = {json.dumps(value)}" for key, value in result._asdict().items() if value != "")
+    return f'"{name}" = {{ {fields} }}\n'
+
+
+def digest(patterns: str) -> str:
+    """Return a hash of the files that match the *patterns*, or "" if there are none."""
+    files = sorted(file for pattern in patterns.split() for file in Path().glob(pattern))
+    return hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:12] if files else ""
