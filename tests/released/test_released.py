@@ -48,6 +48,7 @@ from tests.node.cluster import LocalCluster, free_address, single_node_config, w
 from tests.released.wall_clock import DAY_S, set_wall_clock
 from tests.support.archives import extract
 from tests.support.files import find_files
+from tests.support.releases import RELEASED
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
@@ -56,8 +57,11 @@ FORMATS = find_files(Path(__file__).parent, "format-*")
 
 EXPECTED: dict[Path, dict[str, Any]] = {path: json.loads((path / "expected.json").read_bytes()) for path in FORMATS}
 
+MARKS = {path: () if path.name in {f"format-{n}" for n in RELEASED.values()} else pytest.mark.long for path in FORMATS}
+"""The gate leaves out the directories of development builds."""
+
 SINGLE_NODE_FORMATS = [
-    pytest.param(path, name, id=f"{path.name}-{name}")
+    pytest.param(path, name, id=f"{path.name}-{name}", marks=MARKS[path])
     for path, contents in EXPECTED.items()
     for name in contents
     if name not in ("backup", "three")
@@ -269,7 +273,7 @@ def test_a_released_schedule_replays(released: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("released", FORMATS, ids=lambda path: path.name)
+@pytest.mark.parametrize("released", [pytest.param(path, id=path.name, marks=MARKS[path]) for path in FORMATS])
 async def test_released_cluster_keeps_its_data_and_accepts_writes(tmp_path: Path, released: Path) -> None:
     """All members restart at new addresses, and each has all the data."""
     expected = EXPECTED[released]["three"]
