@@ -24,6 +24,7 @@ from huton.core.lua.library.builtin import Builtin
 from huton.core.replica.sessions.encoding import decode_commands
 from tests.released.log.inventory import constants, lua_functions
 from tests.released.log.replay import Member, first_difference, read_index, read_section
+from tests.support.files import find_files
 from tests.support.releases import RELEASED
 
 
@@ -41,7 +42,7 @@ class Log:
         return self.path.parent.name
 
 
-LOGS = sorted(map(Log, Path(__file__).parent.glob("format-*/log.zip")), key=lambda log: log.version)
+LOGS = sorted(map(Log, find_files(Path(__file__).parent, "format-*/log.zip")), key=lambda log: log.version)
 
 every_log = pytest.mark.parametrize("log", LOGS, ids=str)
 newest_log_in_the_gate = pytest.mark.parametrize(
