@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from huton import aio as aio
     from huton import sync as sync
     from huton import testing as testing
+    from huton._api.bridge import received  # noqa: F401  # PyInstaller must bundle it, and finds no other import
     from huton._api.bucket import Bucket as Bucket
     from huton._api.bucket_view import BucketView as BucketView
     from huton._api.codecs import Codec as Codec
@@ -281,7 +282,7 @@ if not TYPE_CHECKING:  # Hidden from type checkers, so that they reject names th
                 return metadata.version("huton")
             except metadata.PackageNotFoundError as error:  # Running from a checkout that is not installed.
                 raise AttributeError("huton is not installed, and has no version") from error
-        home = _HOMES.get(name)
+        home = "huton._api.pickling" if name == "_unpickle" else _HOMES.get(name)  # Stored pickles name it.
         if home is None:
             raise AttributeError(f"module 'huton' has no attribute {name!r}")
         return getattr(import_module(home), name)

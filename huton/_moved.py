@@ -126,11 +126,12 @@ MOVED = {
 """Maps each old name to the new one. The longest matching prefix applies."""
 
 
-def _new_name(name: str) -> str | None:
+def new_name(name: str) -> str | None:
+    """Return the current name of the module *name*, or None if it has not moved."""
     if (new := MOVED.get(name)) or "." not in name:
         return new
     package, _, module = name.rpartition(".")
-    return (new := _new_name(package)) and f"{new}.{module}"
+    return (new := new_name(package)) and f"{new}.{module}"
 
 
 class OldNames:
@@ -141,7 +142,7 @@ class OldNames:
     """
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if not name.startswith("huton.") or (new := _new_name(name)) is None:
+        if not name.startswith("huton.") or (new := new_name(name)) is None:
             return None
         # Python holds its global import lock, so an import could deadlock. Without a row, the new parent is loaded.
         if name not in MOVED and find_spec(new) is None:
@@ -163,11 +164,11 @@ class OldNames:
     def exec_module(self, old: ModuleType) -> None:
         # A package keeps its forwarding module, because its modules may have moved to several packages.
         if not hasattr(old, "__path__"):
-            sys.modules[old.__name__] = import_module(str(_new_name(old.__name__)))
+            sys.modules[old.__name__] = import_module(str(new_name(old.__name__)))
 
     def get_code(self, name: str) -> CodeType:
         """Return the code that ``python -m`` runs. No module that has moved does anything as a script."""
-        return compile(f"import {_new_name(name)}", name, "exec")
+        return compile(f"import {new_name(name)}", name, "exec")
 
 
 sys.meta_path.insert(0, OldNames())

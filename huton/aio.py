@@ -53,6 +53,7 @@ from huton._api.bridge.asyncio import (
     wait_started,
 )
 from huton._api.bridge.asyncio_lifetime import AsyncClosable, AsyncNodeContext
+from huton._api.bridge.closable import pickle_as_calls
 from huton._api.bridge.forks import NodeLoop, pin_to_process
 from huton._api.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 from huton._api.bridge.trio_thread import Loop, enter_block
@@ -3293,3 +3294,6 @@ class CodedWatch(Generic[V, K]):
 
     async def __anext__(self) -> Batch[V, K]:
         return self._coder.decode_batch(await self._raw.__anext__())
+
+
+pickle_as_calls(Node, Bucket, CodedBucket, Queue)

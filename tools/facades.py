@@ -162,10 +162,11 @@ RUNTIME_IMPORTS: Final = {
     "aio": """
 from huton._api.iteration import AsyncMap
 from huton._api.bridge.asyncio_lifetime import AsyncClosable
+from huton._api.bridge.closable import pickle_as_calls
 """,
     "sync": """
 from huton._api.bridge.threads import ThreadBlock, current_thread, exit_lock_block, iterate, leadership_terms
-from huton._api.bridge.closable import Closable, ClosableBucket
+from huton._api.bridge.closable import Closable, ClosableBucket, pickle_as_calls
 from huton._api.bridge.queue_threads import ThreadJobBlock
 """,
 }
@@ -239,6 +240,12 @@ D = TypeVar("D")
 
 BASES: Final = {"aio": {"Node": "AsyncClosable"}, "sync": {"Node": "Closable", "Bucket": "ClosableBucket"}}
 """The base classes that add methods which the trio classes do not have."""
+
+PICKLED: Final = {
+    "aio": "Node, Bucket, CodedBucket, Queue",
+    "sync": "Node, Bucket, CodedBucket, Queue, StoredDeque, StoredDict, StoredRanking, StoredSet",
+}
+"""The classes of each module that other processes can receive. asyncio uses the collections of trio."""
 
 EAGER_MODULES: Final = (
     "huton._api.collections.handle",
@@ -338,6 +345,7 @@ class Facade:
             parts.append(ast.unparse(class_def))
         parts += [coded_class(name, classes) for name in CODED_CLASSES]
         parts += handles.blocking_classes() if is_sync else ()
+        parts.append(f"pickle_as_calls({PICKLED[self.flavour]})")
         unused = {before for before, *_ in REPLACEMENTS} - self.used_phrases
         assert not unused, f"these phrases in tools/words.py no longer occur in any docstring: {unused}"
         return "\n\n\n".join(parts) + "\n"

@@ -250,7 +250,8 @@ class _Unreadable(Generic[V, K]):
         return hash(self._raw)
 
     def __reduce__(self) -> tuple[object, ...]:
-        return type(self), (self._raw, self._coder)
+        decode = self._coder._decode_change if isinstance(self, Change) else self._coder._decode_entry_or_defer
+        return decode, (self._raw,)
 
 
 class _UnreadableChange(_Unreadable[V, K], Change[V, K]):
@@ -367,6 +368,15 @@ def make_coder(codec: object, value_type: object = None, key_type: object = None
     codec = to_builtin(codec)
     pair = _find_codec(codec) if value_type is None else _typed_codec(codec, value_type)
     return Coder(pair, text_keys=key_type is str, is_builtin=pair is not codec)
+
+
+def coder_arguments(coder: Coder[Any, Any]) -> dict[str, Any]:
+    """Reverse ``make_coder``: return the arguments of ``Node.bucket`` that result in *coder*."""
+    codec: object = None if coder.is_raw else coder.codec
+    codec, value_type = next((name for name, pair in _NAMED_CODECS.items() if pair == codec), codec), None
+    if coder.is_builtin and (typed := getattr(coder.codec[0], "__self__", None)) is not None:
+        codec, value_type = typed.arguments
+    return {"codec": codec, "type": value_type, "key_type": str if coder.text_keys else bytes}
 
 
 def _find_codec(codec: object) -> Codec[Any]:

@@ -74,6 +74,9 @@ class Node:
     def __init__(self, backend: NodeBackend) -> None:
         self._backend = backend
 
+    def __copy__(self) -> Node:
+        return Node(self._backend)
+
     def __repr__(self) -> str:
         # Schedulers log their tasks' arguments, so describing an unpickled node must not connect it.
         if (destination := getattr(self._backend, "pickled_destination", None)) is not None:

@@ -1,8 +1,11 @@
-"""How nodes and buckets are pickled, so that they can be sent to other processes.
+"""How nodes and their handles are pickled, so that they can be sent to other processes.
 
-Each object is pickled attribute by attribute, and its backend is replaced by a ``NodeHandle``. The receiving
-process connects on first use: see ``huton._api.bridge.received``. A handle contains no token or key, because schedulers
-store and log the tasks that they receive.
+A handle pickles as the public call that creates it, so that its pickle survives changes to huton's private code. For
+example, a bucket becomes ``node.bucket(name, codec="json")``. No public call creates a node that connects on first use
+(see ``huton._api.bridge.received``), so a node becomes a call of ``huton._unpickle`` with the fields of a
+``NodeHandle``. Those contain no token or key, because schedulers store and log the tasks that they receive.
+
+Releases up to 0.6 pickled each object attribute by attribute, so the classes must keep their attributes' names.
 """
 
 from __future__ import annotations
@@ -10,7 +13,10 @@ from __future__ import annotations
 import copyreg
 import time  # noqa: TID251  # only real nodes are pickled, never simulated ones
 from collections.abc import Callable
+from functools import partial
 from importlib import import_module
+from math import inf
+from operator import methodcaller
 from typing import Any, Final, NoReturn
 from weakref import WeakKeyDictionary
 
@@ -18,11 +24,21 @@ import attrs
 
 from huton._api.bucket import Bucket
 from huton._api.bucket_view import BucketView
+from huton._api.codecs import Coder, coder_arguments, make_coder
+from huton._api.coded_bucket import CodedBucket
 from huton._api.collections.access import TransactionAccess, ViewAccess
+from huton._api.collections.deques import StoredDeque
+from huton._api.collections.dicts import StoredDict
+from huton._api.collections.no_codec import NO_CODEC
+from huton._api.collections.rankings import StoredRanking
+from huton._api.collections.sets import StoredSet
 from huton._api.locks import Lock
+from huton._api.memoize.decorator import Memoizer
 from huton._api.mirror import Mirror
+from huton._api.node import Node
 from huton._api.node_handle import NodeHandle
 from huton._api.queues.job import Job
+from huton._api.queues.queue import Queue
 from huton._api.queues.transaction_queue import TransactionQueue
 from huton._api.subscriptions import Subscription
 from huton._api.transaction_bucket import TransactionBucket
@@ -32,9 +48,13 @@ from huton._api.watch import Watch
 from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.rpc.client_config import ClientConfig
 from huton.config import NO_ADDRESS, Config, DirectoryConfig
-from huton.errors import NoLeader
+from huton.core.kv.entry import CollectionEntry
+from huton.errors import InvalidRequest, NoLeader
 
-__all__ = ["NodeHandle", "allow_pickling", "receive_backend"]
+__all__ = ["NodeHandle", "allow_pickling", "receive_backend", "reduce_handle"]
+
+# Any, throughout this module: the three runtimes have separate classes with the same names.
+_Call = tuple[Any, ...]
 
 BOOTSTRAP_POLL_S: Final = 0.02
 """How often pickling checks whether a new node has formed or joined its cluster."""
@@ -90,13 +110,16 @@ def receive_backend(handle: NodeHandle) -> object:
     return import_module("huton._api.bridge.received").ReceivedBackend(handle, receive_backend)
 
 
-def _reduce_backend(backend: NodeBackend) -> tuple[Callable[..., Any], tuple[NodeHandle]]:  # Any: a stand-in
-    return receive_backend, (_make_handle(backend, _configs[backend]),)
+def _reduce_backend(backend: NodeBackend) -> _Call:
+    return receive_backend, (_handle_of(backend),)
 
 
-def _reduce_bucket(bucket: Bucket) -> tuple[type[Bucket], tuple[object, bytes]]:
-    # The bucket also caches a method of its backend, which must not be pickled.
-    return Bucket, (bucket._backend, bucket.name)
+def _handle_of(backend: Any) -> NodeHandle:
+    if backend in _configs:
+        return _make_handle(backend, _configs[backend])
+    if isinstance(handle := getattr(backend, "pickled_handle", None), NodeHandle):
+        return handle
+    raise TypeError("cannot pickle a simulated node, or its buckets")
 
 
 def _make_handle(backend: NodeBackend, config: Config | ClientConfig) -> NodeHandle:
@@ -154,6 +177,128 @@ def _refuse(unsendable: object) -> NoReturn:
     raise TypeError(f"cannot pickle {description}, which belongs to this process: {advice}")
 
 
-copyreg.pickle(Bucket, _reduce_bucket)
+def reduce_handle(handle: Any) -> _Call:
+    """Return the call that creates *handle*, in the form of ``__reduce__``."""
+    return _REDUCERS[type(handle).__name__](handle)
+
+
+def _unpickle(kind: str, *arguments: Any) -> object:
+    """Restore an object that no public call creates. Pickles contain *kind* and *arguments*, so neither can change."""
+    match kind, arguments:
+        case "node", (cls, fields):
+            backend: Any = receive_backend(NodeHandle(**fields))
+            return Node(backend) if cls is Node else cls(Node(backend), cls._loop_for(backend))
+        case "coder", (given, is_for_cache):
+            coder = make_coder(given["codec"], given["type"], given["key_type"])
+            return coder.for_cache() if is_for_cache else coder
+        case "collection entry", (fields,):
+            return CollectionEntry(**fields)
+    raise InvalidRequest(f"cannot unpickle a {kind} from a later version of huton: upgrade this process")
+
+
+_unpickle.__module__ = "huton"
+
+
+def _node(runtime: str, backend: Any, loop: object) -> Any:
+    """Return a node of the public module *runtime*. Buckets and other handles keep only its *backend* and *loop*."""
+    return Node(backend) if runtime == "huton" else import_module(runtime).Node(Node(backend), loop)
+
+
+def _inner(handle: Any) -> Any:
+    return getattr(handle, "_inner", handle)
+
+
+def _node_of(handle: Any) -> Any:
+    return _node(type(handle).__module__, _inner(handle)._backend, getattr(handle, "_loop", None))
+
+
+def _bucket(node: Any, name: bytes, coder: Coder[Any, Any] | None) -> Any:
+    if coder is None or isinstance(coder, type(NO_CODEC)):
+        return node.bucket(name)
+    return node.bucket(name, **coder_arguments(coder))
+
+
+def _seconds(duration_ns: int | None) -> float | None:
+    return None if duration_ns is None else duration_ns / 1e9
+
+
+def _reduce_node(node: Any) -> _Call:
+    return _unpickle, ("node", type(node), attrs.asdict(_handle_of(_inner(node)._backend), recurse=False))
+
+
+def _reduce_bucket(bucket: Any) -> _Call:
+    return methodcaller("bucket", bucket.name), (_node_of(bucket),)
+
+
+def _reduce_coded_bucket(bucket: Any) -> _Call:
+    return methodcaller("bucket", bucket.name, **coder_arguments(bucket._coder)), (_node_of(bucket._raw),)
+
+
+def _reduce_queue(queue: Any) -> _Call:
+    options = _inner(queue)._options
+    settings, arguments = options.settings, coder_arguments(options.coder)
+    del arguments["key_type"]
+    backoff = _seconds(settings.backoff_min), _seconds(settings.backoff_max)
+    arguments.update(lease=_seconds(settings.lease), tries=settings.tries, backoff=backoff)
+    return methodcaller("queue", options.name, **arguments), (_node_of(queue),)
+
+
+def _reduce_collection(method: str, collection: Any) -> _Call:
+    access, target = collection._access, collection._target
+    if hasattr(access, "inner"):
+        node = _node("huton.sync", access.inner.backend, access.run.args[0])
+    elif isinstance(access.run, partial):  # asyncio uses the trio classes, and binds ``run`` to the node's loop.
+        node = _node("huton.aio", access.backend, access.run.args[0])
+    else:
+        node = Node(access.backend)
+    arguments = {"ttl": _seconds(target.ttl_ns)} | ({"maxlen": target.maxlen} if method == "as_deque" else {})
+    return methodcaller(method, target.key, **arguments), (_bucket(node, target.bucket, collection._coder),)
+
+
+def _reduce_memoizer(memoizer: Any) -> _Call:
+    store, runners = memoizer._store, memoizer._runners
+    # Threads and asyncio have the same memoizer.
+    node = Node(store.backend) if runners is None else _node("huton.sync", store.backend, runners[0].loop)
+    call = methodcaller(
+        "memoize",
+        ttl=_seconds(store.ttl_ns),
+        name=memoizer._name,
+        key=memoizer._key,
+        lease=_seconds(store.lease_ns),
+        timeout=store.timeout,
+        write_behind=memoizer._write_behind,
+        takeover_after=None if store.takeover_s == inf else store.takeover_s,
+        fail_open=store.fail_open,
+        max_staleness=_seconds(store.staleness_ns),
+    )
+    return call, (_bucket(node, store.bucket, memoizer._coder),)
+
+
+def _reduce_coder(coder: Coder[Any, Any]) -> _Call:
+    is_for_cache = coder.is_builtin and getattr(coder.codec[1], "__name__", "") == "decode_valid"
+    return _unpickle, ("coder", coder_arguments(coder), is_for_cache)
+
+
+def _reduce_collection_entry(entry: CollectionEntry) -> _Call:
+    fields = {field.name: getattr(entry, field.name) for field in attrs.fields(CollectionEntry) if field.init}
+    return _unpickle, ("collection entry", fields)
+
+
+_REDUCERS: Final[dict[str, Callable[[Any], _Call]]] = {
+    "Node": _reduce_node,
+    "Bucket": _reduce_bucket,
+    "CodedBucket": _reduce_coded_bucket,
+    "Queue": _reduce_queue,
+    "StoredDeque": partial(_reduce_collection, "as_deque"),
+    "StoredDict": partial(_reduce_collection, "as_dict"),
+    "StoredRanking": partial(_reduce_collection, "as_ranking"),
+    "StoredSet": partial(_reduce_collection, "as_set"),
+    "Memoizer": _reduce_memoizer,
+}
+
+for _class in (Node, Bucket, CodedBucket, Queue, StoredDeque, StoredDict, StoredRanking, StoredSet, Memoizer):
+    copyreg.pickle(_class, reduce_handle)
+copyreg.pickle(Coder, _reduce_coder)
+copyreg.pickle(CollectionEntry, _reduce_collection_entry)
 for _kind in REFUSALS:
     copyreg.pickle(_kind, _refuse)

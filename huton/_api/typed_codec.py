@@ -82,8 +82,13 @@ class TypedCodec:
             self._encode_native = partial(adapter.dump_json, warnings=False)
             self._decode = partial(parse_model, value_type, adapter.validate_json, by_alias)
 
+    @property
+    def arguments(self) -> tuple[str, Any]:
+        """The codec's name and the type."""
+        return self._name, self._type
+
     def __reduce__(self) -> tuple[object, ...]:
-        return TypedCodec, (self._name, self._type)
+        return TypedCodec, self.arguments
 
     def encode(self, value: object, select: Callable[[Any], Any] | None = None) -> bytes:
         """Encode *value*. *select* can reduce its patch."""

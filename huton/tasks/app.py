@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copyreg
 import inspect
 import os
 import threading
@@ -12,6 +13,7 @@ from functools import partial
 from math import isfinite
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, Unpack, overload
 
+import attrs
 import trio
 
 import huton
@@ -420,3 +422,16 @@ def _check_shared_limit(task: Task[..., Any], other: Task[..., Any]) -> None:
 
 def _path(function: object) -> str:
     return f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '<unnamed>')}"
+
+
+def _connect(node: huton.sync.Node, bucket: str) -> Connection:
+    """Stored pickles name this function."""
+    return Connection(node, bucket, {})
+
+
+def _reduce_connection(connection: Connection) -> tuple[Any, ...]:
+    # Unlike the settings, a pickled node holds no credentials. The hooks come last, because they can refer to tasks.
+    return _connect, (connection.node(), connection.bucket), attrs.asdict(connection.hooks, recurse=False)
+
+
+copyreg.pickle(Connection, _reduce_connection)

@@ -8,6 +8,7 @@ import inspect
 import multiprocessing
 import os
 import pickle
+import re
 import shutil
 import threading
 from collections.abc import Iterator
@@ -16,6 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import attrs
+import msgspec
 import pytest
 import trio
 import trustme
@@ -25,6 +28,7 @@ import huton.tasks
 from huton._api.bridge.received import _Connection
 from huton._api.retries import OPTIMISTIC_ATTEMPTS
 from huton.config import load_tls
+from tests.support.pickles import private_modules
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time
@@ -261,3 +265,50 @@ def test_every_error_survives_pickling() -> None:
         restored = send(error)
 
         assert (type(restored), str(restored), vars(restored)) == (kind, str(error), vars(error))
+
+
+def handles_with_options(node: Any) -> Iterator[Any]:
+    yield node
+    for codec in ({}, {"key_type": bytes}, {"codec": "text", "key_type": str}, {"codec": (str.encode, bytes.decode)}):
+        yield (bucket := node.bucket("b", **codec))
+        yield from (bucket.as_dict("k"), bucket.as_set(b"\xff", ttl=0.1), bucket.as_ranking("k", ttl=4e9))
+        yield bucket.as_deque("k", maxlen=0)
+        yield bucket.memoize(ttl=None, takeover_after=None)
+        yield bucket.memoize(ttl=3, name="n", key=abs, lease=2, timeout=1, fail_open=True, max_staleness=0.3)
+    yield node.bucket("b", codec="plain-msgpack", type=list[User]).memoize(ttl=1, write_behind=True)
+    yield from (node.queue("q"), node.queue("q", type=User, lease=0.01, tries=2, backoff=(0, 7.7)))
+
+
+def settings_of(value: Any) -> Any:
+    """Return the class and the attributes of *value*, without its connection."""
+    if not type(value).__module__.startswith("huton") or isinstance(value, msgspec.Struct):
+        return getattr(value, "func", value)
+    attributes = attrs.asdict(value, recurse=False) if attrs.has(type(value)) else vars(value)
+    kept = {name: each for name, each in attributes.items() if not re.search("backend|loop|runners|closed", name)}
+    return type(value), {name: settings_of(each) for name, each in kept.items()}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("runtime", ["threads", "asyncio", "trio"])
+def test_a_handle_keeps_its_options_and_names_no_private_module(node: huton.sync.Node, runtime: str) -> None:
+    nodes = {"threads": node, "asyncio": huton.aio.Node.from_sync(node), "trio": node._inner}
+
+    for handle in handles_with_options(nodes[runtime]):
+        assert private_modules(pickle.dumps(handle)) == set()
+        assert settings_of(send(handle)) == settings_of(copy.copy(handle)) == settings_of(handle)
+
+
+def test_entries_without_a_value_name_no_private_module(node: huton.sync.Node) -> None:
+    node.bucket("b").set("invalid", b"{")
+    node.bucket("b").as_set("set").add(b"1")
+    entries = [node.bucket("b").get_entry("set"), *node.bucket("b", codec="json").scan()]
+
+    assert private_modules(pickle.dumps(entries)) == set()
+    assert [(type(each), each) for each in send(entries)] == [(type(each), each) for each in entries]
+
+
+def test_handles_that_cannot_be_pickled_can_be_copied(tmp_path: Path) -> None:
+    with huton.sync.open(tmp_path, shared=False) as node:
+        copy.copy(copy.copy(node).bucket("b", codec="json")).set("k", 1)
+
+        assert node.bucket("b").get("k") == b"1"

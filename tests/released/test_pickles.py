@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
+import tarfile
 from pathlib import Path
 
 import pytest
 
+from tests.support.agents import free_addresses
 from tests.support.releases import RELEASED, released_python, releases
 from tests.support.waiting import DEADLINE_S
 
@@ -78,3 +81,13 @@ def test_released_objects_are_usable(commit: str, tmp_path: Path) -> None:
     sender = *released_python(commit, tmp_path / "released"), "-c", SEND_OBJECTS
 
     subprocess.run([*sender, tmp_path / "data", *receiver], check=True)
+
+
+def test_the_samples_of_0_6_work_and_name_no_private_module_when_pickled_again(tmp_path: Path) -> None:
+    here = Path(__file__).parent
+    with tarfile.open(here / "format-11/pickles.tgz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    command = sys.executable, "-m", "tests.released.pickle_samples", here / "format-11/pickles.json"
+    env = os.environ | {"PYTHONPATH": str(here.parents[1])}
+
+    subprocess.run([*command, *map(str, free_addresses(1))], cwd=tmp_path, env=env, check=True)

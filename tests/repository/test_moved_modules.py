@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 
 import huton
+import huton.tasks
+from huton._api.values.classes import Classes
 from huton._moved import MOVED
 
 PACKAGE = Path(huton.__file__).parent
@@ -70,3 +72,9 @@ def test_a_leftover_folder_does_not_hide_an_old_package(tmp_path: Path) -> None:
     (tmp_path / "replica/__pycache__").mkdir(parents=True)
 
     run("-c", "import huton, sys; huton.__path__.append(sys.argv[1]); from huton.replica import Replica", str(tmp_path))
+
+
+def test_a_stored_value_can_name_a_class_by_its_old_module(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delitem(sys.modules, "huton.runs.records", raising=False)
+
+    assert Classes(object).find("huton.runs.records:Progress") is huton.tasks.Progress

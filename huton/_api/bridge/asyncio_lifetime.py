@@ -91,6 +91,7 @@ class AsyncClosable:
 
     _inner: Node
     _loop: NodeLoop
+    _loop_for = staticmethod(Closable._loop_for)
 
     @classmethod
     def from_sync(cls, node: Closable) -> Self:
@@ -103,6 +104,11 @@ class AsyncClosable:
         converted = cls.__new__(cls)
         converted._inner, converted._loop = node._inner, node._loop
         return converted
+
+    def __copy__(self) -> Self:
+        node = object.__new__(type(self))
+        node._inner, node._loop = self._inner, self._loop
+        return node
 
     async def close(self) -> None:
         """Close the node and release its locks. Later calls raise ``Closed``. Closing again does nothing.

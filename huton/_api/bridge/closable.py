@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copyreg
 import os
 import sys
 from collections.abc import Callable, Collection, Mapping
@@ -16,7 +17,7 @@ from huton._util.declined import DECLINED, Declined
 from huton._util.system.imports import import_late, import_soon
 
 if TYPE_CHECKING:
-    from huton._api.bridge.forks import NodeLoop
+    from huton._api.bridge.forks import Attachment, NodeLoop
     from huton._api.bridge.lifetime import NodeContext
     from huton._api.codecs import Coder
     from huton._api.node import Node
@@ -67,6 +68,19 @@ def _import_make_coder() -> Callable[[object, object, object], Coder[Any, Any]]:
     from huton._api.codecs import make_coder
 
     return make_coder
+
+
+def pickle_as_calls(*classes: type) -> None:
+    """Make the instances of *classes* pickle as the calls that create them; see ``huton._api.pickling``."""
+
+    def reduce(handle: object) -> tuple[Any, ...]:
+        import_late("huton._api.pickling")
+        from huton._api.pickling import reduce_handle
+
+        return reduce_handle(handle)
+
+    for kind in classes:
+        copyreg.pickle(kind, reduce)
 
 
 def _plain_bytes(value: object, bytes_max: int) -> bytes | None:
@@ -166,9 +180,6 @@ class ClosableBucket:
         _inner, _loop = OnDemand(), OnDemand()
     _closed: ClosedBucket | None = None
 
-    def __getstate__(self: Any) -> dict[str, object]:  # Any: the subclass declares the attributes
-        return {"_inner": self._inner, "_loop": self._loop}
-
 
 class Closable:
     """The base class of ``huton.sync.Node``, which adds ``close`` and ``with``.
@@ -215,8 +226,17 @@ class Closable:
     ) -> None:
         self.close()
 
-    def __getstate__(self) -> dict[str, object]:
-        return {"_inner": self._inner, "_loop": self._loop}
+    @staticmethod
+    def _loop_for(attachment: Attachment) -> NodeLoop:
+        """Return the loop of an unpickled node."""
+        from huton._api.bridge.forks import NodeLoop
+
+        return NodeLoop(attachment)
+
+    def __copy__(self) -> Self:
+        node = object.__new__(type(self))
+        node._inner, node._loop = self._inner, self._loop
+        return node
 
     def _was_opened(self) -> bool:
         return self._connect is None or "_client" in vars(self)

@@ -58,6 +58,10 @@ class ReceivedBackend:
         """The data directory or the addresses, for ``Node.__repr__``. Reading this property does not connect."""
         return self._handle.directory or ",".join(self._handle.addresses)
 
+    @property
+    def pickled_handle(self) -> NodeHandle:
+        return self._handle
+
     def __reduce__(self) -> tuple[object, ...]:
         return self._unpickle, (self._handle,)
 

@@ -18,6 +18,7 @@ import msgspec
 
 from huton._api.values.pydantic_models import is_model
 from huton._api.values.waivers import REJECTIONS, waives_validators
+from huton._moved import new_name
 
 T = TypeVar("T")
 
@@ -353,7 +354,7 @@ class Classes:
     def _search(self, name: str) -> Any:
         module, _, qualname = name.partition(":")
         namesakes = [kind for kind in self._declared if kind.__qualname__ == qualname]
-        imported: Any = sys.modules.get("__main__" if module == _script_name() else module)
+        imported: Any = sys.modules.get("__main__" if module == _script_name() else new_name(module) or module)
         for part in qualname.split("."):
             imported = getattr_static(imported, part, None)  # ``getattr`` would load a lazy module.
         for kind in (*(kind for kind in namesakes if class_name(kind) == name), imported, *namesakes):

@@ -30,6 +30,7 @@ import attrs
 import msgspec
 
 from huton._runtime.runs.tracebacks import format_error
+from huton._util.public import public
 from huton.errors import stable_name
 
 __all__ = [
@@ -471,6 +472,7 @@ class State(_Record):
         return evolve(self, errors=shortened + errors[-TRACEBACKS_KEPT:])
 
 
+@public("huton.tasks")
 @attrs.frozen(kw_only=True, slots=False)
 class Step(_Record):
     """A saved step of a workflow.
@@ -497,6 +499,7 @@ class Step(_Record):
     duration: float | None = None
 
 
+@public("huton.tasks")
 @attrs.frozen
 class Progress:
     """What a run last passed to ``Tasks.progress``."""
@@ -506,6 +509,7 @@ class Progress:
     message: str = ""
 
 
+@public("huton.tasks")
 @attrs.frozen(kw_only=True)
 class RunInfo:
     """A run at the time of the read. Times are POSIX timestamps, and arguments and results are in their JSON form.

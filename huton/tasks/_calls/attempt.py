@@ -19,6 +19,7 @@ from huton._runtime.runs.legacy_limits import Limit
 from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import Call, State, Step, StepKind, busy_key, pause_key
 from huton._runtime.runs.store import RunStore
+from huton._util.public import public
 from huton.tasks._calls.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection, Known
 from huton.tasks._calls.overruns import Overrun, Watchdog
 from huton.tasks._calls.replay_log import ReplayLog
@@ -34,6 +35,7 @@ CAUSES_MAX: Final = 20
 """How many links of a chain of exceptions are followed. A chain can be circular."""
 
 
+@public("huton.tasks")
 @attrs.frozen(kw_only=True)
 class CurrentRun:
     """The run that the calling code is part of. Returned by ``Tasks.current``.

@@ -124,12 +124,13 @@ class Connection:
         self._open: Final = _opener(location, settings)
         self._process: Final = huton.process_local(lambda: _Process())  # The factory identifies this connection.
 
-    def __getstate__(self) -> tuple[huton.sync.Node, str, Hooks]:
-        return self.node(), self.bucket, self.hooks  # Unlike the settings, a pickled node holds no credentials.
-
-    def __setstate__(self, state: tuple[huton.sync.Node, str, Hooks]) -> None:
-        node, bucket, hooks = state
-        vars(self).update(vars(Connection(node, bucket, {})), hooks=hooks)
+    def __setstate__(self, state: dict[str, Any] | tuple[huton.sync.Node, str, Hooks]) -> None:
+        """Restore the hooks; see ``huton.tasks.app``. Releases up to 0.6 pickled the whole connection as a tuple."""
+        if isinstance(state, dict):
+            vars(self).update(hooks=Hooks(**state))
+        else:
+            node, bucket, hooks = state
+            vars(self).update(vars(Connection(node, bucket, {})), hooks=hooks)
 
     @property
     def is_open(self) -> bool:

@@ -32,13 +32,15 @@ _Arguments = tuple[list[Any], dict[str, Any]]
 class Parameters:
     """Converts the arguments of *function*, which is the task *name*."""
 
-    def __init__(self, function: Callable[..., Any], name: str, codec: str, is_workflow: bool) -> None:
+    def __init__(
+        self, function: Callable[..., Any], name: str, codec: str, is_workflow: bool, types: dict[str, Any]
+    ) -> None:
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise huton.InvalidRequest("a task cannot be a generator function: use return instead of yield")
         self._function: Final = function
         self._name: Final = name
         self._codec: Final = codec
-        self._types: Final[dict[str, Any]] = {}
+        self._types: Final = types  # The annotations that have been evaluated.
         self._inner = _signature_of(function, follow_wrapped=True)
         self._outer: inspect.Signature | None = None
         if is_decorated(function):
@@ -51,6 +53,11 @@ class Parameters:
             self._inner = inner
         parameters = list(self._inner.parameters.values())
         self._positional: Final = parameters if all(it.kind <= it.POSITIONAL_OR_KEYWORD for it in parameters) else None
+
+    @property
+    def declaration(self) -> tuple[Callable[..., Any], dict[str, Any]]:
+        """The arguments *function* and *types*."""
+        return self._function, self._types
 
     @property
     def result_type(self) -> Any:

@@ -22,6 +22,7 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
+from huton._util.public import public
 from huton.tasks._calls.runtimes import BLOCKING, call_into, start_thread
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks.errors import TaskTimeout
@@ -49,6 +50,7 @@ class Overrun:
         return not self.call.done() and time.monotonic() >= self.deadline
 
 
+@public("huton.tasks.overruns")  # A parent process of version 0.6 has the class there.
 @attrs.frozen
 class KilledStep:
     """What another process needs to take over an ``Overrun``. The try has used *spent_s* of its time limit."""

@@ -16,6 +16,7 @@ import huton.sync
 from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import Call, State
 from huton._runtime.runs.store import RunStore
+from huton._util.public import public
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.connection import Connection
 from huton.tasks._calls.overruns import KilledStep
@@ -31,6 +32,7 @@ Action = Literal["ack", "retry", "release", "pause", "postpone", "reject", "fail
 # Any, throughout this module: the results of tasks, and the arguments of ``Queue.periodic``.
 
 
+@public("huton.tasks.application")  # A parent process of version 0.5 or 0.6 has the class there.
 @attrs.frozen
 class Delivery:
     """The picklable attributes of a ``Job``. With *killed_step*, its try has begun in another child."""
@@ -47,6 +49,7 @@ class Delivery:
         return cls(job.data, job.key, job.token, job.attempt, job.tries)
 
 
+@public("huton.tasks.application")  # A parent process of version 0.5 or 0.6 has the class there.
 @attrs.frozen
 class Outcome:
     """What ``settle`` must do with a job.

@@ -270,7 +270,9 @@ def _serve(handle: int) -> None:
         pipe.send(proposal)
         return pipe.recv()
 
-    application.connection.lease_holder = commit_in_parent
+    # After an upgrade, a parent of version 0.5 or 0.6 starts this module by its old name. It cannot load a proposal.
+    if "huton.tasks.processes" not in sys.modules:
+        application.connection.lease_holder = commit_in_parent
     supervisor = Supervisor(application.library, report_limit=pipe.send)
     with ExitStack() as stack, suppress(EOFError, ConnectionError):
         try:

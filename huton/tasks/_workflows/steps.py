@@ -26,6 +26,7 @@ import huton.sync
 from huton._runtime.backend.simulation_hook import report_try
 from huton._runtime.runs.records import Call, Exact, State, Step, StepKind, describe_error, keys_of
 from huton._runtime.runs.store import CANCELLED_ERROR, RunStore, Waits
+from huton._util.public import public
 from huton.tasks._calls.attempt import Attempt, report_error, running_step
 from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.retries import DeadlinePassed, StepTries, requested_retry
@@ -70,6 +71,7 @@ STEP_CANCELLED: Final = ("asyncio.exceptions.CancelledError", "the workflow has 
 # Any, throughout this module: the arguments and results of steps.
 
 
+@public("huton.tasks")
 @attrs.frozen
 class Child(Generic[R_co]):
     """A run that a workflow has started. Pass it to ``Context.result``.
