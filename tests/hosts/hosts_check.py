@@ -7,6 +7,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import tarfile
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
@@ -175,13 +176,24 @@ def test_gevent_gets_advice(site, options):
     assert "--worker-class gthread" in run(site, sys.executable, "-c", program, code=1)
 
 
+OLD_NAMES = """
+import pathlib, pickle
+import huton.raft.effects, huton.raft.events, huton.raft.types, huton.replica, huton.statemachine
+import huton.storage.interface, huton.storage.memory
+
+for file in pathlib.Path().glob("*.pickle"):
+    print(type(pickle.loads(pickle.dumps(pickle.loads(file.read_bytes())))))
+"""
+"""PyInstaller does not follow the module names of 0.6, which custom drivers and pickles contain."""
+
+
 @pytest.fixture(scope="module")
 def bundle(tmp_path_factory, environment):
     """A program that follows the error's advice if it has an argument."""
     path = tmp_path_factory.mktemp("bundle")
     source = (HERE / "app.py").read_text()
     (path / "app.py").write_text(source.replace('"data")', '"data", **{name: False for name in sys.argv[1:]})'))
-    (path / "main.py").write_text(f"import app\n{VISIT}")
+    (path / "main.py").write_text(f"{OLD_NAMES}\nimport app\n{VISIT}")
     run(path, environment / "bin/pyinstaller", "--log-level", "WARN", "main.py")
     return path / "dist/main/main"
 
@@ -192,3 +204,14 @@ def test_pyinstaller(site, bundle):
     assert "shared=False" in run(site, bundle, code=1)
     run(site, bundle, "shared")
     check_results(site)
+
+
+@pytest.mark.xdist_group("environment")
+@pytest.mark.timeout(10 * DEADLINE_S)
+def test_a_bundle_loads_the_pickles_of_0_6(site, bundle):
+    names = ("shared node", "client msgpack bucket", "aio client queue", "trio shared dict", "memoizer")
+    with tarfile.open(ROOT / "tests/released/format-11/pickles.tgz") as archive:
+        for name in names:
+            archive.extract(f"{name}.pickle", site, filter="data")
+
+    assert run(site, bundle, "shared").count("<class 'huton.") == len(names)
