@@ -30,17 +30,37 @@ BUDGETS = {
         "100 LPUSH": 58_500,
     },
     "shared": {"set": 6_100, "get": 266},
+    "worker": {"task": 65_000},
+    "locks": {"handover": 34_600},
 }
 """For Python 3.15: about 5 % above the counts. Raise a budget only for a gain that is worth the time of every user."""
 
 SAMPLES = 24
 
 PROGRAM = """
-import itertools, os, sys, huton.sync
+import contextlib, itertools, os, queue, sys, threading, huton.sync
 mode, directory, port = sys.argv[1:]
 options = {"shared": True} if mode == "shared" else {"shared": False, "resp": f"127.0.0.1:{port}"}
+turns, holders = queue.SimpleQueue(), queue.SimpleQueue()
+
+def contend(node):
+    while True:
+        with node.lock("lock", ttl=3600):
+            holders.put(None)
+            turns.get()
+
 with huton.sync.open(directory, election_timeout=60, heartbeat_interval=15, request_timeout=600, **options) as node:
     bucket, values = node.bucket("b"), map(b"%0100d".__mod__, itertools.count())
+    if mode == "worker":
+        import huton.tasks
+        tasks, stack = huton.tasks.Tasks(directory), contextlib.ExitStack()
+        stack.enter_context(tasks.use(node))
+        double = tasks.task(name="double")(lambda number: 2 * number)
+        threading.Thread(target=tasks.work, kwargs={"concurrency": 1}, daemon=True).start()
+    elif mode == "locks":
+        for _ in range(2):
+            threading.Thread(target=contend, args=[node], daemon=True).start()
+        holders.get()
     while order := os.read(0, 1):
         if order == b"s":
             bucket.set(b"key", next(values))
@@ -48,10 +68,18 @@ with huton.sync.open(directory, election_timeout=60, heartbeat_interval=15, requ
             bucket.set(b"brief", next(values), ttl=3600)
         elif order == b"g":
             bucket.get(b"key")
+        elif order == b"w":
+            assert double.enqueue(2).result() == 4
+        elif order == b"h":
+            turns.put(None)
+            holders.get()
         os.write(1, b".")
+    if mode in ("worker", "locks"):
+        os._exit(0)  # Their threads still use the node.
 """
 
-ORDERS = {"set": b"s", "set with ttl": b"t", "get": b"g", "nothing": b"n"}
+ORDERS = {"set": b"s", "set with ttl": b"t", "get": b"g", "task": b"w", "handover": b"h", "nothing": b"n"}
+"""A task is enqueued, run and awaited. In a handover, a lock passes to a waiting thread, and its holder waits again."""
 
 
 def redis_requests(case: str) -> tuple[bytes, int]:
