@@ -474,6 +474,8 @@ class Shipper:
 
     async def _store_segments(self) -> None:
         self._note_writes()
+        if self._position is None and self._is_writing_base:
+            return  # That base may precede the entries that are shippable now, so it decides where the segments begin.
         raft, last = self._raft, self._last_shippable()
         revision = self._replica.revision if last == raft.applied and not self._replica.is_applying else None
         try:
@@ -487,6 +489,11 @@ class Shipper:
             with suppress(LookupError, CorruptRecord):
                 last = start[0] if (start := self._usable_start()) else self._last_shippable()
                 self._position = Archived(last, 0, await self._read_stamp(last), 0, 0, PENDING, 0)
+
+    def _begin_segments(self, index: int, stamp: int) -> None:
+        """Let the segments follow the entry *index* of a coming base, unless they already have a position."""
+        if self._position is None:
+            self._position = Archived(index, 0, stamp, 0, 0, PENDING, 0)
 
     def _last_shippable(self) -> int:
         """Return the last committed entry on the disk. Beyond it, the disk may still have a former leader's entries."""
@@ -568,6 +575,7 @@ class Shipper:
             raise OSError(errno.EAGAIN, "this member's state may differ from those of the others")
         async with self._host.open_snapshot() as reader:
             snapshot = reader.snapshot
+            self._begin_segments(snapshot.index, snapshot.stamp)
             self._note_writes()
             # Members continue from the last object, so the entries before it would never be shipped.
             self._awaited = snapshot.index
