@@ -5,9 +5,11 @@ A stale field harms a client only if further faults follow. These rules fail in 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import combinations
 from typing import TYPE_CHECKING
 
+from huton.core.raft.effects import PersistSnapshot
 from huton.core.raft.messages import AppendEntries, PreVote, TimeoutNow
 from huton.core.raft.quorum import acknowledged_by_majority, vote_result
 from huton.core.raft.state import RaftState
@@ -51,7 +53,7 @@ class RaftStateRules(Check):
             for effect in self.run_state.effects:
                 if type(effect) is Send:
                     _check_message(state, effect.to, effect.message)
-                elif type(effect) is Checkpoint:
+                elif type(effect) is Checkpoint and not _precedes_snapshot(effect, self.run_state.effects):
                     index, term = effect.snapshot.index, effect.snapshot.term
                     require(state.restoring is None, "no checkpoint may start while a snapshot is restored")
                     require(state.log.term_at(index) == term, "a checkpoint must have the term of its last entry")
@@ -69,6 +71,11 @@ class RaftStateRules(Check):
         if self._configurations.get(member.name) is not state.configuration:
             self._configurations[member.name] = state.configuration
             _check_quorums(state)
+
+
+def _precedes_snapshot(checkpoint: Checkpoint, effects: Sequence[object]) -> bool:
+    """Return whether *checkpoint* began before this step's snapshot, as one that was requested between steps does."""
+    return any(type(effect) is PersistSnapshot for effect in effects[effects.index(checkpoint) :])
 
 
 def _check_leader(state: RaftState) -> None:
