@@ -58,6 +58,7 @@ PAUSE_POINTS = {
     "first event processed": PausePoint(ReplicaDriver, "_step", is_after=True),
     "log write": PausePoint(LmdbStorage, "persist", lambda _, batch: any(write.entries for write in batch)),
     "checkpoint write": PausePoint(LmdbState, "write"),
+    "checkpoint written": PausePoint(LmdbState, "write", is_after=True),
     "change applied": PausePoint(Overlay, "_commit", is_after=True),
     "change publication": PausePoint(ChangePublisher, "publish", lambda self, *_: self._overlay.recorded),
     "file locked": PausePoint(ChangePublisher, "_create_file", is_after=True),
@@ -160,6 +161,9 @@ class Program:
 
     def get_local(self, key: bytes) -> bytes | None:
         return self._bucket.get_local(key)
+
+    def run(self, function: Callable[..., Any], *arguments: object) -> Any:
+        return function(self._node, *arguments)
 
     def fork(self) -> int:
         """Fork, and return the id of the child, which runs the calls from the spare connection."""

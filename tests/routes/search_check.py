@@ -1,7 +1,10 @@
-"""The nightly form of ``test_routes.py``, with new examples in each run."""
+"""The nightly form of ``test_routes.py`` and ``promises/``, with new examples in each run."""
+
+from random import Random
 
 import pytest
 
+from tests.routes.promises import crossings, test_checkpoints, test_data, test_locks, test_queues, test_tasks  # noqa: F401
 from tests.routes.test_routes import MODES, search
 
 
@@ -10,3 +13,15 @@ from tests.routes.test_routes import MODES, search
 @pytest.mark.parametrize("mode", MODES)
 def test_many_examples(tmp_path, mode):
     search(tmp_path, mode, max_examples=80, derandomize=False)
+
+
+@pytest.mark.parametrize("name", crossings.SCENARIOS)
+def test_many_crossings(name):
+    scenario = crossings.SCENARIOS[name]
+    for _ in range(15):
+        crossings.run(scenario, crossings.random_example(scenario, Random()))
+
+
+@pytest.mark.real_time
+def test_many_checkpoints():
+    test_checkpoints.test_another_process_reads_during_checkpoints(seed=Random().randrange(10**6), rounds=100)

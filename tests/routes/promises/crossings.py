@@ -1,0 +1,388 @@
+"""Run a scenario on a simulated cluster, and interrupt one of its writes.
+
+A *scenario* is an async function that checks some promises through the public API. It runs on one member, the *caller*,
+and can run functions on a second member. A *crossing* is an event that meets the scenario's write. Each starts when
+that write reaches a log or the network, so it needs no luck. ``table.toml`` lists the promises of each scenario.
+"""
+
+from __future__ import annotations
+
+import time
+import tomllib
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from math import inf
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import anyio
+import attrs
+import pytest
+
+import huton
+import huton.aio
+import huton.testing
+from huton.testing.call_recorder import record_calls
+from huton.testing.runtime.cooperative_thread import current
+from huton.testing.runtime.stdlib_patches import patch_stdlib
+
+CONFLICT, UNKNOWN, LOST_LEASE, CANCEL, FAILOVER = CROSSINGS = (
+    "conflict",
+    "unknown-outcome",
+    "lost-lease",
+    "cancellation",
+    "failover",
+)
+TABLE = tomllib.loads(Path(__file__).with_name("table.toml").read_text())
+
+MARK = b"the crossed write"
+"""By default, the first command that contains these bytes is interrupted."""
+
+DIRECTORY = Path("simulated").absolute()
+REQUEST_TIMEOUT_S = 5
+CUT_S = {UNKNOWN: 6.5, LOST_LEASE: 4.4, FAILOVER: 3.0}
+"""How long the caller is cut off. Only the first exceeds the request timeout, and all outlast an election."""
+
+REFUSALS = (huton.NoLeader, huton.Overloaded, huton.StorageFull, huton.LockLost, huton.LeaseLost)
+
+
+@attrs.frozen
+class Example:
+    """The inputs of one run.
+
+    Attributes:
+        is_replicated: whether the interruption starts once another member has the write, or before that.
+        is_leader: whether the caller's member leads at first.
+        variant: selects among a scenario's alternatives.
+        seed: determines the delays of the network and the disks, and the scenario's data.
+    """
+
+    crossings: frozenset[str]
+    is_replicated: bool
+    is_leader: bool
+    loop: str
+    variant: int
+    seed: int
+
+
+@attrs.define
+class Outcome:
+    """What the caller learned about its write. After a cancellation, it has neither returned nor an error."""
+
+    has_returned: bool = False
+    error: Exception | None = None
+    revision: int | None = None
+
+    def check(self, times_applied: int) -> None:
+        """A write that returned was applied once, a refused one never, and any other at most once."""
+        allowed = [1] if self.has_returned else [0] if isinstance(self.error, REFUSALS) else [0, 1]
+        assert times_applied in allowed, self
+
+
+class Trial:
+    """One run of a scenario.
+
+    Attributes:
+        node: the caller's node.
+        lease: a duration for locks and leases, which runs out only if the example has that crossing.
+        reached: the crossings whose effect was observed.
+    """
+
+    def __init__(self, cluster: huton.testing.SyncCluster, example: Example) -> None:
+        self.cluster, self.example, self.random = cluster, example, Random(example.seed)
+        self.lease = 1 if self.has(LOST_LEASE) else 30
+        self.reached: set[str] = set()
+        self._simulation, self._leader = cluster._simulation, cluster.leader
+        self.other, follower = (name for name in cluster.names if name != self._leader)
+        self.caller = self._leader if example.is_leader else follower
+        self._on_interruption: list[Callable[[], object]] = []
+        self._interrupted_at = self._healed_at = 0.0
+        self._scope = self._after_restart = self._start_on_other = None
+
+    def has(self, crossing: str) -> bool:
+        return crossing in self.example.crossings
+
+    def choose(self, *alternatives: Any) -> Any:
+        return alternatives[self.example.variant % len(alternatives)]
+
+    # ------------------------------------------------------------------ the second member
+
+    def start(self, function: Callable[..., Awaitable[Any]], *args: Any) -> Callable[[], Awaitable[Any]]:
+        """Start ``function(node, *args)`` on the second member, and return a function that waits for its result."""
+        results, waiters = [], []
+
+        async def run(node: Any) -> None:
+            results.append(await function(node, *args))
+            for wake in waiters:
+                wake()
+
+        async def wait() -> Any:
+            if not results:
+                waiters.append(partial(current.thread.send, (done := anyio.Event()).set))
+                await done.wait()
+            return results[0]
+
+        self._start_on_other(run)
+        return wait
+
+    async def elsewhere(self, function: Callable[..., Awaitable[Any]], *args: Any) -> Any:
+        return await self.start(function, *args)()
+
+    def start_at_interruption(self, function: Callable[..., Awaitable[Any]], *args: Any) -> None:
+        self._on_interruption.append(partial(self.start, function, *args))
+
+    # ------------------------------------------------------------------ crossings
+
+    @contextmanager
+    def crossed(self, marker: bytes | None = MARK) -> Iterator[Outcome]:
+        """Interrupt the block at the first write that contains *marker*. With None, the block calls ``aim``."""
+        outcome = Outcome()
+        with anyio.CancelScope() as self._scope:
+            if marker is not None:
+                self.aim(marker)
+            try:
+                yield outcome
+                outcome.has_returned = True
+            except (huton.OutcomeUnknown, *REFUSALS) as error:
+                outcome.error = error
+        if self._scope.cancelled_caught:
+            self.reached.add(CANCEL)
+        if isinstance(outcome.error, huton.LockLost | huton.LeaseLost):
+            self.reached.add(LOST_LEASE)
+        if isinstance(outcome.error, huton.NoLeader | huton.OutcomeUnknown) and not self.has(LOST_LEASE):
+            waited = self.cluster.now - self._interrupted_at
+            assert waited > REQUEST_TIMEOUT_S - 0.5, "a failover within the request timeout must only delay a call"
+        self.note_failover()
+        self._scope = None
+
+    def note_failover(self) -> None:
+        if self._interrupted_at and self.cluster.leader not in (None, self._leader):
+            self.reached.add(FAILOVER)
+
+    def aim(self, marker: bytes = MARK) -> None:
+        members = [name for name in self.cluster.names if (name != self.caller) == self.example.is_replicated]
+        self._simulation.event_log.when_logged(marker, members, partial(self._after, 0, self._interrupt))
+
+    def _after(self, seconds: float, action: Callable[[], object]) -> None:
+        self._simulation.world.call_later(round(seconds * 1e9), action)
+
+    def _interrupt(self) -> None:
+        if self._scope is None or self._interrupted_at:
+            return
+        cut = max([CUT_S.get(crossing, 0) for crossing in self.example.crossings], default=0)
+        if self.has(FAILOVER) and not self.example.is_leader:
+            # The short cut loses the request or the reply. During a long one, the quorum needs the old leader back.
+            cut, downtime = (0.3, cut) if cut == CUT_S[FAILOVER] else (cut, 0.5)
+            self._after(0.1, partial(self.cluster.kill, self._leader, back_after=downtime))
+        if cut:
+            self.cluster.partition(self.caller, seconds=cut)
+        if self.has(CANCEL):
+            # With a further crossing, the caller gives up near the end of the cut.
+            self._after(max(0, cut - 0.2), partial(self._thread.send, self._scope.cancel))
+        self._interrupted_at, self._healed_at = self.cluster.now, self.cluster.now + cut
+        for action in self._on_interruption:
+            action()
+
+    async def write(
+        self,
+        body: Callable[[Any], object],
+        direct: Callable[..., Awaitable[int | None]] | None = None,
+        *,
+        rivals: Sequence[Callable[[Any], Awaitable[object]]] = (),
+        **fence: Any,
+    ) -> Outcome:
+        """Make a crossed write, which must contain ``MARK``.
+
+        Args:
+            body: makes the write in a transaction.
+            direct: makes it without one, given ``holding``, and returns its revision if it learns that.
+            rivals: each of them runs on the second member during one attempt, and must cause a conflict.
+            fence: ``holding`` or ``finishing``. Without them, the write takes its own lock if it must lose one.
+        """
+        if self.has(LOST_LEASE) and not fence:
+            return await self._write_with_lock(body, direct, rivals)
+        rivals, attempts = [*rivals, *[_overwrite] * self.has(CONFLICT)], []
+
+        async def attempt(transaction: Any) -> None:
+            if attempts:
+                self.reached.add(CONFLICT)
+            attempts.append(transaction)
+            transaction.bucket("contended").get("key")
+            body(transaction)
+            if len(attempts) <= len(rivals):
+                await self.elsewhere(rivals[len(attempts) - 1])
+            else:
+                self.aim()
+
+        with self.crossed(None) as outcome:
+            if rivals or direct is None:
+                await self.node.transact(attempt, **fence)
+                outcome.revision = attempts[-1].revision
+            else:
+                self.aim()
+                outcome.revision = await direct(**fence)
+        assert len(attempts) in (0, len(rivals) + 1), "transact must retry after each conflict, and only then"
+        return outcome
+
+    async def _write_with_lock(self, body: Any, direct: Any, rivals: Any) -> Outcome:
+        await (lock := self.node.lock("guard", ttl=self.lease)).acquire()
+        successor = self.start(take_lock, "guard")
+        outcome = await self.write(body, direct, rivals=rivals, holding=lock)
+        self.note_loss(lock)
+        await lock.release()
+        assert (outcome.revision or 0) < await successor(), "a write was applied after its lock had a new holder"
+        return outcome
+
+    def note_loss(self, lock_or_job: Any) -> None:
+        try:
+            lock_or_job.check()
+        except (huton.LockLost, huton.LeaseLost):
+            self.reached.add(LOST_LEASE)
+
+    def contend(self, transaction: Any) -> None:
+        """Let the first transaction that calls this conflict, if the example asks for that, and aim at the next one."""
+        seen = transaction.bucket("contended").get("key")
+        if self.has(CONFLICT) and seen is None:
+            self.start(_overwrite)
+            time.sleep(0.2)  # A plain function cannot await the rival.
+        else:
+            self.reached |= {CONFLICT} if seen else set()
+            self.aim()
+
+    async def settle(self) -> None:
+        """Wait until the caller is connected again, and none of its earlier writes can still be applied."""
+        await anyio.sleep(max(0, self._healed_at - self.cluster.now))
+        await self.node.wait_ready()
+        await self.node.bucket("barrier").set("key", b"")
+
+    # ------------------------------------------------------------------ programs
+
+    def run(self, scenario: Scenario) -> None:
+        self.cluster.start_main(self._program, self._serve, on=self.other, loop=self.example.loop)
+        self.cluster.start_main(
+            self._program, partial(self._call, scenario), on=self.caller, loop=self.example.loop
+        ).wait(within=100)
+        for _, kind, actor, detail in self._simulation.event_log.entries:
+            if kind == "wrote" and f" on {self.caller}" in actor and isinstance(detail, huton.OutcomeUnknown):
+                self.reached.add(UNKNOWN)
+
+    async def _program(self, main: Callable[[Any], Awaitable[None]]) -> None:
+        try:
+            async with (huton if self.example.loop == "trio" else huton.aio).open(DIRECTORY) as node:
+                await node.wait_ready()
+                await main(node)
+        except* huton.RequestError as errors:
+            raise AssertionError("unexpected error") from errors  # The simulation would restart the program.
+
+    async def _serve(self, node: Any) -> None:
+        thread, (send, receive) = current.thread, anyio.create_memory_object_stream(inf)
+        self._start_on_other = lambda run: thread.send(partial(send.send_nowait, run))
+        async with send, receive, anyio.create_task_group() as group:
+            async for run in receive:
+                group.start_soon(run, node)
+
+    async def _call(self, scenario: Scenario, node: Any) -> None:
+        self.node, self._thread = node, current.thread
+        if self._after_restart:
+            await self._after_restart()
+            return
+        await until(lambda: self._start_on_other)
+        self._after_restart = await scenario(self)
+        if self._after_restart:
+            self._after(0, self._lose_power)
+            await anyio.sleep_forever()
+
+    def _lose_power(self) -> None:
+        for member in self._simulation.world.members.values():
+            member.crash(surviving_fraction=0.0)
+        self.cluster.heal()
+
+
+Scenario = Callable[[Trial], Awaitable[Callable[[], Awaitable[None]] | None]]
+"""If it returns a function, all members lose power at that instant, and the function runs after the restart."""
+
+
+async def _overwrite(node: Any) -> None:
+    await node.bucket("contended").increment("key")
+
+
+async def take_lock(node: Any, name: str | bytes) -> int:
+    """Wait for the lock *name*, also through an outage, and return its fencing token."""
+    while True:
+        with suppress(huton.NoLeader, huton.OutcomeUnknown):
+            async with node.lock(name) as lock:
+                return lock.fence
+
+
+async def until(condition: Callable[[], object]) -> None:
+    """Wait on virtual time for a change in another simulated process."""
+    while not condition():  # an event belongs to one event loop
+        await anyio.sleep(0.1)
+
+
+def run(scenario: Scenario, example: Example) -> set[str]:
+    """Run one example, and return the crossings that it has reached."""
+    try:
+        with huton.testing.open_cluster(seed=example.seed) as cluster:
+            (trial := Trial(cluster, example)).run(scenario)
+    except BaseException as error:
+        error.add_note(repr(example))
+        raise
+    return trial.reached
+
+
+def applicable(scenario: Scenario) -> list[str]:
+    row = TABLE[scenario.__name__]
+    return [crossing for crossing in CROSSINGS if crossing not in row.get("cannot", {}) | row.get("omitted", {})]
+
+
+def fixed_examples(scenario: Scenario, crossing: str) -> Iterator[Example]:
+    """Yield examples of *crossing*: before and after replication, on both roles, and in the retry after a conflict."""
+    number, retry = CROSSINGS.index(crossing), {CONFLICT}.intersection(applicable(scenario))
+    for variant in range(3 if crossing == CONFLICT else TABLE[scenario.__name__].get("examples", 3)):
+        yield Example(
+            crossings=frozenset({crossing, *(retry if variant == 2 else ())}),
+            is_replicated=variant % 3 > 0,
+            is_leader=variant % 2 == 1,
+            loop=("trio", "asyncio")[(variant + number) % 2],
+            variant=variant,
+            seed=10 * variant + number,
+        )
+
+
+def random_example(scenario: Scenario, random: Random) -> Example:
+    """Return an example that combines two or more crossings. It need not reach all of them."""
+    crossings = applicable(scenario)
+    return Example(
+        crossings=frozenset(random.sample(crossings, random.randint(2, len(crossings)))),
+        is_replicated=random.random() < 0.5,
+        is_leader=random.random() < 0.5,
+        loop=random.choice(["trio", "asyncio"]),
+        variant=random.randrange(6),
+        seed=random.randrange(10**6),
+    )
+
+
+SCENARIOS: dict[str, Scenario] = {}
+
+
+def crossed(scenario: Scenario) -> Callable[[str], None]:
+    """Turn *scenario* into a test for each crossing that applies, and one for combinations."""
+    SCENARIOS[scenario.__name__] = scenario
+
+    @pytest.mark.slow
+    @pytest.mark.parametrize("crossing", [*applicable(scenario), "combined"])
+    def test(crossing: str) -> None:
+        with patch_stdlib(), record_calls():  # Otherwise, each example would pay for the patches.
+            if crossing == "combined":
+                random = Random(scenario.__name__)
+                for _ in range(2):
+                    run(scenario, random_example(scenario, random))
+            else:
+                for example in fixed_examples(scenario, crossing):
+                    missed = example.crossings - run(scenario, example)
+                    assert not missed, f"{example} did not reach {sorted(missed)}"
+
+    return test

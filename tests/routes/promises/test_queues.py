@@ -1,0 +1,234 @@
+"""The promises about work queues."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from datetime import datetime
+from functools import partial
+from itertools import pairwise
+
+import anyio
+
+import huton
+from tests.routes.promises.crossings import CONFLICT, LOST_LEASE, MARK, UNKNOWN, crossed, until
+
+
+async def drain(queue):
+    """Acknowledge all ready jobs, and return them."""
+    jobs = []
+    async for job in queue.jobs(timeout=0):
+        async with job:
+            jobs.append(job)
+    return jobs
+
+
+@crossed
+async def test_a_job_is_put_once_and_kept(trial):
+    queue = trial.node.queue("jobs")
+
+    def body(transaction):
+        transaction.queue("jobs").put(MARK, key="key")
+        transaction.queue("twins").put(b"without a key")
+        transaction.bucket("data").set("key", b"")
+
+    async def direct():
+        await queue.put(MARK, key="key")
+
+    outcome = await trial.write(body, None if trial.has(LOST_LEASE) else direct)
+
+    async def after_restart():
+        await trial.settle()
+        queue = trial.node.queue("jobs")
+        outcome.check(count := (await queue.counts()).ready)
+        twins = (await trial.node.queue("twins").counts()).ready
+        assert twins == await trial.node.bucket("data").count()
+        assert twins == count or (trial.example.crossings.isdisjoint({CONFLICT, LOST_LEASE}) and not twins)
+        await queue.put(b"repeated", key="key")
+        assert [job.value for job in await drain(queue)] == [MARK if count else b"repeated"]
+        assert await drain(queue) == []
+
+    return after_restart
+
+
+@crossed
+async def test_finishing_a_job_writes_exactly_once(trial):
+    """The second member starts a worker when the caller's transaction is interrupted."""
+    queue = trial.node.queue("jobs", lease=trial.lease, backoff=0)
+    id = await queue.put(b"")
+
+    def pay(transaction):
+        transaction.bucket("data").increment(MARK)
+
+    async def handle(job):
+        outcome = await trial.write(pay, finishing=job)
+        if trial.cluster.now - began > 4 and trial.has(LOST_LEASE):
+            trial.note_loss(job)
+        if outcome.error and trial.choose(True, False, False):  # Otherwise, the job catches the error and returns.
+            raise outcome.error
+
+    async def take_over(node):
+        await node.queue("jobs").work(lambda job: node.transact(pay, finishing=job))
+
+    trial.start_at_interruption(take_over)
+    began, job = trial.cluster.now, await queue.take()
+    try:
+        async with job:
+            await handle(job)
+    except huton.LeaseLost:
+        trial.reached.add(LOST_LEASE)
+    except huton.OutcomeUnknown:
+        pass
+    await trial.settle()
+    with anyio.fail_after(8):
+        while await queue.get(id):
+            await anyio.sleep(0.5)
+
+    assert await trial.node.bucket("data").get(MARK) == b"1"
+
+
+@crossed
+async def test_a_job_has_one_valid_lease(trial):
+    """The worker's write with ``holding`` is crossed while the second member waits for the job."""
+    queue, bucket = trial.node.queue("jobs", lease=trial.lease, backoff=0), trial.node.bucket("data")
+    await queue.put(b"")
+    job = await queue.take()
+
+    async def take_over(node):
+        async with await node.queue("jobs").take() as successor:
+            with suppress(huton.LeaseLost):
+                job.check()
+                raise AssertionError("two workers hold the job")
+            value = await node.bucket("data").get("key")
+            await until(lambda: is_done)
+            successor.check()
+        return successor, value
+
+    is_done, rival = False, trial.start(take_over)
+    await anyio.sleep(1.3)  # A short lease needs renewals.
+    job.check()
+    outcome = await trial.write(
+        lambda each: each.bucket("data").set("key", MARK), partial(bucket.set, "key", MARK), holding=job.token
+    )
+    trial.note_loss(job)
+    await trial.settle()
+    with suppress(huton.LeaseLost):
+        await (job.ack() if LOST_LEASE in trial.reached else job.release())
+        assert LOST_LEASE not in trial.reached, "a job was acknowledged without its lease"
+    with suppress(huton.LeaseLost):
+        await bucket.set("key", b"too late", holding=job.token)
+    is_done = True
+    successor, value = await rival()
+
+    assert await bucket.get("key") == value
+    outcome.check(value is not None)
+    assert successor.token.fence > job.token.fence
+    assert successor.attempt == (2 if LOST_LEASE in trial.reached else 1)
+
+
+@crossed
+async def test_only_a_failure_uses_a_try(trial):
+    """The only worker survives its interruption. huton refuses one try, and the job fails in all others."""
+    tries, failed, refused = trial.random.randint(2, 3), [], []
+    queue = trial.node.queue("jobs", lease=trial.lease, tries=tries, backoff=0.3)
+    id = await queue.put(b"")
+
+    async def handle(job):
+        if not deliveries:
+            deliveries.append(job)
+            outcome = await trial.write(lambda each: each.bucket("data").set("key", MARK), holding=job.token)
+            trial.note_loss(job)
+            await trial.settle()
+            if not outcome.has_returned and outcome.error is None:
+                worker.cancel()
+                await anyio.sleep_forever()
+        if not refused:
+            refused.append(job)
+            raise huton.Overloaded("refused") if trial.choose(True, False) else huton.StorageFull("refused")
+        failed.append((job.attempt, time.monotonic()))
+        raise ValueError("broken")
+
+    async def watch(job):
+        try:
+            await handle(job)
+        except anyio.get_cancelled_exc_class():
+            if not worker.cancel_called:
+                trial.note_loss(job)
+            raise
+
+    async def stop_when_dead():
+        await until(lambda: len(failed) >= tries or trial.cluster.now > 30)
+        await anyio.sleep(1.5)
+        group.cancel_scope.cancel()
+
+    deliveries = []
+    async with anyio.create_task_group() as group:
+        group.start_soon(stop_when_dead)
+        while True:
+            with anyio.CancelScope() as worker:
+                await queue.work(watch)
+
+    assert [attempt for attempt, _ in failed] == list(range(1, tries + 1))
+    assert all(end - start >= 0.3 for (_, start), (_, end) in pairwise(failed))
+    assert [(job.id, job.reason) for job in await queue.dead()] == [(id, "ValueError: broken")]
+    assert await queue.revive(id)
+    assert [(job.id, job.attempt) for job in await drain(queue)] == [(id, 1)]
+
+
+@crossed
+async def test_jobs_keep_their_order_and_delay(trial):
+    """The request that takes or releases the first job is crossed."""
+    queue, priorities = trial.node.queue(MARK, lease=trial.lease, backoff=0), [0, 1, 0, -1, 1, 0]
+    trial.random.shuffle(priorities)
+    jobs = [(-priority, await queue.put(b"", priority=priority)) for priority in priorities]
+    ready_at, late = time.monotonic() + 10, await queue.put(b"", priority=5, delay=10)
+    expected = [id for _, id in sorted(jobs)]
+
+    job = await queue.take() if trial.has(LOST_LEASE) or trial.choose(False, False, True) else None
+    with trial.crossed() as outcome:
+        await (job or await queue.take()).release()
+    if job and outcome.error:
+        trial.note_loss(job)
+    await trial.settle()
+    await anyio.sleep(1)
+    if not job and trial.has(UNKNOWN) and (await queue.get(expected[0])).state == "leased":
+        del expected[0]  # Like a client of a shared node, a simulated program can lose the reply to a take.
+
+    taken = [(job.id, job.attempt) for job in await drain(queue)]
+    assert [each for each in taken if each[0] != late] == [(id, 1) for id in expected]
+    if (late, 1) not in taken:
+        assert (await queue.take()).id == late
+    assert time.monotonic() >= ready_at - 0.05
+
+
+@crossed
+async def test_each_slot_is_enqueued_once(trial):
+    """Both members run the schedule, but only the caller does until it is interrupted."""
+
+    async def run(node):
+        async with node.queue("jobs").periodic("tick", MARK, every=1, catch_up=100):
+            await until(lambda: is_over)
+
+    async def outlast():
+        await until(lambda: started)
+        await anyio.sleep(7.5)
+
+    async def join(node):
+        started.append(node)
+        await run(node)
+
+    is_over, started, queue = False, [], trial.node.queue("jobs")
+    trial.start_at_interruption(join)
+    with trial.crossed(None):
+        async with queue.periodic("tick", MARK, every=1, catch_up=100):
+            first = await queue.take()
+            await first.ack()
+            trial.aim()
+            await outlast()
+    await trial.settle()
+    await anyio.sleep(2)
+    is_over, now = True, time.time()
+
+    slots = [datetime.fromisoformat(job.key.partition("@")[2]).timestamp() for job in (first, *await drain(queue))]
+    assert [later - earlier for earlier, later in pairwise(slots)] == [1] * (len(slots) - 1)
+    assert now - 1.5 < slots[-1] <= time.time()
