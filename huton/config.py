@@ -281,6 +281,8 @@ class Config:
         learner: join as a non-voting member, which replicates all data but does not count towards the quorum.
         expect: the number of initial members with which to bootstrap a new cluster. With None, the node must already
             belong to a cluster or use ``join``. Once the data directory belongs to a cluster, only autopilot uses it.
+            If ``open`` gets ``peers`` without it, a new node joins their cluster or adopts their ``expect``. If no peer
+            answers within 3 seconds, the node forms a cluster of one, and ``open`` logs a warning.
         autopilot: manage the membership automatically. A new node joins the cluster that it finds at ``peers``, or
             forms one if there is none. The cluster keeps ``expect`` voters, makes further nodes learners, and replaces
             failed voters with them. Set it on all members.
@@ -644,6 +646,11 @@ class DirectoryConfig(Config):
         This is the case if the caller of ``open`` passed none of ``join``, ``restore`` and ``expect``.
         """
         return not self.join and self.restore is None and "expect" not in self.given
+
+    @property
+    def follows_peers(self) -> bool:
+        """Whether a new node joins the cluster at ``peers``, or adopts their ``expect``, because it has none itself."""
+        return self.bootstraps_implicitly and bool(self.peers)
 
 
 def make_directory_config(path: str | os.PathLike[str], settings: Mapping[str, object]) -> DirectoryConfig:

@@ -22,7 +22,7 @@ from huton._api.unopened import explains_misuse
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.thread_guard import check_trio
-from huton._runtime.node.directory_check import check_directory
+from huton._runtime.node.directory_check import check_directory, find_wanted_peers, warn_of_running_alone
 from huton._runtime.rpc.client_config import ClientConfig, load_key_tls
 from huton._runtime.shared.config import describe_settings
 from huton._util.durations import Seconds, to_seconds
@@ -124,6 +124,10 @@ async def _open_directory(config: DirectoryConfig, env: Env | None) -> AsyncIter
     try:
         async with open_node(config, env=env) as node:
             await _wait_ready(node, config)
+            if is_real and find_wanted_peers(config):
+                with suppress(RequestError):
+                    if len((await node.metrics()).status.members) == 1:
+                        warn_of_running_alone(config)
             yield node
     finally:
         if is_real and config.shared:

@@ -14,6 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from huton.core.bootstrap import (
+    AddressesResolved,
     AddressProbed,
     Bootstrapped,
     BootstrapProtocol,
@@ -24,6 +25,7 @@ from huton.core.bootstrap import (
     Effect,
     Event,
     Excluded,
+    JoinCluster,
     MessageReceived,
     PeerSeen,
     ProbeAddress,
@@ -37,7 +39,7 @@ from huton.core.bootstrap import (
 from huton.core.bootstrap.single_node import NO_PEERS_WAIT_NS, PEER_TIMEOUT_NS
 from huton.core.bootstrap.stale_identity import DIAL_EXPIRY_NS
 from huton.core.peers.dialer import BACKOFF_MAX_NS
-from huton.core.raft.types import Configuration, Member, NodeId
+from huton.core.raft.types import Configuration, Member, MemberRole, NodeId
 from huton.core.storage.interface import ClusterInfo
 from huton.core.wire import BootstrapExcluded, BootstrapNotice, decode_bootstrap, encode_bootstrap
 
@@ -259,6 +261,51 @@ def test_node_that_expects_several_members_is_not_a_rival() -> None:
     )
 
 
+# ------------------------------------------------------------------ without expect
+
+
+def following_protocol(me: Member, *peers: str) -> BootstrapProtocol:
+    alone = SingleNodeBootstrap(me, peers, follows_peers=True)
+    return BootstrapProtocol(member=me, expect=1, promise=None, new_cluster_id=lambda: b"n" * 16, single_node=alone)
+
+
+def test_node_without_expect_joins_a_cluster_at_any_address_of_a_name() -> None:
+    """The name itself leads to the node's own address."""
+    answers = (AddressProbed("all:7420", A), AddressProbed(A.address, A), AddressProbed(B.address, B, OLD))
+    resolved = AddressesResolved((A.address, B.address))
+
+    effects = effects_of(following_protocol(A, "all:7420"), resolved, until=10 * SECOND, answers=answers)
+
+    assert {effect for _, effect in only(effects, JoinCluster, SavePromise)} == {JoinCluster(OLD, MemberRole.JOINING)}
+
+
+def test_node_without_expect_does_not_choose_between_clusters() -> None:
+    node = following_protocol(A, B.address, C.address)
+    answers = (AddressProbed(B.address, B, OLD), AddressProbed(C.address, C, b"a second cluster"))
+
+    effects = effects_of(node, AddressesResolved((B.address, C.address)), until=10 * SECOND, answers=answers)
+
+    assert not only(effects, JoinCluster, SavePromise)
+    assert "choose between the clusters" in node.describe_obstacle(10 * SECOND)
+
+
+def test_node_without_expect_waits_while_its_peers_disagree() -> None:
+    node = following_protocol(A, B.address)
+
+    effects = effects_of(node, until=10 * SECOND, notices=(notice(B, expect=3), notice(C, expect=5)))
+
+    assert {effect.message.expect for _, effect in only(effects, SendMessage)} == {1}
+    assert bootstrapped_at(effects) is None
+    assert "3 on some and 5 on others" in node.describe_obstacle(10 * SECOND)
+
+
+def test_node_without_expect_bootstraps_for_a_peer_with_autopilot() -> None:
+    """That peer joins the new cluster, so the two need not wait for a third node."""
+    node, seen = following_protocol(A, B.address), PeerSeen(B, is_joining=True)
+
+    assert bootstrapped_at(effects_of(node, seen, until=PEER_TIMEOUT_NS, notices=(notice(B, expect=3),)))
+
+
 # ------------------------------------------------------------------ stale identity
 
 
@@ -341,9 +388,16 @@ DELAY_NS = 300 * MS
 
 @attrs.define(eq=False)
 class Node:
-    """One machine, whose service manager keeps restarting the node with the same command."""
+    """One machine, whose service manager keeps restarting the node with the same command.
+
+    Attributes:
+        expect: None if the node follows its peers.
+        joins: the cluster that the node has chosen to join.
+    """
 
     me: Member
+    expect: int | None = 1
+    joins: bytes | None = None
     run: int = 0
     protocol: BootstrapProtocol | BootstrapResponder | None = None
     cluster_info: ClusterInfo | None = None
@@ -357,16 +411,19 @@ class World:
     Messages are delayed, duplicated and lost, but never lost twice in a row.
     """
 
-    def __init__(self, size: int, random: Random) -> None:
+    def __init__(self, expects: list[int | None], random: Random) -> None:
         self.random = random
         self.now = 0
-        self.nodes = {one.address: Node(one) for one in map(member, "abcdefg"[:size])}
+        nodes = map(Node, map(member, "abcdefgh"), expects)
+        self.nodes = {node.me.address: node for node in nodes}
         self.founded: list[bytes] = []
         self._due: list[tuple[int, int, Callable[[], None]]] = []
         self._numbers = count()
         self._lost: dict[tuple[str, str, type], bool] = {}
+        # A node without expect forms a cluster of one if no peer answers, so nodes that expect several start first.
         for node in self.nodes.values():
-            self.after(random.choice((0, SECOND, 5 * SECOND)), lambda node=node: self.start(node))
+            delay = 0 if (node.expect or 1) > 1 else random.choice((0, SECOND, 5 * SECOND))
+            self.after(delay, lambda node=node: self.start(node))
 
     def after(self, most: int, act: Callable[[], None]) -> None:
         heapq.heappush(self._due, (self.now + self.random.randint(0, most), next(self._numbers), act))
@@ -383,11 +440,15 @@ class World:
         else:
             node.protocol = BootstrapProtocol(
                 member=node.me,
-                expect=1,
+                expect=node.expect or 1,
                 promise=node.promise,
                 new_cluster_id=lambda: self.random.randbytes(16),
-                single_node=SingleNodeBootstrap(node.me, self.nodes),
+                single_node=SingleNodeBootstrap(node.me, self.nodes, follows_peers=node.expect is None),
             )
+            self.step(node, AddressesResolved(tuple(self.nodes)))
+            for seed in self.nodes.values():
+                if node.expect != 1 and seed is not node and seed.protocol is not None:
+                    self.step(node, PeerSeen(seed.me, seed.cluster_info and seed.cluster_info.cluster_id))
         self.poll(node, node.run)
 
     def stop(self, node: Node) -> None:
@@ -412,6 +473,9 @@ class World:
                 case Excluded(text):
                     node.told = text
                     self.stop(node)
+                    return
+                case JoinCluster(cluster_id):
+                    node.joins, node.protocol = cluster_id, None
                     return
                 case ProbeAddress(address):
                     self.probe(node, self.nodes[address])
@@ -462,7 +526,7 @@ class World:
 @given(size=st.integers(1, 5), seed=st.integers(0, 2**32), crashes=st.integers(0, 5))
 def test_only_one_of_many_nodes_bootstraps(size: int, seed: int, crashes: int) -> None:
     """With any start order, message faults and crashes, one cluster forms and all other nodes suggest `--join`."""
-    world = World(size, Random(seed))
+    world = World([1] * size, Random(seed))
     for _ in range(crashes):
         victim = world.random.choice(list(world.nodes.values()))
         world.after(6 * SECOND, lambda victim=victim: victim.protocol is not None and world.stop(victim))
@@ -473,3 +537,35 @@ def test_only_one_of_many_nodes_bootstraps(size: int, seed: int, crashes: int) -
     (first,) = (node for node in world.nodes.values() if node.cluster_info is not None)
     others = [node for node in world.nodes.values() if node is not first]
     assert all(f"--join {first.me.address}" in node.told for node in others)
+
+
+@pytest.mark.slow
+@settings(max_examples=40, deadline=None)
+@given(data=st.data(), expect=st.integers(2, 3), seed=st.integers(0, 2**32), crashes=st.integers(0, 4))
+def test_nodes_without_expect_end_in_one_cluster(data: st.DataObject, expect: int, seed: int, crashes: int) -> None:
+    """They complete the cluster that their peers wait for, however many they are."""
+    waiting = data.draw(st.integers(0, expect))
+    following = data.draw(st.integers(max(1, expect - waiting), 5))
+    world = World(data.draw(st.permutations([expect] * waiting + [None] * following)), Random(seed))
+    for _ in range(crashes):
+        victim = world.random.choice(list(world.nodes.values()))
+        world.after(6 * SECOND, lambda victim=victim: victim.protocol is not None and world.stop(victim))
+
+    world.run_for(40 * SECOND)
+
+    (cluster_id,) = set(world.founded)
+    assert len(world.founded) == (expect if waiting else 1)
+    for node in world.nodes.values():
+        assert node.expect or node.cluster_info or node.joins == cluster_id
+
+
+@pytest.mark.slow
+@settings(max_examples=10, deadline=None)
+@given(expects=st.permutations([3, 3, None, 1]), seed=st.integers(0, 2**32))
+def test_node_that_adopts_an_expect_still_holds_back_a_lone_node(expects: list[int | None], seed: int) -> None:
+    """The lone node has `expect=1`, or is a program of release 0.6 without `expect`."""
+    world = World(expects, Random(seed))
+
+    world.run_for(20 * SECOND)
+
+    assert len(set(world.founded)) == 1

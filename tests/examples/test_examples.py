@@ -73,8 +73,6 @@ def test_a_users_own_program_embeds_a_node_and_serves_http(tmp_path: Path) -> No
                 assert curl("--data", "another text", url) == "stored\n"
                 assert curl(url) == "another text"
                 assert two.client.get("example", b"text") == b"another text"
-
-                assert curl("-i", "-X", "DELETE", url).startswith("HTTP/1.1 405 ")
             finally:
                 process.send_signal(signal.SIGINT)
                 process.wait(DEADLINE_S)

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import argparse
 import asyncio
-import runpy
 import ssl
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 
 import httpx
 import pytest
@@ -22,10 +19,9 @@ from huton.testing.faults import parse_fault_kinds
 from huton.testing.search.failure_report import format_timeline
 from huton.testing.search.seed_search import SeedSearch
 from huton.testing.search.timeline import build_timeline
+from tests.testing import text_service
 
 pytestmark = pytest.mark.slow
-
-EMBED_HTTP = runpy.run_path(str(Path(__file__).parents[2] / "examples/embed_http.py"))
 
 
 def new_search(test, loop="asyncio", kinds="all") -> SeedSearch:
@@ -33,9 +29,8 @@ def new_search(test, loop="asyncio", kinds="all") -> SeedSearch:
 
 
 async def embed_http(cluster: Cluster) -> None:
-    """The text that the example serves is a linearizable register."""
-    options = argparse.Namespace(name="web", data_dir="data", bind="127.0.0.1:7440", peers="n1:7420", expect=3, port=80)
-    cluster.start_main(EMBED_HTTP["main"], options)
+    """The text that the service stores is a linearizable register."""
+    cluster.start_main(text_service.main)
     history = []
 
     async def request(host, text):

@@ -76,7 +76,7 @@ def check_stored_cluster(config: DirectoryConfig, storage: Storage) -> None:
     name = storage.identity.name
     if storage.cluster_info is None:
         has_promised = storage.promise is not None and len(decode_promise(storage.promise).members) > 1
-        if config.bootstraps_implicitly and (has_promised or name != config.name):
+        if config.bootstraps_implicitly and ((has_promised and not config.follows_peers) or name != config.name):
             raise ConfigError(
                 f"expect: {config.data_dir} belongs to the node {name!r}, which has not finished forming or joining "
                 "its cluster: pass the same expect and peers, or join, as on its first start"

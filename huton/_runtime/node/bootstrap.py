@@ -16,7 +16,7 @@ from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.logs.errors import ErrorLog
 from huton._runtime.node.restore import InitialState
-from huton.config import Config
+from huton.config import Config, DirectoryConfig
 from huton.core.bootstrap import (
     AddressesResolved,
     AddressProbed,
@@ -81,7 +81,11 @@ def bootstrap_protocol_for(
         promise=storage.promise,
         new_cluster_id=partial(env.random.randbytes, 16),
         single_node=SingleNodeBootstrap(
-            me, map(str, config.peers), is_new_address=is_new_address, take_over=config.take_over
+            me,
+            map(str, config.peers),
+            is_new_address=is_new_address,
+            take_over=config.take_over,
+            follows_peers=isinstance(config, DirectoryConfig) and config.follows_peers,
         ),
         autopilot=config.autopilot and bool(config.peers) and config.restore is None,
     )
@@ -169,7 +173,7 @@ class BootstrapDriver:
             len(self.seen_nodes) < MEMBERS_MAX or member_name(hello.node) in self.seen_nodes
         ):
             self.seen_nodes[member_name(hello.node)] = member
-        self._enqueue(PeerSeen(member, hello.cluster_id))
+        self._enqueue(PeerSeen(member, hello.cluster_id, hello.joins))
 
     def check_hello(self, hello: Hello) -> None:
         """Check *hello*, the handshake message from a peer.
@@ -259,11 +263,12 @@ class BootstrapDriver:
                     case Bootstrapped(cluster_info, members):
                         self.protocol = BootstrapResponder(self._me, cluster_info, members, take_over=self._take_over)
                         await self._on_bootstrapped()
-                    case JoinCluster(cluster_id):
-                        log.info("found cluster %s: joining it as a learner", cluster_id.hex())
+                    case JoinCluster(cluster_id, role):
+                        part = "learner" if role is MemberRole.LEARNER else "voter"
+                        log.info("found cluster %s: joining it as a %s", cluster_id.hex(), part)
                         assert isinstance(self.protocol, BootstrapProtocol)
-                        learner = attrs.evolve(self._me, part=MemberRole.LEARNER)
-                        self.protocol = JoinProtocol(learner, cluster_id, survey=self.protocol.survey)
+                        member = attrs.evolve(self._me, part=role)
+                        self.protocol = JoinProtocol(member, cluster_id, survey=self.protocol.survey)
                     case AdmitMember(member):
                         self._admit(member)
                     case ProbeAddress(address):

@@ -1,13 +1,16 @@
-"""Check a directory before ``huton.open`` creates a node in it. Clients of a shared node run this check too."""
+"""Check a directory against the settings of ``huton.open``. Clients of a shared node run these checks too."""
 
 from __future__ import annotations
 
+import logging
 from pathlib import Path
 from typing import Final
 
 from huton._lmdb.markers import is_claimed, is_data_directory
-from huton.config import DirectoryConfig
+from huton.config import Config, DirectoryConfig
 from huton.errors import ConfigError, StorageError, WrongCluster
+
+log = logging.getLogger("huton.node")
 
 IGNORED_PREFIXES: Final = (".", "shared.", "lost+found")
 """A directory counts as empty if all its names start with one of these. ``shared.*`` are huton's own lock files."""
@@ -41,6 +44,28 @@ def check_directory(config: DirectoryConfig) -> None:
         raise ConfigError(
             f"{path} is not a huton data directory, and is not empty (it contains {min(names)!r}): "
             "use a new or empty directory, or pass expect=1 to store the data next to these files"
+        )
+
+
+def find_wanted_peers(config: Config) -> list[str]:
+    """Return the addresses of the other nodes with which *config* asks to be in one cluster.
+
+    A node with ``expect=1`` or with autopilot can be alone on purpose.
+    """
+    follows_peers = isinstance(config, DirectoryConfig) and config.follows_peers
+    if config.autopilot or (config.expect == 1 and not follows_peers):
+        return []
+    return [str(peer) for peer in (*config.peers, *config.join) if peer not in (config.bind, config.advertise)]
+
+
+def warn_of_running_alone(config: Config) -> None:
+    """Warn if *config* names other nodes. The caller has found that the node is the only member of its cluster."""
+    if peers := find_wanted_peers(config):
+        log.warning(
+            "%s is a cluster of one node, and shares no data with its peers (%s). Start them with join set to this "
+            "node's address. To join their cluster instead, start this node with a new data directory once they run",
+            config.data_dir,
+            ", ".join(peers),
         )
 
 

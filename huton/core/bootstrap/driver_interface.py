@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import attrs
 
-from huton.core.raft.types import Member, NodeId
+from huton.core.raft.types import Member, MemberRole, NodeId
 from huton.core.storage.interface import ClusterInfo
 from huton.core.wire import BootstrapMessage
 
@@ -23,10 +23,12 @@ class PeerSeen:
 
     Attributes:
         cluster_id: the cluster that ``member`` belongs to, or None.
+        is_joining: whether ``member`` joins a cluster if it finds one.
     """
 
     member: Member
     cluster_id: bytes | None = None
+    is_joining: bool = False
 
 
 @attrs.frozen
@@ -153,6 +155,7 @@ class JoinCluster:
     """Stop bootstrapping, and join the existing cluster ``cluster_id`` instead. This node has promised nothing."""
 
     cluster_id: bytes
+    role: MemberRole = MemberRole.LEARNER
 
 
 @attrs.frozen

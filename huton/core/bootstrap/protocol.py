@@ -18,7 +18,8 @@ If two proposals conflict, the proposer with the larger id aborts. A proposal al
 replace nodes that have disappeared. No protocol can recover if the *proposer* loses its disk between proposal and
 decision: the other members keep waiting, because the proposer may have decided.
 
-A single-node cluster needs only the node's own promise; ``single_node`` decides when the node may propose it.
+A single-node cluster needs only the node's own promise; ``single_node`` decides when the node may propose it, and
+what a node without an ``expect`` of its own does instead.
 With autopilot, ``survey`` decides when a node may take part in a bootstrap, and when it joins a cluster instead.
 """
 
@@ -27,8 +28,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+import attrs
+import msgspec
+
 from huton.core.bootstrap.discovery import KnownNodes, is_name_conflict
 from huton.core.bootstrap.driver_interface import (
+    AddressesResolved,
     Bootstrapped,
     BootstrapReport,
     BootstrapTimeout,
@@ -46,7 +51,7 @@ from huton.core.bootstrap.driver_interface import (
 from huton.core.bootstrap.force_new_cluster import has_replaced
 from huton.core.bootstrap.single_node import SingleNodeBootstrap
 from huton.core.bootstrap.survey import PeerSurvey
-from huton.core.raft.types import DATA_VERSION, Configuration, Member, NodeId
+from huton.core.raft.types import DATA_VERSION, Configuration, Member, MemberRole, NodeId
 from huton.core.storage.interface import ClusterInfo
 from huton.core.wire import (
     BootstrapAborted,
@@ -143,6 +148,9 @@ class BootstrapProtocol:
         # Invariant: this matches the accepted proposal that is stored on disk. It changes only on a ``Saved`` event, so
         # the node never announces that it has accepted a proposal before that is durable.
         self._promise = None if promise is None else decode_promise(promise)
+        self._follows_peers = self._single_node is not None and self._single_node.follows_peers
+        if self._follows_peers and self._promise is not None:
+            self._expect = len(self._promise.members)
         # Invariant: at most one write is pending, and no other decision is made until it completes.
         self._pending_write: SavePromise | SaveClusterInfo | None = None
         self._peers = KnownNodes()
@@ -169,7 +177,7 @@ class BootstrapProtocol:
 
     @property
     def survey(self) -> PeerSurvey | None:
-        """What a node with autopilot has found at its peers. The ``JoinProtocol`` continues it."""
+        """What a node that may join a cluster has found at its peers. The ``JoinProtocol`` continues it."""
         return self._survey
 
     @property
@@ -199,9 +207,9 @@ class BootstrapProtocol:
         return f"the name {member_name(node)!r} is taken by the node at {same_name.address}"
 
     def describe_obstacle(self, now: int) -> str | None:
-        """Return what keeps a node with autopilot from forming or joining a cluster. Return None for other nodes."""
+        """Return what keeps a node with autopilot or without ``expect`` from forming or joining a cluster, if known."""
         if self._survey is None:
-            return None
+            return self._describe_waiting_peers()
         if self._promise is not None:
             return (
                 f"{member_name(self._promise.proposer)} to decide its proposal for a new cluster. If that node has "
@@ -209,17 +217,32 @@ class BootstrapProtocol:
             )
         return self._survey.describe_obstacle(now, self._peers.members(), self._expect)
 
+    def _describe_waiting_peers(self) -> str | None:
+        if self._single_node is None or not self._follows_peers:
+            return None
+        expected = self._single_node.expected_by_peers()
+        if self._expect > 1:
+            return f"{self._expect} nodes to form a cluster, as the peers expect, of which {len(expected) + 1} replied"
+        if len(set(expected)) > 1:
+            return f"the peers to agree on expect, which is {expected[0]} on some and {expected[-1]} on others"
+        return f"{expected[0]} other nodes to form the cluster that this node will join" if expected else None
+
     def step(self, now: int, event: Event) -> list[Effect]:
         """Process *event* at *now* (monotonic nanoseconds), and return the actions to execute in order."""
         if self._single_node is not None:
             self._effects += self._single_node.step(now, event, is_writing=self._pending_write is not None)
+            if (found := self._single_node.found) is not None:
+                # From here on, this node only joins, by the same rules as a node with autopilot.
+                self._survey = PeerSurvey(self._me.id, unlisted=(found.address,))
+                self._survey.observe(now, AddressesResolved(self._single_node.resolved))
+                self._single_node = None
         if self._survey is not None:
             self._survey.observe(now, event)
         if isinstance(event, PeerSeen):
             if self._single_node is None or event.cluster_id is None:
                 self._on_peer_seen(now, event.member)
             if event.member.id in self._peers:
-                self._send(event.member.id, self._make_notice(now))
+                self._send_notice(event.member.id, self._make_notice(now))
         elif isinstance(event, MessageReceived):
             self._handle_message(now, event.sender, event.message)
         elif isinstance(event, Saved):
@@ -250,8 +273,15 @@ class BootstrapProtocol:
                 # in the second case.
                 self._start_write(SavePromise(None))
         elif self._promise is None and self._may_propose(now):
-            if self._single_node is not None:
-                self._effects += self._single_node.report_silent_peers()
+            if self._single_node is not None and self._expect == 1:
+                expect = self._single_node.choose_expect()
+                if expect is None:
+                    return
+                self._expect = expect
+                if expect == 1:
+                    self._effects += self._single_node.report_silent_peers()
+                else:
+                    self._report(f"the peers expect {expect} initial members, so this node does too", urgent=False)
             initial_members = self._candidates(now)
             if initial_members and initial_members[0].id == self._me.id:
                 cluster_id = self._new_cluster_id()
@@ -266,7 +296,8 @@ class BootstrapProtocol:
         """Take the next step towards membership in a cluster that *survey* has found."""
         if self._promise is None:
             if (cluster_id := survey.choose_cluster(now)) is not None:
-                self._effects.append(JoinCluster(cluster_id))
+                role = MemberRole.JOINING if self._follows_peers else MemberRole.LEARNER
+                self._effects.append(JoinCluster(cluster_id, role))
         elif self._promise.cluster_id in survey.clusters():
             # The other initial members, which would announce the decision, may all have been replaced.
             self._start_write(SaveClusterInfo(cluster_info_from(self._promise)))
@@ -279,7 +310,7 @@ class BootstrapProtocol:
     def _may_propose(self, now: int) -> bool:
         if self._survey is not None:
             return self._survey.may_propose(now, self._peers.members())
-        return self._single_node is None or self._single_node.may_bootstrap(now)
+        return self._single_node is None or self._expect > 1 or self._single_node.may_bootstrap(now)
 
     def _may_yield(self, now: int) -> bool:
         """Return whether this node may list other nodes in its notice.
@@ -437,7 +468,7 @@ class BootstrapProtocol:
     def _handle_other_cluster(self, now: int, sender: NodeId, message: BootstrapExcluded) -> None:
         self._report(
             f"{sender} belongs to cluster {message.cluster_id.hex()}, which was bootstrapped without this node",
-            urgent=self._survey is None,
+            urgent=self._survey is None and not self._follows_peers,
         )
         self._peers.exclude(sender)
         if self._excluded is None and self._single_node is None and self._survey is None:
@@ -480,7 +511,13 @@ class BootstrapProtocol:
         """Send this node's status to all peers."""
         notice = self._make_notice(now)
         for member in self.peers():
-            self._send(member.id, notice)
+            self._send_notice(member.id, notice)
+
+    def _send_notice(self, to: NodeId, notice: BootstrapNotice) -> None:
+        if self._single_node is not None and self._expect > 1 and self._single_node.may_bootstrap_alone(to):
+            # The adopted ``expect`` would tell the receiver that it can go ahead.
+            notice = attrs.evolve(notice, expect=1, known=())
+        self._send(to, notice)
 
     def _make_notice(self, now: int) -> BootstrapNotice:
         promise = self._promise
@@ -491,6 +528,7 @@ class BootstrapProtocol:
             pledged=None if promise is None else promise.cluster_id,
             proposer=None if promise is None else promise.proposer,
             data_version=DATA_VERSION,
+            follows_peers=self._follows_peers or msgspec.UNSET,
         )
 
     def _add_peer(self, now: int, member: Member) -> None:

@@ -11,6 +11,14 @@ Before the node bootstraps, every active peer must *yield* to it, that is, promi
 larger name yields as soon as it learns of the node, by listing the node in its ``BootstrapNotice``. The peer keeps that
 promise until the node goes silent. The node stops waiting for a peer that is silent for ``PEER_TIMEOUT_NS``. So two
 clusters can form only if two nodes never hear from each other.
+
+A node that has peers but no ``expect`` *follows* its peers. It joins a cluster that it finds, instead of stopping. If
+its peers are waiting for several initial members, it adopts their ``expect`` at the moment at which it would have
+bootstrapped alone. Two rules keep that from creating more clusters:
+
+- The node adopts an ``expect`` only while fewer nodes than that announce it. Otherwise it waits, and joins the result.
+  Such nodes take their turns by the rules above, so each one counts those before it.
+- Afterwards, it still presents itself as a rival that does not yield to nodes that would bootstrap alone.
 """
 
 from __future__ import annotations
@@ -21,6 +29,7 @@ from typing import Final
 import attrs
 
 from huton.core.bootstrap.driver_interface import (
+    AddressesResolved,
     AddressProbed,
     BootstrapReport,
     DialedAs,
@@ -28,6 +37,7 @@ from huton.core.bootstrap.driver_interface import (
     Event,
     Excluded,
     MessageReceived,
+    PeerSeen,
     ProbeAddress,
 )
 from huton.core.bootstrap.stale_identity import StaleIdentityCheck
@@ -62,10 +72,14 @@ class _Rival:
         seen_at: when the other node was last seen. The clock does not count time during which this process was stalled.
         yielded_at: when the other node last promised to let this node bootstrap first, or reported that it will not
             bootstrap alone; None if never.
+        expect: the number of initial members in its last notice.
+        bootstraps_alone: whether it may bootstrap alone even if its peers expect more members.
     """
 
     seen_at: int
     yielded_at: int | None = None
+    expect: int = 1
+    bootstraps_alone: bool = True
 
 
 class SingleNodeBootstrap:
@@ -77,21 +91,35 @@ class SingleNodeBootstrap:
         is_new_address: the port was just assigned by the system, so no other node can know this address.
         take_over: the operator has declared this data directory authoritative. The node then waits only for *peers*,
             and not for members of an existing cluster that might dial its address.
+        follows_peers: the node has no ``expect`` of its own.
 
     Attributes:
         stale_identity: detects whether this node was a member of an existing cluster.
+        resolved: the current addresses of the peers, if the node follows them.
+        found: the reply of a cluster's member, if the node follows its peers and must join that cluster.
     """
 
     def __init__(
-        self, me: Member, peers: Iterable[str] = (), *, is_new_address: bool = False, take_over: bool = False
+        self,
+        me: Member,
+        peers: Iterable[str] = (),
+        *,
+        is_new_address: bool = False,
+        take_over: bool = False,
+        follows_peers: bool = False,
     ) -> None:
         self._me = me
+        self.follows_peers: Final = follows_peers
+        self.resolved: tuple[str, ...] = ()
+        self.found: AddressProbed | None = None
         self._no_peers_wait_ns = 0 if is_new_address or take_over else NO_PEERS_WAIT_NS
         self.stale_identity: Final = StaleIdentityCheck(me, take_over=take_over)
         # The addresses to probe, each with the reason why its last probe failed, or "" if that probe got a reply.
         self._addresses = dict.fromkeys(peers, "no reply in time")
         self._probing: dict[str, None] = {}
         self._rivals: dict[NodeId, _Rival] = {}
+        # The nodes that will join this node's cluster by themselves, such as those with autopilot.
+        self._joining: dict[NodeId, None] = {}
         # The time spent listening for peers, and when that total was last updated.
         self._listened_ns = 0
         self._counted_until: int | None = None
@@ -114,6 +142,13 @@ class SingleNodeBootstrap:
             effects = self._handle_notice(now, event.message) if event.message.member.id == event.sender else []
         elif isinstance(event, DialedAs):
             self.stale_identity.on_dialed(now, event, None)
+        elif isinstance(event, PeerSeen) and event.is_joining and len(self._joining) < MEMBERS_MAX:
+            self._joining[event.member.id] = None
+        elif isinstance(event, AddressesResolved) and self.follows_peers:
+            # A probe of a name reaches only one of its addresses, which may be this node's own.
+            self.resolved = event.addresses
+            for address in event.addresses:
+                self._add_address(address, "no reply in time")
         return ([] if is_writing else effects) + self.stale_identity.update(now, alone=True)
 
     def may_bootstrap(self, now: int) -> bool:
@@ -123,6 +158,25 @@ class SingleNodeBootstrap:
         ):
             return False
         return self._listened_ns >= (PEER_TIMEOUT_NS if any(self._addresses.values()) else self._no_peers_wait_ns)
+
+    def choose_expect(self) -> int | None:
+        """Return the number of initial members once this node may bootstrap, or None if it leaves that to others."""
+        expected = self.expected_by_peers()
+        if not expected or not self.follows_peers:
+            return 1
+        return expected[0] if len(set(expected)) == 1 and len(expected) < expected[0] else None
+
+    def expected_by_peers(self) -> list[int]:
+        """Return the ``expect`` of each active node that is waiting for further initial members, in ascending order."""
+        return sorted(
+            rival.expect
+            for node, rival in self._rivals.items()
+            if rival.expect > 1 and node not in self._joining and self._listened_ns - rival.seen_at < PEER_TIMEOUT_NS
+        )
+
+    def may_bootstrap_alone(self, node: NodeId) -> bool:
+        """Return whether *node* might bootstrap alone unless this node keeps it waiting."""
+        return node not in self._rivals or self._rivals[node].bootstraps_alone
 
     def probe_peers(self) -> list[Effect]:
         """Probe each address that has no probe in progress, to learn whether the node there is now in a cluster."""
@@ -162,7 +216,9 @@ class SingleNodeBootstrap:
         elif member.id == self._me.id:
             self._addresses.pop(address, None)
         elif event.cluster_id is not None:
-            return [_excluded_effect(address, member, event.cluster_id)]
+            if not self.follows_peers or self.stale_identity.is_refusing:
+                return [_excluded_effect(address, member, event.cluster_id)]
+            self.found = event
         else:
             self._addresses[address] = ""
             if not event.is_joining:
@@ -174,13 +230,17 @@ class SingleNodeBootstrap:
         rival = self._record_rival(member)
         if rival is None:
             return []
+        if notice.expect != rival.expect:
+            rival.yielded_at = None
+        rival.expect = notice.expect
+        rival.bootstraps_alone = notice.expect == 1 and notice.follows_peers is not True
+        if notice.expect == 1 or self.follows_peers:
+            # The other node may also bootstrap a cluster, so probe it from now on, even if its address is not in
+            # --peers.
+            self._add_address(member.address, "")
         if notice.expect != 1:
             rival.yielded_at = now
             return []
-        if len(self._addresses) < MEMBERS_MAX:
-            # The other node may also bootstrap a cluster, so probe it from now on, even if its address is not in
-            # --peers.
-            self._addresses.setdefault(member.address, "")
         if member.id > self._me.id:
             if notice.pledged is None and any(known.id == self._me.id for known in notice.known):
                 rival.yielded_at = now
@@ -190,6 +250,10 @@ class SingleNodeBootstrap:
         self._reported_rival = True
         text = f"{member_name(member.id)} at {member.address} is also bootstrapping a cluster, and its name comes first"
         return [BootstrapReport(text, urgent=False)]
+
+    def _add_address(self, address: str, failure: str) -> None:
+        if len(self._addresses) < MEMBERS_MAX:
+            self._addresses.setdefault(address, failure)
 
     def _record_rival(self, member: Member) -> _Rival | None:
         """Record that *member*, a node that might also bootstrap a cluster, was seen.

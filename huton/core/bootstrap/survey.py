@@ -48,9 +48,9 @@ CLUSTER_GONE: Final = "If that cluster is gone for good, restart this node"
 
 
 class PeerSurvey:
-    """What the empty node *me* has found at the addresses of its peers."""
+    """What the empty node *me* has found at the addresses of its peers, and at the further addresses *unlisted*."""
 
-    def __init__(self, me: NodeId) -> None:
+    def __init__(self, me: NodeId, unlisted: tuple[str, ...] = ()) -> None:
         self._me = me
         self._addresses: tuple[str, ...] = ()
         self._resolved_at = 0
@@ -65,8 +65,8 @@ class PeerSurvey:
         self._found_at: int | None = None
         # The last time that a member of a cluster expected another node at this node's address.
         self._dialed: tuple[int, DialedAs] | None = None
-        # The addresses of the members of this node's former cluster that are not among the peers.
-        self._unlisted: tuple[str, ...] = ()
+        # The addresses of the members of this node's cluster that are not among the peers.
+        self._unlisted = unlisted
 
     @property
     def has_found_cluster(self) -> bool:

@@ -51,6 +51,7 @@ class BootstrapNotice:
         pledged: the id of the proposed cluster that the sender has durably promised to join, or None.
         proposer: the node that proposed that cluster, or None.
         data_version: the newest data version that the sender can read.
+        follows_peers: True if the sender has no ``expect`` of its own, and adopts that of its peers; otherwise omitted.
     """
 
     member: Member
@@ -59,6 +60,7 @@ class BootstrapNotice:
     pledged: ClusterId | None
     proposer: ValidNodeId | None
     data_version: DataVersion = 1
+    follows_peers: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 @attrs.frozen(kw_only=True)
