@@ -222,7 +222,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "random-workflows": Check(
         "Runs random workflows with a fault at each commit.",
         "python -m tests.tasks.random_workflows",
-        nightly=Form(seeds(1), 3),
+        nightly=Form(seeds(1), 4),
     ),
     "routes": Check(
         "Compares each route to the data with a model.",
@@ -254,7 +254,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "hypothesis-mistakes": Check(
         "Checks that Hypothesis finds those bugs too.",
         "python -m tests.testing.mistakes",
-        nightly=Form(in_turn([f"{way} {number}" for number in range(10) for way in ("given", "machine")]), 4),
+        nightly=Form(in_turn([f"{way} {number}" for number in range(10) for way in ("given", "machine")]), 3),
         default="simulate given runs machine",
     ),
     "web-mistakes": Check(
@@ -346,7 +346,7 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
         lane="background",
     ),
     "single-step-mutants": Check(
-        "Checks that this comparison finds planted bugs.", "python -m specs.single_steps.mutants", nightly=Form("", 4),
+        "Checks that this comparison finds planted bugs.", "python -m specs.single_steps.mutants", nightly=Form("", 2),
     ),
     "traces": Check(
         "Validates simulated runs against the TLA+ specification.",
@@ -489,7 +489,7 @@ define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e
     "sizes": Check(
         "Checks that large requests cause no election, and have a linear cost.",
         "python -m tests.cluster.sizes",
-        nightly=Form(in_turn(LARGE_REQUESTS.split()), 3.5),
+        nightly=Form(in_turn(LARGE_REQUESTS.split(), 2), 3.5),
     ),
 })
 define("django", "The cache, session and task backends.", f"-e . pip celery {groups('quick', 'examples')}", {
@@ -602,7 +602,7 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
     "read-cost": Check(
         "Checks that an operation reads no more records in a large store.",
         compiled(read_cost),
-        nightly=Form("30000", 2.5),
+        nightly=Form("100000", 1.5),
         default="300000",
     ),
     "search": Check(
