@@ -343,7 +343,7 @@ def fixed_examples(scenario: Scenario, crossing: str) -> Iterator[Example]:
     number, retry = CROSSINGS.index(crossing), {CONFLICT}.intersection(applicable(scenario))
     for variant in range(3 if crossing == CONFLICT else TABLE[scenario.__name__].get("examples", 3)):
         yield Example(
-            crossings=frozenset({crossing, *(retry if variant == 2 else ())}),
+            crossings=frozenset({crossing, *(retry if variant in (2, 3) else ())}),
             is_replicated=variant % 3 > 0,
             is_leader=variant % 2 == 1,
             loop=("trio", "asyncio")[(variant + number) % 2],

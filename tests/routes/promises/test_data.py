@@ -173,7 +173,9 @@ async def test_reads_see_acknowledged_writes(trial):
 async def test_a_transaction_commits_on_what_it_has_read(trial):
     """Rivals change each kind of read in turn. The last attempt meets only changes that must not cause a conflict."""
     bucket, seen = trial.node.bucket("data"), []
-    await bucket.set_many(dict.fromkeys(["left", "right", "range/1", "page/1", "page/3", "renewed", "brief"], b"0"))
+    await bucket.set_many(
+        dict.fromkeys(["left", "right", "range/1", "page/1", "page/3", "renewed", "brief", "own"], b"0")
+    )
 
     async def expire(node):
         await node.bucket("data").expire("brief", 0.05)
@@ -184,12 +186,13 @@ async def test_a_transaction_commits_on_what_it_has_read(trial):
         "absent": lambda node: node.bucket("data").set("absent", b"1"),
         "range": lambda node: node.bucket("data").set("range/2", b"1"),
         "page": lambda node: node.bucket("data").set("page/0", b"1"),
+        "own": lambda node: node.bucket("data").set("own", b"1"),
         "expiry": expire,
     }
-    rivals = list(trial.choose(("pair", "absent"), ("range", "expiry"), ("page",)))
+    rivals = list(trial.choose(("pair", "absent"), ("range", "expiry"), ("page", "own")))
 
     def read(data):
-        values = [data.get(key) for key in ("left", "right", "absent", "brief", "renewed")]
+        values = [data.get(key) for key in ("left", "right", "absent", "brief", "renewed", "own")]
         return values, [entry.key for entry in (*data.scan("range/"), *data.scan("page/", limit=1))]
 
     async def harmless(node):
@@ -198,6 +201,7 @@ async def test_a_transaction_commits_on_what_it_has_read(trial):
 
     def body(transaction):
         seen.append(read(data := transaction.bucket("data")))
+        data.set("own", data.get("own"))
         data.set("result", MARK + repr(seen[-1]).encode())
         assert data.get("result").startswith(MARK)
         trial.start(harmless)
@@ -218,7 +222,7 @@ async def test_a_key_expires_on_time_and_stays_away(trial):
     bucket, ttl, sightings = trial.node.bucket("data"), 4, []
 
     async def poll(node):
-        trial.cluster.step_clock(trial.random.choice(trial.cluster.names), trial.choose(3600, -3600))
+        trial.cluster.step_clock(trial.choose(trial.other, trial.caller), trial.choose(3600, -3600))
         while True:
             await look(node)
             await anyio.sleep(0.5)
@@ -253,14 +257,27 @@ async def test_a_key_expires_on_time_and_stays_away(trial):
     return after_restart
 
 
-async def follow(trial, stream, received, on_item):
-    """Pass the items of a watch or a subscription to *on_item*. Some waits are cancelled if the example says so."""
-    async with stream:
+async def follow(trial, open_stream, received, on_item):
+    """Pass the items of a watch or a subscription to *on_item*.
+
+    If the example has a cancellation, a second stream cancels the wait a few steps after each item has arrived.
+    """
+    scope = anyio.CancelScope()
+
+    async def cancel_waits(twin):
+        for steps in itertools.cycle([0, 0, 1, 0, 2]):
+            await twin.next()
+            for _ in range(steps):
+                await anyio.lowlevel.checkpoint()
+            scope.cancel()
+
+    async with open_stream() as twin, open_stream() as stream, anyio.create_task_group() as group:
+        if trial.has(CANCEL):
+            group.start_soon(cancel_waits, twin)
         received["ready"] = True
         while True:
-            for seconds in (0, 0.001, 0.002, 0.004, 0.008, None) if trial.has(CANCEL) else (None,):
-                with anyio.move_on_after(seconds):
-                    on_item(await stream.next())
+            with anyio.CancelScope() as scope:
+                on_item(await stream.next())
 
 
 async def write_among_others(trial, streams, send, body, direct):
@@ -290,7 +307,7 @@ async def test_a_watch_delivers_each_change_once(trial):
     start, streams = await bucket.set("start", b""), [{"batches": []}, {"batches": []}]
 
     async def watch(node, stream):
-        await follow(trial, node.bucket("data").watch(since=start), stream, stream["batches"].append)
+        await follow(trial, partial(node.bucket("data").watch, since=start), stream, stream["batches"].append)
 
     def changes(batches):
         assert not any(batch.reset for batch in batches)
@@ -333,7 +350,7 @@ async def test_a_subscriber_gets_each_message_once(trial):
             if message.data == MARK and is_in_transaction:
                 assert node.bucket("data").get_local("key") == b"value"
 
-        await follow(trial, node.subscribe("channel"), stream, receive)
+        await follow(trial, partial(node.subscribe, "channel"), stream, receive)
 
     def body(transaction):
         is_in_transaction.append(True)

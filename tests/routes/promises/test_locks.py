@@ -41,7 +41,10 @@ class Holders:
     async def _count(self, lock):
         assert not self.inside, "two holders"
         assert lock.fence > max(self.fences, default=0)
-        lock.check()
+        try:
+            lock.check()
+        except huton.LockLost:
+            pytest.fail("the block starts with a lost lock")
         self.fences.append(lock.fence)
         self.inside.append(lock)
         try:

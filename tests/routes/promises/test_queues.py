@@ -58,13 +58,13 @@ async def test_finishing_a_job_writes_exactly_once(trial):
     id = await queue.put(b"")
 
     def pay(transaction):
-        transaction.bucket("data").increment(MARK)
+        transaction.bucket("data").as_deque("payments").append(MARK)  # A read would make a second payment conflict.
 
     async def handle(job):
         outcome = await trial.write(pay, finishing=job)
         if trial.cluster.now - began > 4 and trial.has(LOST_LEASE):
             trial.note_loss(job)
-        if outcome.error and trial.choose(True, False, False):  # Otherwise, the job catches the error and returns.
+        if outcome.error and trial.choose(False, True):  # Otherwise, the job catches the error and returns.
             raise outcome.error
 
     async def take_over(node):
@@ -84,7 +84,7 @@ async def test_finishing_a_job_writes_exactly_once(trial):
         while await queue.get(id):
             await anyio.sleep(0.5)
 
-    assert await trial.node.bucket("data").get(MARK) == b"1"
+    assert await trial.node.bucket("data").as_deque("payments").count() == 1
 
 
 @crossed
@@ -203,32 +203,27 @@ async def test_jobs_keep_their_order_and_delay(trial):
 
 @crossed
 async def test_each_slot_is_enqueued_once(trial):
-    """Both members run the schedule, but only the caller does until it is interrupted."""
+    """The second member joins the schedule either at once, which races for a slot, or after slots were missed."""
+    every, late_by = trial.choose((1, 4), (1, 4), (1, 0), (4, 0))
+    slots, queue = [], trial.node.queue("jobs")
 
-    async def run(node):
-        async with node.queue("jobs").periodic("tick", MARK, every=1, catch_up=100):
-            await until(lambda: is_over)
-
-    async def outlast():
-        await until(lambda: started)
-        await anyio.sleep(7.5)
+    def note(job):
+        slots.append(datetime.fromisoformat(job.key.partition("@")[2]).timestamp())
 
     async def join(node):
-        started.append(node)
-        await run(node)
+        await anyio.sleep(late_by)
+        async with node.queue("jobs").periodic("tick", MARK, every=every, catch_up=100):
+            await node.queue("jobs").work(note)  # A finished job frees its key, which would hide a repeated slot.
 
-    is_over, started, queue = False, [], trial.node.queue("jobs")
     trial.start_at_interruption(join)
     with trial.crossed(None):
-        async with queue.periodic("tick", MARK, every=1, catch_up=100):
-            first = await queue.take()
-            await first.ack()
+        async with queue.periodic("tick", MARK, every=every, catch_up=100):
+            async with await queue.take() as first:
+                note(first)
             trial.aim()
-            await outlast()
+            await anyio.sleep(every + 7.5)
     await trial.settle()
-    await anyio.sleep(2)
-    is_over, now = True, time.time()
+    await anyio.sleep(late_by + 1)
 
-    slots = [datetime.fromisoformat(job.key.partition("@")[2]).timestamp() for job in (first, *await drain(queue))]
-    assert [later - earlier for earlier, later in pairwise(slots)] == [1] * (len(slots) - 1)
-    assert now - 1.5 < slots[-1] <= time.time()
+    assert [later - earlier for earlier, later in pairwise(slots)] == [every] * (len(slots) - 1)
+    assert 0 <= time.time() - slots[-1] < every + 0.5

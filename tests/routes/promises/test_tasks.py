@@ -93,7 +93,7 @@ async def test_a_run_is_enqueued_once(trial):
 async def test_a_workflow_resumes_after_its_saved_steps(trial):
     """Each variant crosses another commit of the workflow."""
     tasks, members, keys, saved, children, times = new_tasks(), [], [], [], [], []
-    target = trial.choose("result", "step", "transact", "sleep", "start")
+    target = trial.choose("step", "start", "transact", "transact", "sleep", "step", "result")
     if trial.has(CONFLICT):
         target = "transact"
 
