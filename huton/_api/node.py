@@ -75,7 +75,9 @@ class Node:
         self._backend = backend
 
     def __copy__(self) -> Node:
-        return Node(self._backend)
+        node = object.__new__(type(self))
+        vars(node).update(vars(self))
+        return node
 
     def __repr__(self) -> str:
         # Schedulers log their tasks' arguments, so describing an unpickled node must not connect it.

@@ -178,8 +178,10 @@ def _refuse(unsendable: object) -> NoReturn:
 
 
 def reduce_handle(handle: Any) -> _Call:
-    """Return the call that creates *handle*, in the form of ``__reduce__``."""
-    return _REDUCERS[type(handle).__name__](handle)
+    """Return the call that creates *handle*, in the form of ``__reduce__``, with the program's own attributes."""
+    state = handle.__getstate__() if hasattr(handle, "__dict__") else {}
+    added = {name: value for name, value in state.items() if not name.startswith("_")}
+    return *_REDUCERS[type(handle).__name__](handle), added or None
 
 
 def _unpickle(kind: str, *arguments: Any) -> object:

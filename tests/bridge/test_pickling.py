@@ -312,3 +312,29 @@ def test_handles_that_cannot_be_pickled_can_be_copied(tmp_path: Path) -> None:
         copy.copy(copy.copy(node).bucket("b", codec="json")).set("k", 1)
 
         assert node.bucket("b").get("k") == b"1"
+
+
+@pytest.mark.parametrize("duplicate", [copy.copy, copy.deepcopy, send])
+def test_a_handle_keeps_the_attributes_that_a_program_has_added(node: huton.sync.Node, duplicate: Any) -> None:
+    bucket, other_nodes = (
+        node.bucket("b", codec="json"),
+        [huton.aio.Node.from_sync(node), huton.Node(node._inner._backend)],
+    )
+
+    for handle in (bucket, bucket.as_dict("k"), node.queue("q"), *other_nodes):
+        handle.label = "orders"
+        assert duplicate(handle).label == "orders"
+
+
+class LockedNode(huton.sync.Node):
+    """A program's subclass, with an attribute that cannot be pickled."""
+
+
+def test_a_subclass_of_a_blocking_node_pickles_only_its_connection(node: huton.sync.Node) -> None:
+    locked = LockedNode(node._inner, node._loop)
+    locked.guard = threading.Lock()
+    node.bucket("b").set("k", b"1")
+
+    received = send(locked)
+
+    assert (type(received), received.bucket("b").get("k")) == (LockedNode, b"1")

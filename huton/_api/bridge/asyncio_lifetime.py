@@ -107,7 +107,7 @@ class AsyncClosable:
 
     def __copy__(self) -> Self:
         node = object.__new__(type(self))
-        node._inner, node._loop = self._inner, self._loop
+        vars(node).update(vars(self))
         return node
 
     async def close(self) -> None:

@@ -180,6 +180,9 @@ class ClosableBucket:
         _inner, _loop = OnDemand(), OnDemand()
     _closed: ClosedBucket | None = None
 
+    def __getstate__(self: Any) -> dict[str, object]:  # Any: the subclass declares the attributes
+        return {"_inner": self._inner, "_loop": self._loop}
+
 
 class Closable:
     """The base class of ``huton.sync.Node``, which adds ``close`` and ``with``.
@@ -233,9 +236,12 @@ class Closable:
 
         return NodeLoop(attachment)
 
+    def __getstate__(self) -> dict[str, object]:
+        return {"_inner": self._inner, "_loop": self._loop}
+
     def __copy__(self) -> Self:
         node = object.__new__(type(self))
-        node._inner, node._loop = self._inner, self._loop
+        vars(node).update(self.__getstate__())
         return node
 
     def _was_opened(self) -> bool:
