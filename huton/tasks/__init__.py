@@ -4,7 +4,10 @@
 of a run is in ``huton._runtime.runs``.
 """
 
+from typing import TYPE_CHECKING
+
 from huton._runtime.runs.records import Progress, RunInfo, Step
+from huton._util.lazy_exports import lazy_exports
 from huton.tasks._calls.attempt import CurrentRun
 from huton.tasks.app import Tasks
 from huton.tasks.context import AsyncContext, AsyncSteps, Child, Context, Steps
@@ -55,3 +58,6 @@ __all__ = [
     "UnknownRun",
     "WorkerLost",
 ]
+
+if not TYPE_CHECKING:  # Hidden from type checkers, so that they reject unknown names.
+    __getattr__ = lazy_exports(__name__)

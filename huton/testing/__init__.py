@@ -4,6 +4,9 @@
 example.
 """
 
+from typing import TYPE_CHECKING
+
+from huton._util.lazy_exports import lazy_exports
 from huton.sim.consistency.serializability import ObservedTransaction  # noqa: F401  # SeenTransaction, in pickles
 from huton.testing.cluster import Cluster, SyncCluster, open_cluster
 from huton.testing.conformance.locks import check_locks
@@ -51,3 +54,6 @@ __all__ = [
     "open_cluster",
     "simulate",
 ]
+
+if not TYPE_CHECKING:  # Hidden from type checkers, so that they reject unknown names.
+    __getattr__ = lazy_exports(__name__)

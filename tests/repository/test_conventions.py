@@ -744,6 +744,8 @@ def package_init_violations(tree: ast.Module) -> Iterator[str]:
                 pass
             case ast.If(orelse=[ast.Assign(value=ast.Call(func=ast.Name(id="lazy_exports")))]):
                 pass
+            case ast.If(body=[ast.Assign(value=ast.Call(func=ast.Name(id="lazy_exports")))], orelse=[]):
+                pass
             case _:
                 yield f"{position(node)}: {ast.unparse(node)[:60]}"
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import subprocess
 import sys
 from importlib import import_module
@@ -14,6 +15,8 @@ import huton
 import huton.tasks
 from huton._api.values.classes import Classes
 from huton._moved import MOVED
+from huton._runtime.eventloop.thread_guard import DirectoryGone
+from huton._runtime.runs.records import describe_error
 
 PACKAGE = Path(huton.__file__).parent
 
@@ -56,6 +59,8 @@ def test_an_unknown_module_of_an_old_package_is_not_found(name: str) -> None:
         "from huton import raft; assert raft.Raft and 'types' in dir(raft)",
         "from huton.storage import lmdb, memory; assert lmdb.LmdbStorage and memory.MemoryStorage",
         "import huton.replica; assert huton.storage.interface.Birth",
+        "import huton.tasks; assert huton.tasks.attempt.CurrentRun and not hasattr(huton.tasks, 'missing')",
+        "import huton.testing; assert huton.testing.cooperative_thread.StuckProgram",
         "from huton.statemachine import *; assert StateMachine",
         "from importlib.util import find_spec; assert find_spec('huton.raft.effects')",
         "import runpy; runpy.run_module('huton.server.shared_process', run_name='__main__')",
@@ -78,3 +83,10 @@ def test_a_stored_value_can_name_a_class_by_its_old_module(monkeypatch: pytest.M
     monkeypatch.delitem(sys.modules, "huton.runs.records", raising=False)
 
     assert Classes(object).find("huton.runs.records:Progress") is huton.tasks.Progress
+
+
+def test_an_error_of_a_private_class_keeps_its_stored_name() -> None:
+    error = DirectoryGone("the directory is gone")
+
+    assert describe_error(error)[0] == "huton.eventloop.thread_guard.DirectoryGone"
+    assert type(pickle.loads(pickle.dumps(error))) is DirectoryGone

@@ -26,6 +26,7 @@ class Closed(HutonError, trio.ClosedResourceError):
     """Your program has already closed this node or view. The call had no effect."""
 
 
+@public("huton.eventloop.thread_guard")  # Runs store this name as their ``error_type``.
 class DirectoryGone(StorageError, Closed):
     """The node's data directory was deleted, moved or replaced. Background tasks end as they do after ``close``."""
 
