@@ -33,7 +33,7 @@ from huton._lmdb.permissions import inherit_access, inherit_access_recursively
 from huton._util.fork_safety import MULTIPROCESS_HINT, release_in_children
 from huton._util.system import files
 from huton._util.system.fsync import sync_directory, sync_file
-from huton._util.system.locks import open_lock, try_lock, unlock
+from huton._util.system.locks import find_lock_holder, open_lock, try_lock, unlock
 from huton.core.raft.types import DATA_VERSION
 from huton.errors import CorruptRecord, DirectoryLocked, FormatTooNew, StorageError
 
@@ -153,9 +153,10 @@ class DataDirectory:
 
     def _lock(self) -> None:
         if not (try_lock(self._fd, shared=True) if self.is_read_only else lock_directory(self.path, self._fd)):
+            holder = f" (process {pid} has its lock)" if (pid := find_lock_holder(self._fd)) else ""
             raise DirectoryLocked(
                 f"{self.path}: this data directory is in use by another process, or by another node in this "
-                f"process. {MULTIPROCESS_HINT}"
+                f"process{holder}. {MULTIPROCESS_HINT}"
             )
 
     def _check_readable(self) -> None:

@@ -28,6 +28,7 @@ from huton._lmdb.reads import CheckedTree
 from huton._lmdb.scrub import scrub_until
 from huton._lmdb.state import LmdbState, open_state
 from huton._lmdb.verify import open_file_tree
+from huton._util.fork_safety import MULTIPROCESS_HINT
 from huton._util.system import files
 from huton.core.raft.types import Entry, Index, Snapshot
 from huton.core.storage import layout
@@ -74,10 +75,9 @@ class SalvagedDirectory:
         self._salvaged_path = path / SNAPSHOTS_DIRECTORY / "salvaged"
         try:
             self.directory = DataDirectory(path, _refuse_creation)
-        except DirectoryLocked:
-            raise DirectoryLocked(
-                f"{path}: this data directory is in use by another process: stop that agent or application first"
-            ) from None
+        except DirectoryLocked as error:
+            reason = str(error).removesuffix(f". {MULTIPROCESS_HINT}")
+            raise DirectoryLocked(f"{reason}: stop that agent or application first") from None
         try:
             self._read(path)
         except BaseException:

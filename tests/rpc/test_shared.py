@@ -194,9 +194,10 @@ print(bucket.increment("n"))
 
 
 def test_exclusive_open_of_a_shared_directory_is_refused(path: Path) -> None:
-    """The error suggests shared=True."""
+    """The error names the process, and suggests shared=True."""
+    process = f"process {owner_pid(path)} has" if sys.platform == "linux" else ""
     with (
-        pytest.raises(huton.DirectoryLocked, match="shared=True"),
+        pytest.raises(huton.DirectoryLocked, match=f"{process}.*shared=True"),
         huton.sync.open_node(shared_config(path, shared=False)),
     ):
         pass

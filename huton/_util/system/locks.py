@@ -12,11 +12,25 @@ import errno
 import os
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from struct import pack
 from typing import Final
 
 HAS_PROCESS_LOCKS: Final = sys.platform != "win32"
+
+
+def find_lock_holder(fd: int) -> int | None:
+    """Return the id of the process that has locked the file of *fd* exclusively. That needs Linux's ``/proc``."""
+    with suppress(OSError):
+        inode = os.fstat(fd).st_ino
+        rows = [line.split() for line in Path("/proc/locks").read_text(encoding="ascii").splitlines()]
+        # Some file systems list another device here than in ``stat``, so only the inode is compared.
+        pids = {row[4] for row in rows if row[1:4] == ["FLOCK", "ADVISORY", "WRITE"] and row[5].endswith(f":{inode}")}
+        if len(pids) == 1 and (pid := int(pids.pop())) > 0:
+            return pid
+    return None
+
 
 if sys.platform == "win32":
     from huton._util.system.win32 import at_offset, check, handle_of, kernel32
