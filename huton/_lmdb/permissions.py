@@ -34,6 +34,11 @@ def inherit_access(path: Path, *, shared: bool = False) -> None:
     inherit_from_parent(path, lambda: shared or any((parent / SHARED_MARKER_FILE).exists() for parent in path.parents))
 
 
+def inherit_owner(path: Path) -> None:
+    """If this process runs as root, give *path* to the owner of its directory. Share it with nobody else."""
+    inherit_from_parent(path, lambda: False)
+
+
 def inherit_access_recursively(path: Path) -> None:
     """Apply ``inherit_access`` to *path* and to everything below it."""
     inherit_access(path)

@@ -78,6 +78,17 @@ def test_files_created_by_root_belong_to_the_service_user(path: Path, shared: bo
     assert foreign_files(path) == []
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("log_interval", [None, 1])
+def test_backups_of_root_belong_to_the_owner_of_their_directory(path: Path, log_interval: int | None) -> None:
+    settings = {"restore": path, "backup_dir": path, "backup_log_interval": log_interval, "request_timeout": DEADLINE_S}
+    with huton.sync.open(path.parent / "node", shared=False, **settings) as node:
+        node.bucket("b").set("k", b"1")
+
+    assert any(path.iterdir())
+    assert foreign_files(path) == []
+
+
 def test_root_repairs_file_ownership_left_by_an_older_version(path: Path) -> None:
     os.chown(path, 0, 0)
     with huton.sync.open_node(make_config(path, shared=False)) as node:

@@ -12,6 +12,7 @@ from typing import Final
 
 import trio
 
+from huton._lmdb.permissions import inherit_owner
 from huton._runtime.backups.directory import READ_BYTES, NewFile, run_on_disk
 from huton._runtime.object_store import REQUESTS_MAX, ObjectStore
 from huton._util.object_url import ARCHIVE_NAME, parse_object_url, shorten_archive
@@ -75,6 +76,7 @@ class DirectoryStore:
         def create() -> None:
             self._create_folders(name)
             os.close(files.open_file(self.url / name, os.O_WRONLY | os.O_CREAT))
+            inherit_owner(self.url / name)
             sync_directory((self.url / name).parent)
 
         await run_on_disk(create, self._threads)
@@ -120,6 +122,7 @@ class DirectoryStore:
             path = self.url / folder
             with suppress(FileExistsError):
                 path.mkdir(mode=0o700)
+                inherit_owner(path)
                 sync_directory(path.parent)
 
 

@@ -24,6 +24,7 @@ import trio
 from trio.to_thread import run_sync  # noqa: TID251  # Env.offload cannot abandon a thread
 
 from huton._lmdb.directory import SNAPSHOTS_DIRECTORY
+from huton._lmdb.permissions import inherit_owner
 from huton._util.system import files
 from huton._util.system.fsync import sync_directory, sync_file
 from huton._util.user_files import open_chunks, open_decompressed
@@ -228,6 +229,7 @@ class NewFile:
             else:
                 files.link_unnamed(self._fd, path)
                 sync_file(self._fd)
+            inherit_owner(path)
             sync_directory(path.parent)
 
     def close(self) -> None:
