@@ -131,12 +131,14 @@ from concurrent.futures import ThreadPoolExecutor
 huton._api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
 
 settings = dict(restore="backups", backup_dir="backups", shared=False, request_timeout={DEADLINE_S})
+if "member" in sys.argv:
+    settings |= dict(name="site", bind="127.0.0.1:0", expect=1)
 if "django" in sys.argv:
     import django.conf, django.core.asgi, huton.contrib.django
     cache = dict(BACKEND="huton.contrib.django.HutonCache", LOCATION="data", OPTIONS=settings)
     django.conf.settings.configure(INSTALLED_APPS=["huton.contrib.django"], CACHES=dict(default=cache))
     django.core.asgi.get_asgi_application()
-    db = huton.contrib.django.get_node()
+    (db := huton.contrib.django.get_node()).wait_ready()
 else:
     tasks = huton.tasks.Tasks("data", **settings)
     db = ThreadPoolExecutor().submit(lambda: tasks.node).result()
@@ -147,10 +149,12 @@ signal.raise_signal(signal.SIGTERM)
 """
 
 
-@pytest.mark.parametrize("owner", ["tasks", "django"])
+@pytest.mark.parametrize("owner", ["tasks", "django", "django member"])
 def test_integration_that_opens_its_node_in_a_thread_has_a_handler(tmp_path, owner):
     (backups := tmp_path / "backups").mkdir()
-    result = subprocess.run([sys.executable, "-c", THREAD_PROGRAM, owner], cwd=tmp_path, timeout=2 * DEADLINE_S)
+    result = subprocess.run(
+        [sys.executable, "-c", THREAD_PROGRAM, *owner.split()], cwd=tmp_path, timeout=2 * DEADLINE_S
+    )
 
     with huton.sync.open(tmp_path / "new", restore=backups, shared=False, request_timeout=DEADLINE_S) as db:
         assert (result.returncode, db.bucket("b").get("orders")) == (-signal.SIGTERM, b"1")

@@ -80,7 +80,9 @@ class Location:
             ConfigError: a setting is invalid.
         """
         assert self.directory is not None
-        if self.settings.get("autopilot") or "read_only" in self.settings:
+        # Only this kind of config asks for the backup on SIGTERM.
+        is_restoring = "restore" in self.settings and "bind" in self.settings
+        if self.settings.get("autopilot") or "read_only" in self.settings or is_restoring:
             return make_directory_config(self.directory, self.settings)
         settings: dict[str, Any] = {"name": "main", "shared": True, **self.settings}
         return huton.Config(data_dir=self.directory.absolute(), **settings)

@@ -78,7 +78,7 @@ def start_nodes() -> None:
     sources += [options.nodes for options in valid_task_backends(_log_invalid)]
     deadline = time.monotonic() + START_WAIT_S
     for source in {source.location: source for source in sources if source.starts_with_server}.values():
-        if source.location.directory is not None and not source.location.is_member:
+        if source.location.directory is not None:
             expect_node(source.location.directory, source.location.settings)
         attempted = threading.Event()
         threading.Thread(target=_open, args=(source, attempted), name="huton-django-start", daemon=True).start()
