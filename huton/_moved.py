@@ -61,6 +61,7 @@ MOVED = {
     "huton.server.shared_handover": "huton._server.shared.handover",
     "huton.server.shared_process": "huton._server.shared.process",
     "huton.server.shared_watchdog": "huton._server.shared.watchdog",
+    "huton.server.tls_reload": "huton._runtime.node.tls_reload",
     "huton.statemachine": "huton.core.statemachine",
     "huton.storage": "huton._lmdb",
     "huton.storage.checkpoint_batch": "huton.core.storage.checkpoint_batch",

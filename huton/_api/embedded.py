@@ -28,7 +28,9 @@ from huton._runtime.node.key_file import load_cluster_keys
 from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.restore import check_restore, read_origin
 from huton._runtime.node.system import system_env
+from huton._runtime.node.tls_reload import CertificateReloader
 from huton._runtime.node.transport.listener import listen, watch_address, wrap_tls
+from huton._util.security.tls import source_of
 from huton._util.system.files import discard_tree
 from huton.config import (
     Config,
@@ -60,6 +62,10 @@ async def open_embedded(
     if env is None:
         env = system_env(config)
     must_fetch = await env.offload.run_sync(partial(check_restore, config))
+    certificates = None
+    if config.tls is not None and (source := source_of(config.tls)) is not None:
+        certificates = CertificateReloader(env, config.tls, source)
+        await certificates.load()
     ports = None
     if config.http is not None or config.resp is not None:
         ports = await env.offload.run_sync(lambda: import_module(PORTS_MODULE).EmbeddedPorts(config))
@@ -103,6 +109,7 @@ async def open_embedded(
             local_node = LocalNode(node_config, env, storage, address, keys, origin=origin, restored=restored)
             local_node.credentials = None if credentials_file is None else credentials_file.credentials
             backend = LocalBackend(local_node)
+            backend.certificates = certificates
             allow_pickling(backend, config)
             node = Node(backend)
             install_rpc_handler(local_node, node, backend.warning_log)
@@ -127,6 +134,8 @@ async def open_embedded(
                     local_node.start_soon(credentials_file.reload_on_change, env)
                 if keys is not None:
                     local_node.start_soon(keys.reload_on_change, env, local_node.disconnect_all)
+                if certificates is not None:
+                    local_node.start_soon(certificates.run, local_node.disconnect_all)
                 if listeners:
                     warn_if_clients_can_join(config)
                     local_node.start_soon(watch_address, config, env, address)

@@ -27,6 +27,7 @@ from huton._runtime.rpc.client_config import ClientConfig, load_key_tls
 from huton._runtime.shared.config import describe_settings
 from huton._util.durations import Seconds, to_seconds
 from huton._util.security.keys import hide_keys
+from huton._util.security.tls import warning_of_custom_contexts
 from huton._util.system.signals import without_sigpipe
 from huton.config import (
     Address,
@@ -201,7 +202,8 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
             if not _is_read_only(config):
                 await _warn_on_different_settings(config, shared)
             allow_pickling(shared, config)
-            yield Node(shared)
+            with warning_of_custom_contexts(config.tls, config.data_dir):
+                yield Node(shared)
         return
     from huton._api.embedded import open_embedded
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import signal
+from collections.abc import Callable
 from typing import Final
 
 import attrs
@@ -25,7 +26,6 @@ from huton._server.client_ports import ListenAddresses, start_client_ports, warn
 from huton._server.process_tuning import tune_interpreter
 from huton._server.shared.watchdog import Heartbeat
 from huton._server.systemd import notify
-from huton._server.tls_reload import CertificateFiles, CertificateReloader
 from huton._util.system.processes import raise_open_files_limit
 from huton._util.system.signals import HANGUP_SIGNALS, STOP_SIGNALS
 from huton.config import Config
@@ -45,11 +45,8 @@ A service manager may send the same signal to both the process and its process g
 """
 
 
-def run_agent(config: Config, listen_addresses: ListenAddresses, certificates: CertificateFiles | None = None) -> None:
+def run_agent(config: Config, listen_addresses: ListenAddresses) -> None:
     """Run one node and its servers until a signal stops the process. Return after a clean shutdown.
-
-    Args:
-        certificates: the files behind the peer and client TLS contexts. They are reloaded on change and on SIGHUP.
 
     Raises:
         ConfigError: the configuration is invalid.
@@ -61,7 +58,7 @@ def run_agent(config: Config, listen_addresses: ListenAddresses, certificates: C
     tune_interpreter()
     raise_open_files_limit(OPEN_FILES_MIN)
     try:
-        trio.run(_run_until_stopped, config, listen_addresses, certificates)
+        trio.run(_run_until_stopped, config, listen_addresses)
     except BaseExceptionGroup as group:
         error = _single_expected_error(group)
         if error is None:
@@ -83,32 +80,27 @@ def _single_expected_error(group: BaseExceptionGroup[BaseException]) -> BaseExce
     return first if isinstance(first, HutonError | OSError) and not isinstance(first, SafetyViolation) else None
 
 
-async def _run_until_stopped(
-    config: Config, listen_addresses: ListenAddresses, certificates: CertificateFiles | None
-) -> None:
+async def _run_until_stopped(config: Config, listen_addresses: ListenAddresses) -> None:
     env = system_env(config, may_block=True)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(Heartbeat().run, config.data_dir)
-        reloader = None
-        if certificates is not None and config.tls is not None and listen_addresses.tls is not None:
-            reloader = CertificateReloader(env, certificates, config.tls, listen_addresses.tls)
-            nursery.start_soon(reloader.run)
+        reloads: list[Callable[[], None]] = []
         running = trio.CancelScope()
-        await nursery.start(_handle_signals, running, reloader)
+        await nursery.start(_handle_signals, running, reloads)
         with running:
-            await _serve(config, listen_addresses, env, reloader)
+            await _serve(config, listen_addresses, env, reloads)
         nursery.cancel_scope.cancel()
     log.info("%s stopped", "the agent" if config.autopilot else config.name)
 
 
 async def _handle_signals(
     running: trio.CancelScope,
-    reloader: CertificateReloader | None,
+    reloads: list[Callable[[], None]],
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Cancel *running* on the first SIGINT or SIGTERM, and exit immediately on a second one.
 
-    A second signal within ``SIGNAL_DEBOUNCE_S`` is ignored. SIGHUP reloads the certificates, but stops the agent if the
+    A second signal within ``SIGNAL_DEBOUNCE_S`` is ignored. SIGHUP calls *reloads*, but stops the agent if the
     agent's terminal was closed.
     """
     stop_started_at = 0.0
@@ -118,10 +110,10 @@ async def _handle_signals(
         async for number in signals:
             name = signal.Signals(number).name
             if number in HANGUP_SIGNALS and in_terminal == os.isatty(0):
-                if reloader is None:
+                if not reloads:
                     log.info("SIGHUP: no certificates to reload")
-                else:
-                    reloader.request_reload()
+                for reload in reloads:
+                    reload()
             elif not running.cancel_called:
                 stop_started_at = trio.current_time()
                 log.info("%s: stopping; send a second signal to exit immediately", name)
@@ -132,14 +124,14 @@ async def _handle_signals(
 
 
 async def _serve(
-    config: Config, listen_addresses: ListenAddresses, env: Env, reloader: CertificateReloader | None
+    config: Config, listen_addresses: ListenAddresses, env: Env, reloads: list[Callable[[], None]]
 ) -> None:
     directory = SharedDirectory(config.data_dir)
     directory.claim_for_agent(shared=config.shared)
     async with open_node(attrs.evolve(config, shared=False), env=env) as node, trio.open_nursery() as nursery:
         context = make_server_context(node)
-        if reloader is not None:
-            reloader.disconnect_peers = context.disconnect_peers
+        if context.certificates is not None:
+            reloads.append(context.certificates.request_reload)
         if config.shared:
             nursery.start_soon(serve_shared_directory, node, directory)
         log.info("%s has peer address %s and data directory %s", node.name, node.address, config.data_dir)

@@ -114,6 +114,8 @@ async def start_client_ports(
         advertised = () if addresses.resp_advertise is None else (addresses.resp_advertise.host,)
         return context.make_key_context([host for host in (*own, *advertised, *addresses.http_hosts) if host])
 
+    if addresses.tls is not None and context.certificates is not None:
+        context.certificates.add_server_context(addresses.tls)
     http = partial(
         serve_http,
         tls=tls_for("http"),

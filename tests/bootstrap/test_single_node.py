@@ -41,7 +41,14 @@ from huton.core.bootstrap.stale_identity import DIAL_EXPIRY_NS
 from huton.core.peers.dialer import BACKOFF_MAX_NS
 from huton.core.raft.types import Configuration, Member, MemberRole, NodeId
 from huton.core.storage.interface import ClusterInfo
-from huton.core.wire import BootstrapExcluded, BootstrapNotice, decode_bootstrap, encode_bootstrap
+from huton.core.wire import (
+    BootstrapAborted,
+    BootstrapExcluded,
+    BootstrapNotice,
+    BootstrapProposal,
+    decode_bootstrap,
+    encode_bootstrap,
+)
 
 MS = 1_000_000
 SECOND = 1000 * MS
@@ -264,9 +271,9 @@ def test_node_that_expects_several_members_is_not_a_rival() -> None:
 # ------------------------------------------------------------------ without expect
 
 
-def following_protocol(me: Member, *peers: str) -> BootstrapProtocol:
+def following_protocol(me: Member, *peers: str, promise: bytes | None = None) -> BootstrapProtocol:
     alone = SingleNodeBootstrap(me, peers, follows_peers=True)
-    return BootstrapProtocol(member=me, expect=1, promise=None, new_cluster_id=lambda: b"n" * 16, single_node=alone)
+    return BootstrapProtocol(member=me, expect=1, promise=promise, new_cluster_id=lambda: b"n" * 16, single_node=alone)
 
 
 def test_node_without_expect_joins_a_cluster_at_any_address_of_a_name() -> None:
@@ -297,6 +304,17 @@ def test_node_without_expect_waits_while_its_peers_disagree() -> None:
     assert {effect.message.expect for _, effect in only(effects, SendMessage)} == {1}
     assert bootstrapped_at(effects) is None
     assert "3 on some and 5 on others" in node.describe_obstacle(10 * SECOND)
+
+
+def test_node_without_expect_keeps_its_promise_after_a_restart() -> None:
+    """It does not bootstrap alone, although its peers are silent."""
+    proposal = BootstrapProposal(cluster_id=OLD, proposer=A.id, members=(A, B, C))
+    node = following_protocol(B, A.address, promise=encode_bootstrap(proposal))
+    aborted = MessageReceived(A.id, BootstrapAborted(cluster_id=OLD))
+
+    assert bootstrapped_at(effects_of(node, until=10 * SECOND)) is None
+    assert only(effects_of(node, aborted, now=11 * SECOND, until=11 * SECOND), SavePromise)
+    assert bootstrapped_at(effects_of(node, Saved(), now=12 * SECOND, until=20 * SECOND)) is None
 
 
 def test_node_without_expect_bootstraps_for_a_peer_with_autopilot() -> None:

@@ -444,9 +444,7 @@ def test_exceeded_limit_exits_with_code_2(agent: Agent) -> None:
 def test_http_host_accepts_comma_separated_names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """``--http-host`` can be repeated or comma-separated, like ``--peers``."""
     captured: list[ListenAddresses] = []
-    monkeypatch.setattr(
-        "huton._server.agent.run_agent", lambda _, server_addresses, __: captured.append(server_addresses)
-    )
+    monkeypatch.setattr("huton._server.agent.run_agent", lambda _, server_addresses: captured.append(server_addresses))
     hosts = ["--http-host", "a.example,b.example", "--http-host", "c.example"]
     result = CliRunner().invoke(main, ["agent", "--name", "a", "--data-dir", str(tmp_path), "--bootstrap", *hosts])
 

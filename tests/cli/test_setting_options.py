@@ -71,7 +71,7 @@ def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Start:
         if result.exit_code == 2:
             return None
         assert result.exit_code == 0, result.exception
-        config, ports, _ = started.pop()
+        config, ports = started.pop()
         return {name: getattr(ports if row.client_port else config, name) for name, row in SETTINGS.items()}
 
     return start

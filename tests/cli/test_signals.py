@@ -19,7 +19,7 @@ import trio
 import huton._server.agent
 from huton.config import Config
 
-async def never_done(config, addresses, env, reloader):
+async def never_done(config, addresses, env, reloads):
     print("running", flush=True)
     with trio.CancelScope(shield=True):
         await trio.sleep_forever()

@@ -128,7 +128,7 @@ async def test_member_without_valid_certificate_is_refused(
         await cluster.stop("n3")
         wrong = {
             "another name": make_tls(tmp_path / "other", "other.example"),
-            "another authority": make_tls(tmp_path / "other", "n3", authority=OTHER_AUTHORITY),
+            "another authority": make_tls(tmp_path / "foreign", "n3", authority=OTHER_AUTHORITY),
             "no TLS": None,
         }[intruder]
         certify(cluster, "n3", wrong)

@@ -13,7 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from huton._server.tls_reload import read_revocations
+from huton._runtime.node.tls_reload import read_revocations
 from huton.config import Tls, load_tls
 from huton.errors import ConfigError
 from tests.base.test_tls import handshake

@@ -5,38 +5,50 @@ from __future__ import annotations
 import logging
 import os
 import pty
+import re
 import signal
 import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 
 import attrs
 import pytest
-import trio
 import trustme
 
+from huton import open as open_directory
 from huton import sync
-from huton._runtime.node.system import system_env
-from huton._server import tls_reload
-from huton._server.tls_reload import CertificateFiles, CertificateReloader
+from huton._runtime.node import tls_reload
 from huton.cli.client.http_client import HttpClient
-from huton.config import Address, Config, load_client_tls
-from huton.errors import HutonError
+from huton.config import Address, Tls, load_client_tls, load_tls
+from huton.errors import HutonError, NoLeader, NotCertified
 from tests.base.test_tls import handshake
 from tests.server.test_revoked_certificates import AUTHORITY, member, tls_of, write_list
 from tests.support.agents import free_addresses
 from tests.support.command import huton
-from tests.support.waiting import DEADLINE_S, asleep_at_least, until, wait_until
+from tests.support.waiting import DEADLINE_S, until, wait_until
 
 pytestmark = pytest.mark.real_time
 
 DAY = timedelta(days=1)
 EVERYWHERE = "0.0.0.0"
+
+
+@attrs.frozen
+class CertificateFiles:
+    """The arguments of ``load_tls``."""
+
+    cert: Path
+    key: Path
+    ca: Path
+    revoked: Path | None = None
+
+    def load(self) -> Tls:
+        return load_tls(self.cert, self.key, self.ca, self.revoked)
 
 
 def write(directory: Path, authority: trustme.CA, left: timedelta = 365 * DAY) -> CertificateFiles:
@@ -144,41 +156,113 @@ def test_sighup_stops_the_agent_only_if_its_terminal_closed(tmp_path: Path) -> N
         assert process.wait(DEADLINE_S) == 0
 
 
-@pytest.mark.anyio
-async def test_changed_files_are_reloaded_once_stable(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    """Invalid files are logged, and the old certificates stay in use."""
+# ------------------------------------------------------------------ nodes of programs
+
+
+@pytest.fixture
+def polls_often(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     monkeypatch.setattr(tls_reload, "POLL_INTERVAL_S", 0.05)
-    old, new = trustme.CA(), trustme.CA()
-    files = write(tmp_path, old)
-    members, clients = files.load()
 
-    def trusted(authority: trustme.CA) -> bool:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        authority.configure_trust(context)
-        try:
-            handshake(clients, context, "127.0.0.1")
-        except ssl.SSLError:
-            return False
-        return True
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(
-            CertificateReloader(system_env(Config(name="a", data_dir=tmp_path)), files, members, clients).run
-        )
-        await asleep_at_least(0.2)
-        assert "the certificates" not in caplog.text
+def issuer_is(context: ssl.SSLContext, files: CertificateFiles) -> bool:
+    """Return whether the server *context* and the current *files* trust each other."""
+    try:
+        handshake(context, files.load().dial, "a")
+    except ssl.SSLError:
+        return False
+    return True
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("polls_often")
+def test_an_embedded_node_reloads_its_files_for_all_ports(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Invalid files are logged, and the old certificates stay in use. The working directory may change."""
+    files, (http,) = write(tmp_path, trustme.CA()), free_addresses(1)
+    monkeypatch.chdir(tmp_path)
+    tls = load_tls(Path("a.crt"), Path("a.key"), Path("ca.crt"))
+    with sync.open(tmp_path / "data", name="a", tls=tls, http=http, shared=False):
+        monkeypatch.chdir(tmp_path / "data")
         files.key.write_text("half of a k")
-        await until(lambda: "keeping the old ones: tls_cert, tls_key" in caplog.text, "a warning")
-        assert trusted(old)
-        write(tmp_path, new)
-        await until(lambda: "new connections use them" in caplog.text, "the reload")
-        assert trusted(new)
-        assert not trusted(old)
-        handshake(members.accept, files.load()[0].dial, "a")
-        nursery.cancel_scope.cancel()
+        wait_until(lambda: "keeping the old ones: tls_cert, tls_key" in caplog.text)
+        HttpClient(http, load_client_tls(files.ca), timeout=DEADLINE_S).status()
+        write(tmp_path, trustme.CA())
+        wait_until(lambda: "new connections use them" in caplog.text)
+
+        HttpClient(http, load_client_tls(files.ca), timeout=DEADLINE_S).status()
+        assert issuer_is(tls.accept, files)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("polls_often")
+@pytest.mark.parametrize("shared", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_a_programs_node_disconnects_a_revoked_client(tmp_path: Path, shared: bool) -> None:
+    """A shared node polls at its real interval."""
+    gone, _ = member(tmp_path, "gone"), member(tmp_path, "kept")
+    files = attrs.evolve(write(tmp_path, AUTHORITY), revoked=write_list(tmp_path / "revoked.pem"))
+    (bind,) = free_addresses(1)
+    with (
+        sync.open(tmp_path / "data", name="a", bind=bind, tls=files.load(), take_over=True, shared=shared),
+        sync.connect(bind, tls=tls_of(tmp_path, "kept"), request_timeout=DEADLINE_S) as kept,
+        wait_until(partial(sync.connect, bind, tls=tls_of(tmp_path, "gone"), request_timeout=1)) as revoked,
+    ):
+        wait_until(lambda: revoked.bucket("b").set("k", b"v"), ignoring=HutonError)
+        write_list(files.revoked, gone)
+
+        def is_refused() -> bool:
+            with suppress(NotCertified, NoLeader):
+                return not revoked.bucket("b").get("k")
+            return True
+
+        wait_until(is_refused)
+        assert wait_until(lambda: kept.bucket("b").get("k"), ignoring=HutonError) == b"v"
+
+
+@pytest.mark.anyio
+async def test_files_that_changed_after_load_tls_are_reloaded_before_the_node_starts(tmp_path: Path) -> None:
+    files = write(tmp_path, trustme.CA())
+    tls = files.load()
+    for _ in range(2):
+        write(tmp_path, trustme.CA())
+        async with open_directory(tmp_path / "data", name="a", tls=tls, shared=False):
+            assert issuer_is(tls.accept, files)
+
+
+@pytest.mark.anyio
+@pytest.mark.usefixtures("polls_often")
+@pytest.mark.parametrize("is_assigned", [True, False], ids=["assigned", "configured"])
+async def test_a_reload_keeps_the_programs_own_context(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, is_assigned: bool
+) -> None:
+    files = write(tmp_path, trustme.CA())
+    tls = files.load()
+    async with open_directory(tmp_path / "data", name="a", tls=tls, shared=False):
+        if is_assigned:
+            tls.dial = files.load().dial
+        else:
+            trustme.CA().configure_trust(tls.dial)
+        own = tls.dial
+        write(tmp_path, trustme.CA())
+        await until(lambda: "keeps this program's own context in Tls.dial:" in caplog.text, "a warning")
+
+        assert tls.dial is own
+        assert issuer_is(tls.accept, files)
+
+
+@pytest.mark.slow
+def test_a_shared_node_warns_that_it_ignores_an_assigned_context(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    files = write(tmp_path, trustme.CA())
+    tls = files.load()
+    tls.dial = files.load().dial
+    with sync.open(tmp_path / "data", name="a", tls=tls):
+        tls.accept = files.load().accept
+    tls.accept = files.load().accept
+
+    assert re.findall(r"ignoring this program's own context in Tls\.(\w+)", caplog.text) == ["dial", "accept"]
 
 
 @pytest.mark.anyio
@@ -191,11 +275,7 @@ async def test_node_warns_about_its_expiring_certificate(
     """Warnings start 30 days before expiry. Peers would only see an untrusted certificate."""
     files = write(tmp_path, trustme.CA(), left)
 
-    reloader = CertificateReloader(system_env(Config(name="a", data_dir=tmp_path)), files, *files.load())
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(reloader.run)
-        await until(lambda: reloader._expiry, "the first check")
-        nursery.cancel_scope.cancel()
+    async with open_directory(tmp_path / "data", name="a", tls=files.load(), shared=False):
+        pass
 
     assert (f"certificate {files.cert} {reported}" in caplog.text) if reported else not caplog.text

@@ -28,7 +28,7 @@ from huton._runtime.backend.monitoring.status_builder import (
     collect_metrics,
 )
 from huton._runtime.backend.replica_backend import LocalReplica, ReplicaBackend
-from huton._runtime.backend.server_context import NodeAdmin, ServerContext, log
+from huton._runtime.backend.server_context import Certificates, NodeAdmin, ServerContext, log
 from huton._runtime.backend.verify import verify_members
 from huton._runtime.backend.waiting.job_waiter import JobWaiter
 from huton._runtime.backend.waiting.waiters import Waiter
@@ -176,7 +176,7 @@ class LocalBackend(InProcessBackend):
 
     Attributes:
         thread_writer: accepts the writes of other threads.
-        warning_log, connection_stats: used by the node's Redis and HTTP servers, if there are any.
+        warning_log, connection_stats, certificates: used by the node's Redis and HTTP servers, if there are any.
     """
 
     def __init__(self, node: LocalNode) -> None:
@@ -186,6 +186,7 @@ class LocalBackend(InProcessBackend):
         self.thread_writer: Final = WriteInbox(node)
         self.warning_log: Final = RateLimitedLog(log.warning)
         self.connection_stats: Final[dict[str, ConnectionStats]] = {}
+        self.certificates: Certificates | None = None
         self.try_get = node.direct_reads.try_get  # type: ignore[method-assign]  # a wrapper would add a call
 
     def try_read_point(self) -> ReadPoint | None:
@@ -215,7 +216,7 @@ class LocalBackend(InProcessBackend):
             partial(setattr, node, "is_broker", True),
             redis_ports=node.redis_ports,
             compact_member=node.compact_member,
-            disconnect_peers=node.disconnect_all,
+            certificates=self.certificates,
         )
 
     def _is_in_contact(self) -> bool:

@@ -26,6 +26,14 @@ from huton.core.kv.commands import Acquire
 log: Final = logging.getLogger("huton.frontends")
 
 
+class Certificates(Protocol):
+    """The methods of ``CertificateReloader`` that the servers use."""
+
+    def add_server_context(self, context: ssl.SSLContext) -> None: ...
+
+    def request_reload(self) -> None: ...
+
+
 class NodeAdmin(Protocol):
     """The status and administration methods of ``huton.Node``, which documents them."""
 
@@ -87,7 +95,7 @@ class ServerContext:
         become_broker: makes the node keep space for the results of the jobs in Redis collections.
         redis_ports: the Redis ports of the other members.
         compact_member: has the named member compact its files, and returns their size before and after.
-        disconnect_peers: closes the TLS connections of the peer port.
+        certificates: reloads the node's TLS files, if it has any.
     """
 
     admin: NodeAdmin
@@ -109,4 +117,4 @@ class ServerContext:
     become_broker: Callable[[], None] = lambda: None
     redis_ports: OtherRedisPorts = attrs.field(kw_only=True)
     compact_member: Callable[[str], Awaitable[tuple[int, int]]] = attrs.field(kw_only=True)
-    disconnect_peers: Callable[[], None] = lambda: None
+    certificates: Certificates | None = None

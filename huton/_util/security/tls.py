@@ -2,18 +2,35 @@
 
 from __future__ import annotations
 
+import logging
 import ssl
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
+from weakref import WeakKeyDictionary
 
 import attrs
 
 from huton._util.public import public
 from huton.errors import ConfigError
 
+log = logging.getLogger("huton.node")
+
+CONTEXTS: Final = ("accept", "dial")
+
 NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not define."""
+
+FileSignatures = tuple[tuple[int, int, int] | None, ...]
+"""The modification time, inode and size of each file, used to detect changes."""
+
+
+def _check_assignment(tls: Tls, field: attrs.Attribute[ssl.SSLContext], context: ssl.SSLContext) -> ssl.SSLContext:
+    source = source_of(tls)
+    if source is not None and source.shared_directories:
+        _warn_of_ignored_context(field.name, source.shared_directories[0])
+    return context
 
 
 @public("huton.config")
@@ -23,22 +40,104 @@ class Tls:
 
     Attributes:
         accept: the context for incoming connections from other members.
-        dial: the context for outgoing connections. Both contexts may be replaced while the node runs; new connections
-            then use the new ones.
-        files: the arguments of ``load_tls``, so that a node in a separate process can load the same files.
+        dial: the context for outgoing connections. With ``shared=False``, you can replace either context while the
+            node runs; new connections then use it. A shared node ignores a replacement, with a warning.
+        files: the arguments of ``load_tls``. The node reloads these files when they change, but keeps a context that
+            you have replaced or configured.
 
     Raises:
         ConfigError: a context would accept a peer without a certificate.
     """
 
-    accept: ssl.SSLContext
-    dial: ssl.SSLContext
+    accept: ssl.SSLContext = attrs.field(on_setattr=_check_assignment)
+    dial: ssl.SSLContext = attrs.field(on_setattr=_check_assignment)
     files: tuple[Path, Path, Path, Path | None] | None = None
 
     def __attrs_post_init__(self) -> None:
-        for name in ("accept", "dial"):
+        for name in CONTEXTS:
             if getattr(self, name).verify_mode is not ssl.CERT_REQUIRED:
                 raise ConfigError(f"tls: the context {name!r} must require a certificate (verify_mode=CERT_REQUIRED)")
+
+
+@attrs.define
+class TlsSource:
+    """Where the contexts of a ``Tls`` came from. Several nodes of a process may use the same ``Tls``.
+
+    Attributes:
+        files: the arguments of ``load_tls``, as absolute paths.
+        signatures: the state of the files just before they were last loaded.
+        loaded: for each of ``CONTEXTS``, the result of ``_describe_context`` after it was last loaded.
+        shared_directories: the shared directories that this process has open with these settings.
+    """
+
+    files: tuple[Path, Path, Path, Path | None]
+    signatures: FileSignatures = ()
+    loaded: dict[str, object] = attrs.Factory(dict)
+    shared_directories: list[Path] = attrs.Factory(list)
+
+    def read_signatures(self) -> FileSignatures:
+        return tuple(map(_file_signature, self.files))
+
+
+_SOURCES: Final[WeakKeyDictionary[Tls, TlsSource]] = WeakKeyDictionary()
+
+
+def source_of(tls: Tls) -> TlsSource | None:
+    """Return the source of *tls*, or None unless ``load_tls`` created it."""
+    return _SOURCES.get(tls)
+
+
+def custom_contexts(tls: Tls) -> list[str]:
+    """Return the names of the contexts of *tls* that the program has created, replaced or configured."""
+    loaded = _SOURCES[tls].loaded if tls in _SOURCES else {}
+    return [name for name in CONTEXTS if _describe_context(getattr(tls, name)) != loaded.get(name)]
+
+
+def replace_loaded_contexts(tls: Tls, new: Tls) -> list[str]:
+    """Give *tls* the contexts of *new*, a later load of the same files. Keep custom ones, and return their names."""
+    source, kept = _SOURCES[tls], custom_contexts(tls)
+    for name in CONTEXTS:
+        if name not in kept:
+            object.__setattr__(tls, name, getattr(new, name))  # This is no assignment by the program.
+            source.loaded[name] = _SOURCES[new].loaded[name]
+    source.signatures = _SOURCES[new].signatures
+    return kept
+
+
+@contextmanager
+def warning_of_custom_contexts(tls: Tls | None, directory: Path) -> Iterator[None]:
+    """Warn if *tls* has custom contexts, or gets one during the block, because the node in *directory* is shared."""
+    for name in () if tls is None else custom_contexts(tls):
+        _warn_of_ignored_context(name, directory)
+    directories = _SOURCES[tls].shared_directories if tls is not None and tls in _SOURCES else []
+    directories.append(directory)
+    try:
+        yield
+    finally:
+        directories.remove(directory)
+
+
+def _warn_of_ignored_context(name: str, directory: Path) -> None:
+    log.warning(
+        "tls: ignoring this program's own context in Tls.%s, because the shared node in %s runs in another process and "
+        "loads the files itself: replace the files, or pass shared=False",
+        *(name, directory),
+    )
+
+
+def _describe_context(context: ssl.SSLContext) -> object:
+    """Return a value that differs for another context, and after the ssl module reports other settings for this one."""
+    flags = context.options, context.verify_flags, context.verify_mode, context.check_hostname
+    versions = context.minimum_version, context.maximum_version
+    return context, flags, versions, context.cert_store_stats(), context.keylog_filename, context.sni_callback
+
+
+def _file_signature(path: Path | None) -> tuple[int, int, int] | None:
+    try:
+        found = None if path is None else path.stat()
+    except OSError:
+        return None
+    return found and (found.st_mtime_ns, found.st_ino, found.st_size)
 
 
 def load_tls(cert: Path, key: Path, ca: Path, revoked: Path | None = None) -> Tls:
@@ -53,6 +152,9 @@ def load_tls(cert: Path, key: Path, ca: Path, revoked: Path | None = None) -> Tl
     Raises:
         ConfigError: a file is unreadable or invalid; the message names it.
     """
+    crl = None if revoked is None else Path(revoked).absolute()
+    source = TlsSource((Path(cert).absolute(), Path(key).absolute(), Path(ca).absolute(), crl))
+    source.signatures = source.read_signatures()
     contexts = []
     for purpose in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT):
         context = ssl.SSLContext(purpose)
@@ -68,6 +170,8 @@ def load_tls(cert: Path, key: Path, ca: Path, revoked: Path | None = None) -> Tl
     tls = Tls(contexts[0], contexts[1], (cert, key, ca, revoked))
     if revoked is not None:
         _check_crl(tls, revoked)
+    source.loaded = {name: _describe_context(getattr(tls, name)) for name in CONTEXTS}
+    _SOURCES[tls] = source
     return tls
 
 

@@ -21,6 +21,7 @@ from huton.cli.config_file import config_option, print_settings
 from huton.cli.options import EXIT_FAILED, EXIT_REMOVED, EXIT_USAGE, env_option
 from huton.cli.progress import show_file_progress
 from huton.cli.setting_options import effective_options, make_config, read_settings, setting_options
+from huton.config import load_server_tls, load_tls
 from huton.errors import (
     AddressUnavailable,
     BackupUnavailable,
@@ -145,15 +146,14 @@ def agent(
     from huton._runtime.node.key_file import load_cluster_keys
     from huton._runtime.node.restore import observe_restores
     from huton._server.agent import ListenAddresses, run_agent
-    from huton._server.tls_reload import CertificateFiles
 
     try:
         if len({tls_cert is None, tls_key is None, tls_ca is None}) > 1:
             raise ConfigError("--tls-cert, --tls-key and --tls-ca must be given together")
-        tls = client_tls = certificates = None
+        tls = client_tls = None
         if tls_cert is not None and tls_key is not None and tls_ca is not None:
-            certificates = CertificateFiles(tls_cert, tls_key, tls_ca, revoked_certificates)
-            tls, client_tls = certificates.load()
+            tls = load_tls(tls_cert, tls_key, tls_ca, revoked_certificates)
+            client_tls = load_server_tls(tls_cert, tls_key)
         elif revoked_certificates is not None:
             raise ConfigError("--revoked-certificates requires --tls-cert")
         settings = read_settings(SETTINGS)
@@ -161,7 +161,7 @@ def agent(
             settings["expect"] = 1
         if settings["restore"] == Path("-"):
             settings["restore"] = STDIN_PATH
-        # The agent serves the client ports itself, so that it can reload their certificate.
+        # The agent serves the client ports itself, so that its messages can name the command line options.
         ports = {name: settings.pop(name) for name, setting in SETTINGS.items() if setting.client_port}
         hosts, plain = ports.pop("http_hosts"), ports.pop("plain")
         config = make_config(tls=tls, **settings)
@@ -184,7 +184,7 @@ def agent(
             print_settings(effective_options(config), as_json)
             return
         observe_restores(show_file_progress)
-        run_agent(config, server_addresses, certificates)
+        run_agent(config, server_addresses)
     except ConfigError as error:
         may_pass = isinstance(error, AddressUnavailable | BackupUnavailable)
         exit_with_error(EXIT_FAILED if may_pass else EXIT_USAGE, str(error))

@@ -19,7 +19,7 @@ from huton._runtime.eventloop.polled_stream import PolledStream
 from huton._runtime.eventloop.reactor import Reactor, ReactorWakeup
 from huton._runtime.node.logs.errors import connect_failure_reason, format_error, format_error_types
 from huton._util.address import parse_address
-from huton._util.security.keys import HTTP_PROTOCOL, KeyContext, explain_key_failure
+from huton._util.security.keys import HTTP_PROTOCOL, explain_key_failure
 from huton.config import Tls
 from huton.core.peers import Close, Detach, Dial, Flush, PeerConnection, PeerReport, Peers, SaveAddresses
 from huton.core.peers.outgoing import DIAL_TIMEOUT_NS
@@ -365,8 +365,8 @@ class PeerTransport:
         """Read and write until the connection ends or is handed to another component."""
         if isinstance(stream, trio.SSLStream):
             sock.tls_stream, tls = stream, self._tls
-            if tls is not None and isinstance(tls.accept, KeyContext) and stream.context not in (tls.accept, tls.dial):
-                return  # The keys changed while the connection waited in the listener.
+            if tls is not None and stream.context not in (tls.accept, tls.dial):
+                return  # The certificates changed while the connection waited in the listener.
             try:
                 await stream.do_handshake()
             except trio.BrokenResourceError as error:

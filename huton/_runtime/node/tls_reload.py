@@ -1,0 +1,160 @@
+"""Reload a node's TLS certificates while it runs, and warn before they expire."""
+
+from __future__ import annotations
+
+import logging
+import re
+import ssl
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final, NoReturn
+
+import trio
+
+from huton._runtime.eventloop.env import Env
+from huton._util.security.tls import CONTEXTS, Tls, TlsSource, load_tls, read_expiry, replace_loaded_contexts
+from huton.errors import ConfigError
+
+log = logging.getLogger("huton.node")
+
+POLL_INTERVAL_S: Final = 10.0
+"""How often the TLS files are checked for changes.
+
+Changed files are reloaded only after two consecutive checks agree, so that a partly written file is not loaded.
+"""
+
+DAY_S: Final = 86_400
+EXPIRY_WARNING_S: Final = 30 * DAY_S
+"""The node starts to log a daily warning this long before its certificate expires."""
+
+
+def read_revocations(path: Path | None) -> set[object]:
+    """Return a value for each certificate that the CRLs in *path* list. Only ``load_tls`` reports an invalid file.
+
+    The ssl module does not expose the entries. Without the package cryptography, each CRL counts as one revocation.
+    """
+    try:
+        blocks = re.findall(rb"-----BEGIN X509 CRL-----[^-]*-----END X509 CRL-----", path.read_bytes()) if path else []
+    except OSError:
+        return set()
+    if not blocks:
+        return set()
+    try:
+        from cryptography.x509 import load_pem_x509_crl
+
+        return {(crl.issuer, entry.serial_number) for crl in map(load_pem_x509_crl, blocks) for entry in crl}
+    except Exception:  # cryptography is missing, or stricter than OpenSSL.
+        return set(blocks)
+
+
+class CertificateReloader:
+    """Reloads *tls*, and the contexts of the client ports, whenever the files of *source* change."""
+
+    def __init__(self, env: Env, tls: Tls, source: TlsSource) -> None:
+        self._env = env
+        self._tls = tls
+        self._source = source
+        self._cert, self._key, _, self._revoked = source.files
+        self._server_contexts: list[ssl.SSLContext] = []
+        self._reload_requested = trio.Event()
+        self._loaded_signatures = source.signatures
+        self._revocations: set[object] = set()
+        self._has_reloaded = False
+        self._failure: str | None = None
+        self._expiry: str | None = None
+        self._warned_at = 0
+
+    def add_server_context(self, context: ssl.SSLContext) -> None:
+        """Keep the certificate of *context*, which serves a client port, up to date."""
+        self._server_contexts.append(context)
+        if self._has_reloaded:
+            self.request_reload()
+
+    def request_reload(self) -> None:
+        """Request an immediate reload."""
+        self._failure = None
+        self._reload_requested.set()
+
+    async def load(self) -> None:
+        """Reload the files if they have changed since ``load_tls``. Call this before the node accepts connections."""
+        offload = self._env.offload.run_sync
+        revocations = await offload(partial(read_revocations, self._revoked))
+        if await offload(self._source.read_signatures) == self._loaded_signatures:
+            self._revocations, self._expiry = revocations, await offload(self._read_expiry)
+        else:
+            await self._reload(None)
+        self._warn_if_expiring()
+
+    async def run(self, disconnect_all: Callable[[], None]) -> NoReturn:
+        """Poll the files and reload them on change, until cancelled.
+
+        *disconnect_all* is called after a certificate was revoked, because its holder would otherwise stay connected.
+        Other changes do not affect established connections.
+        """
+        previous = self._loaded_signatures
+        while True:
+            with trio.move_on_after(POLL_INTERVAL_S):
+                await self._reload_requested.wait()
+            signatures = await self._env.offload.run_sync(self._source.read_signatures)
+            if self._reload_requested.is_set() or signatures == previous != self._loaded_signatures:
+                self._reload_requested = trio.Event()
+                await self._reload(disconnect_all)
+            previous = signatures
+            self._warn_if_expiring()
+
+    async def _reload(self, disconnect_all: Callable[[], None] | None) -> None:
+        """Reload the files. If they are invalid, keep the current certificates; the next poll tries again."""
+        offload = self._env.offload.run_sync
+        # Read these first, so that the next reload notices a revocation that is added meanwhile.
+        signatures = await offload(self._source.read_signatures)
+        revocations = await offload(partial(read_revocations, self._revoked))
+        try:
+            new = await offload(partial(load_tls, *self._source.files))
+            expiry = await offload(self._read_expiry)
+            for context in self._server_contexts:
+                context.load_cert_chain(self._cert, self._key, password=lambda: "")
+        except (ConfigError, OSError) as error:
+            if str(error) != self._failure:
+                log.warning("cannot reload the certificates, keeping the old ones: %s", error)
+            self._failure = str(error)
+            return
+        kept = replace_loaded_contexts(self._tls, new)
+        self._loaded_signatures, self._has_reloaded, self._failure = signatures, True, None
+        self._expiry, self._warned_at = expiry, 0
+        if disconnect_all is not None and revocations - self._revocations and len(kept) < len(CONTEXTS):
+            disconnect_all()
+            log.info("a certificate was revoked, so all members and remote clients must reconnect")
+        self._revocations = revocations
+        if kept:
+            log.warning(
+                "the TLS files have changed, but the node keeps this program's own context in Tls.%s: "
+                "the program must apply new certificates and revocations there",
+                " and Tls.".join(kept),
+            )
+        else:
+            log.info("reloaded the certificates; new connections use them")
+
+    def _read_expiry(self) -> str | None:
+        try:
+            return read_expiry(self._cert, self._key)
+        except (ConfigError, OSError):
+            return None
+
+    def _warn_if_expiring(self) -> None:
+        """Log at most once a day that this node's certificate has expired or expires soon."""
+        if self._expiry is None:
+            return
+        now = self._env.clock.utc() // 1_000_000_000
+        left = ssl.cert_time_to_seconds(self._expiry) - now
+        if left > EXPIRY_WARNING_S or now - self._warned_at < DAY_S:
+            return
+        self._warned_at = now
+        if left > 0:
+            log.warning("this node's certificate %s expires soon, on %s", self._cert, self._expiry)
+        else:
+            log.error(
+                "this node's certificate %s expired on %s: peers and clients will reject it",
+                self._cert,
+                self._expiry,
+            )
