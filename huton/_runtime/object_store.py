@@ -6,11 +6,12 @@ import errno
 import logging
 import os
 import re
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import timedelta  # noqa: TID251  # only a duration
 from functools import partial
 from importlib.util import find_spec
+from itertools import count
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
@@ -54,7 +55,7 @@ TEMPORARY_REPLY: Final = re.compile(
     r"replied (408|429|5(?!01))|\((RequestTime|ExpiredToken|OperationAborted|NoSuchUpload)"
 )
 
-NOT_IMPLEMENTED_REPLY: Final = re.compile(r"replied 501|\(NotImplemented\)")
+UNSUPPORTED_REPLY: Final = re.compile(r"replied (400|501)|\(NotImplemented\)")
 
 PART_BYTES: Final = 5 << 20
 PARTS_MAX: Final = 10_000
@@ -62,6 +63,8 @@ PARTS_MAX: Final = 10_000
 
 PAGE_OBJECTS: int = 1_000
 """How many objects S3 lists in one reply."""
+
+LISTING_RESTARTS_MAX: Final = 10
 
 REQUESTS_MAX: Final = 8
 """How many requests run at once. Further ones wait."""
@@ -115,20 +118,31 @@ class ObjectStore:
     async def sizes(self, folder: str, start: str = "", stop: str = "~") -> dict[str, int]:
         """Implement ``huton.core.archive.prefix.Store``."""
         prefix = self.url.prefix + folder
+        # A failed iterator cannot continue, so each request takes it from here, and only a success puts it back.
+        unfinished: list[Iterator[Sequence[obstore.ObjectMeta]]] = []
+        offset, attempts = prefix + start if start else None, count(1)
 
-        def read(after: str, store: obstore.store.ObjectStore) -> dict[str, int]:
-            page = next(store.list(prefix, offset=prefix + after if after else None, chunk_size=PAGE_OBJECTS), [])
-            # Given an offset, SeaweedFS can continue beyond the prefix.
-            inside = [item for item in page if item["path"].startswith(prefix)]
-            return {item["path"].removeprefix(prefix): item["size"] for item in inside}
+        def read(store: obstore.store.ObjectStore) -> tuple[Iterator[Sequence[obstore.ObjectMeta]], Sequence[Any]]:
+            if not unfinished and sizes and next(attempts) > LISTING_RESTARTS_MAX:
+                raise OSError("a long listing keeps failing")
+            pages = unfinished.pop() if unfinished else iter(store.list(prefix, offset=offset, chunk_size=PAGE_OBJECTS))
+            return pages, next(pages, [])
 
         sizes: dict[str, int] = {}
         while True:
-            page = await self._run(partial(read, start))
-            sizes |= {name: size for name, size in page.items() if start < name < stop}
-            if len(page) < PAGE_OBJECTS or not start < max(page) < stop:
-                return sizes
-            start = max(page)
+            try:
+                pages, page = await self._run(read)
+            except OSError as error:
+                if offset is None or not UNSUPPORTED_REPLY.search(error.strerror or ""):
+                    raise
+                offset = None
+                continue
+            inside = [item for item in page if item["path"].startswith(prefix)]
+            sizes |= {item["path"].removeprefix(prefix): item["size"] for item in inside}
+            # Not every server lists in order. Given an offset, SeaweedFS can continue beyond the prefix.
+            if len(inside) < PAGE_OBJECTS:
+                return {name: size for name, size in sizes.items() if start < name < stop}
+            unfinished.append(pages)
 
     async def create_empty(self, name: str) -> None:
         await self._run(lambda store: store.put(self.url.prefix + name, b""))
@@ -184,17 +198,27 @@ class ObjectStore:
     async def update(self, name: str, content: bytes, condition: obstore.PutMode) -> bool:
         """Write an object unless it has changed since ``read_for_update``. Return whether it now has *content*.
 
-        A server without conditional writes stores the object in any case.
+        A server whose conditional writes are missing or faulty stores the object in any case.
         """
-        try:
-            await self._run(lambda store: store.put(self.url.prefix + name, content, mode=condition))
-        except FileExistsError:
-            # A repeated request conflicts with its own first attempt.
-            return (await self.read_for_update(name))[0] == content
-        except OSError as error:
-            if not NOT_IMPLEMENTED_REPLY.search(error.strerror or ""):
-                raise
-            await self._run(lambda store: store.put(self.url.prefix + name, content))
+
+        def put(mode: obstore.PutMode | None, store: obstore.store.ObjectStore) -> None:
+            store.put(self.url.prefix + name, content, mode=mode)
+
+        modes = [condition]
+        if isinstance(condition, dict) and '"' in (e_tag := condition.get("e_tag") or ""):
+            modes.append({**condition, "e_tag": e_tag.strip('"')})  # Some servers match only this form.
+        for mode in modes:
+            try:
+                await self._run(partial(put, mode))
+            except OSError as error:
+                if is_temporary(error):
+                    raise
+                current, current_condition = await self.read_for_update(name)
+                if current_condition != condition:
+                    return current == content  # A repeated request conflicts with its own first attempt.
+            else:
+                return True
+        await self._run(partial(put, None))
         return True
 
     async def _run(self, operation: Callable[[obstore.store.ObjectStore], T], parts: int = 0) -> T:

@@ -76,6 +76,8 @@ class World:
                 patch.setattr(module, "run_sync", run_in_thread)
         patch.setattr(directory, "run_sync", self._use_directory if self.storage == "directory" else Threads().run_sync)
         patch.setattr(object_store, "run_sync", self._use_bucket)
+        if self.storage == "odd-s3":
+            patch.setattr(object_store, "PAGE_OBJECTS", 10)
         patch.setattr(object_store, "find_spec", lambda _: True)
         patch.setattr(object_store.ObjectStore, "_connect", lambda *_: Bucket(self))
         patch.setattr(system, "_SystemClock", lambda: Clock(self))
@@ -188,7 +190,10 @@ class Machine:
 
 
 class Bucket:
-    """The methods of obstore's client that huton calls. The storage "basic-s3" has no conditional writes."""
+    """The methods of obstore's client that huton calls.
+
+    The storage "basic-s3" has no conditional writes. "odd-s3" matches only unquoted ETags, and lists in any order.
+    """
 
     def __init__(self, world):
         self._world = world
@@ -213,9 +218,13 @@ class Bucket:
             return [each for each in found if each["path"].startswith(prefix)]
 
     def list(self, prefix, offset=None, chunk_size=1000):
-        while page := [each for each in self._list(prefix) if each["path"] > (offset or "")][:chunk_size]:
+        found = [each for each in self._list(prefix) if each["path"] > (offset or "")]
+        if self._world.storage == "odd-s3":
+            found.sort(key=lambda each: zlib.crc32(each["path"].encode()))
+        for start in range(0, len(found), chunk_size):
+            with self._request("list") if start else nullcontext():
+                page = found[start : start + chunk_size]
             yield page
-            offset = page[-1]["path"]
 
     def list_with_delimiter(self, prefix):
         found = [(each, *each["path"].removeprefix(prefix).partition("/")[:2]) for each in self._list(prefix)]
@@ -228,7 +237,8 @@ class Bucket:
         with self._request("put", path) as file:
             if mode is not None and self._world.storage == "basic-s3":
                 raise OSError("status code: 501 Not Implemented")
-            if mode not in (None, {"e_tag": zlib.crc32(file.read_bytes())} if file.exists() else "create"):
+            form = "{}" if self._world.storage == "odd-s3" else '"{}"'
+            if mode not in (None, {"e_tag": form.format(zlib.crc32(file.read_bytes()))} if file.exists() else "create"):
                 raise PreconditionError
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_bytes(content if isinstance(content, bytes) else b"".join(content))
@@ -238,7 +248,7 @@ class Bucket:
 
     def get(self, path):
         content = self.get_range(path)
-        return SimpleNamespace(bytes=lambda: content, meta={"e_tag": zlib.crc32(content), "version": None})
+        return SimpleNamespace(bytes=lambda: content, meta={"e_tag": f'"{zlib.crc32(content)}"', "version": None})
 
     def get_range(self, path, start=0, end=None):
         with self._request("get", path) as file:

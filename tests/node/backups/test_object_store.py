@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import pytest
 import trio
@@ -32,14 +32,18 @@ class Client:
             raise error
 
 
-def upload(monkeypatch: pytest.MonkeyPatch, fault: Callable[[float], Exception | None]) -> None:
+def open_store(monkeypatch: pytest.MonkeyPatch, connect: Callable[[float], object]) -> ObjectStore:
     async def run_inline(function: Callable[..., object], *args: object, **_: object) -> object:
         return function(*args)
 
     monkeypatch.setattr(object_store, "require_obstore", lambda: None)
     monkeypatch.setattr(object_store, "run_sync", run_inline)
-    monkeypatch.setattr(ObjectStore, "_connect", lambda _, timeout_s: Client(timeout_s, fault))
-    store = ObjectStore(parse_object_url("s3://b"))
+    monkeypatch.setattr(ObjectStore, "_connect", lambda _, timeout_s: connect(timeout_s))
+    return ObjectStore(parse_object_url("s3://b"))
+
+
+def upload(monkeypatch: pytest.MonkeyPatch, fault: Callable[[float], Exception | None]) -> None:
+    store = open_store(monkeypatch, lambda timeout_s: Client(timeout_s, fault))
     trio.run(store.upload, "name", 1, lambda *_: b"x", clock=MockClock(autojump_threshold=0))
 
 
@@ -78,3 +82,28 @@ def test_slow_link_gets_more_time(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
     assert timeouts == [30, 60, 120, 240, 480]
+
+
+class Listing:
+    """Lists 25 objects in reverse order, and refuses an offset. Its third request for a page fails."""
+
+    def __init__(self) -> None:
+        self._requests = 0
+
+    def list(self, prefix: str, offset: str | None, chunk_size: int) -> Iterator[list[dict[str, object]]]:
+        if offset is not None:
+            raise reply("501 Not Implemented")
+        found = [{"path": f"{prefix}{number:02}", "size": 1} for number in reversed(range(25))]
+        for start in range(0, len(found), chunk_size):
+            self._requests += 1
+            if self._requests == 3:
+                raise reply("503 Service Unavailable")
+            yield found[start : start + chunk_size]
+
+
+def test_listing_needs_neither_order_nor_offset_and_outlasts_a_failed_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(object_store, "PAGE_OBJECTS", 5)
+    store = open_store(monkeypatch, lambda _: Listing())
+
+    sizes = trio.run(store.sizes, "folder/", "02", "20", clock=MockClock(autojump_threshold=0))
+    assert sorted(sizes) == [f"{number:02}" for number in range(3, 20)]
