@@ -317,6 +317,17 @@ def test_node_without_expect_keeps_its_promise_after_a_restart() -> None:
     assert bootstrapped_at(effects_of(node, Saved(), now=12 * SECOND, until=20 * SECOND)) is None
 
 
+def test_node_without_expect_holds_back_a_lone_node_while_it_stores_its_cluster() -> None:
+    proposal = BootstrapProposal(cluster_id=OLD, proposer=A.id, members=(A, B))
+    node = following_protocol(B, A.address, promise=encode_bootstrap(proposal))
+
+    effects = effects_of(node, until=SECOND, answers=(AddressProbed(A.address, A, OLD),), notices=(notice(C, B),))
+
+    assert only(effects, SaveClusterInfo)
+    told = [effect.message for _, effect in only(effects, SendMessage) if effect.to == C.id]
+    assert {(message.expect, message.known) for message in told} == {(1, ())}
+
+
 def test_node_without_expect_bootstraps_for_a_peer_with_autopilot() -> None:
     """That peer joins the new cluster, so the two need not wait for a third node."""
     node, seen = following_protocol(A, B.address), PeerSeen(B, is_joining=True)

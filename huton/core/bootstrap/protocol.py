@@ -514,7 +514,8 @@ class BootstrapProtocol:
             self._send_notice(member.id, notice)
 
     def _send_notice(self, to: NodeId, notice: BootstrapNotice) -> None:
-        if self._single_node is not None and self._expect > 1 and self._single_node.may_bootstrap_alone(to):
+        has_adopted = self._follows_peers and self._expect > 1
+        if has_adopted and (self._single_node is None or self._single_node.may_bootstrap_alone(to)):
             # The adopted ``expect`` would tell the receiver that it can go ahead.
             notice = attrs.evolve(notice, expect=1, known=())
         self._send(to, notice)
