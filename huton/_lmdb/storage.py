@@ -16,6 +16,7 @@ from pathlib import Path
 import lmdb
 
 from huton._lmdb.bulk_load import build_state
+from huton._lmdb.commit_mark import CommitMarkFile
 from huton._lmdb.compaction import StateCopy, release_unused_pages
 from huton._lmdb.directory import (
     LOG_DIRECTORY,
@@ -23,7 +24,7 @@ from huton._lmdb.directory import (
     DataDirectory,
     state_directory,
 )
-from huton._lmdb.env import LmdbEnvironment, create_environment
+from huton._lmdb.env import DATA_FILE, LmdbEnvironment, create_environment
 from huton._lmdb.log_summary import SummarizedLog
 from huton._lmdb.metadata import NodeMetadata
 from huton._lmdb.permissions import inherit_access
@@ -35,7 +36,7 @@ from huton._lmdb.verify import open_environment_tree
 from huton._util.fork_safety import detect_fork
 from huton._util.system import files
 from huton.core.raft.effects import Persist
-from huton.core.raft.types import Entry, Index, LogSummary, NodeId, RecoveredState, Snapshot
+from huton.core.raft.types import CommitMark, Entry, Index, LogSummary, NodeId, RecoveredState, Snapshot
 from huton.core.storage import layout
 from huton.core.storage.interface import (
     ClusterInfo,
@@ -113,6 +114,7 @@ class LmdbStorage:
         self._log = SummarizedLog(directory, self._environment, randbytes)
         self._states: list[LmdbState] = []
         self._metadata = NodeMetadata(self._environment)
+        self._commit_mark = CommitMarkFile(directory.path / LOG_DIRECTORY)
         # Whether ``check_state`` has run, even if it stopped early.
         self._is_state_checked = False
         self._corruption = ""
@@ -169,6 +171,14 @@ class LmdbStorage:
     def save_clock(self, clock: bytes) -> None:
         self._require_bootstrapped()
         self._metadata.save_clock(clock)
+
+    @property
+    def file_id(self) -> str:
+        return files.file_id(self._environment.path / DATA_FILE)
+
+    def save_commit_mark(self, mark: CommitMark) -> None:
+        self._require_bootstrapped()
+        self._commit_mark.write(self._metadata.salt, mark)
 
     def save_cluster_info(
         self,
@@ -230,7 +240,8 @@ class LmdbStorage:
         if not self._is_state_checked:
             self.check_state(lambda: False)
         log = self._log.scan_after(self._state.summary)
-        return make_recovered_state(self._log.bounds.hard_state, log, self._state.checkpoint.index)
+        mark = self._commit_mark.read(self._metadata.salt)
+        return make_recovered_state(self._log.bounds.hard_state, log, self._state.checkpoint.index, mark)
 
     def check_state(self, should_stop: Callable[[], bool]) -> None:
         self._require_bootstrapped()
@@ -376,6 +387,7 @@ class LmdbStorage:
         """Close all files, without first moving the entries in the journal (the write-ahead file) to LMDB."""
         self._environment.close()
         self._log.close()
+        self._commit_mark.close_handles()
         for state in self._states:
             state.environment.close()
         before_unlock, self.before_unlock = self.before_unlock, lambda: None

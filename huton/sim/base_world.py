@@ -209,8 +209,8 @@ class BaseWorld:
     # ------------------------------------------------------------------ processes and links
 
     def restart(self, member: SimMember) -> None:
-        """Start a new process for *member*, unless it is already running or has lost its disk."""
-        if member.replica is None and not member.lost_reason:
+        """Start a new process for *member*, unless it is already running, or its disk is lost or being replaced."""
+        if member.replica is None and not member.lost_reason and self.now >= member.down_until:
             self.links.start_process(member)
 
     def start_member(self, member: SimMember) -> None:

@@ -52,6 +52,10 @@ FAULTS: Final = {
         "the node's disk is copied; after `for`, once all peers have what the node promised, it "
         "crashes and restarts from the copy, and an operator readmits it; tier `wire` only"
     ),
+    "old_copy": (
+        "the node's disk is copied, and with the probability `amount` a minority crashes; after `for`, the node and "
+        "its leader crash, and the node restarts first, from the copy; tier `core` only"
+    ),
     "cut_transfers": "all snapshot transfers to and from the node are aborted",
     "echo": (
         "the fraction `amount` of the last messages to the node arrives again, some with an "
@@ -72,7 +76,7 @@ GROUPS_REQUIRED: Final = {"partition": 2, "one_way": 2, "delay": 2, "ring": 1}
 
 TIER_BY_FAULT: Final = {
     **dict.fromkeys(("move", "copy", "revert"), "wire"),
-    **dict.fromkeys(("recover", "restore", "delay", "diverge"), "core"),
+    **dict.fromkeys(("recover", "restore", "delay", "diverge", "old_copy"), "core"),
 }
 """The kinds of fault that work in only one simulator tier, each mapped to that tier.
 
@@ -85,7 +89,7 @@ CLUSTER_WIDE_FAULTS: Final = ("flaky", "corrupt", "heal", "bootstrap", "discover
 COMPARISON_FAULTS: Final = ("diverge", "verify")
 """The faults that make members exchange their hashes. They have their own profile, in which every member recovers."""
 
-FRACTION_FAULTS: Final = ("crash", "echo", "flaky", "corrupt", "reconfigure", "fill_disk", "diverge")
+FRACTION_FAULTS: Final = ("crash", "echo", "flaky", "corrupt", "reconfigure", "fill_disk", "diverge", "old_copy")
 """The faults whose ``amount`` is a fraction from 0 to 1."""
 
 FAULTS_WITHOUT_UNTIL: Final = (
@@ -98,6 +102,7 @@ FAULTS_WITHOUT_UNTIL: Final = (
     "cut_transfers",
     "echo",
     "copy",
+    "old_copy",
     "bootstrap",
     "discover",
     "diverge",

@@ -104,6 +104,8 @@ def convergence_violation(world: BaseWorld) -> Violation | None:
         )
     if len(states) < len(members) or len(followed) != 1 or states[0].leader is None or not agreed:
         return Violation("converges-after-healing", format_pending_work(world))
+    if any(state.is_unconfirmed for state in states):
+        return Violation("converges-after-healing", f"a copy is still unconfirmed; {format_pending_work(world)}")
     unfinished = world.checks.pending_work()
     if unfinished:
         return Violation("watched-to-the-end", f"{unfinished}; {format_pending_work(world)}")

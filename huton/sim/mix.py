@@ -44,7 +44,8 @@ def _short_runs(tier: str, runs_by_profile: dict[str, int]) -> list[Rotation]:
 ROTATIONS: Final = (
     # Raft and storage: 2,000 events per run. Their bugs need rare timing, and therefore many runs.
     *_short_runs("core", {
-        "elections": 22, "reconfigurations": 24, "full-disks": 18, "versions": 10, "catch-ups": 10, "divergence": 10,
+        "elections elections elections old-copies": 22,
+        "reconfigurations": 24, "full-disks": 18, "versions": 10, "catch-ups": 10, "divergence": 10,
         "moments": 10, "restarts": 9, "tails": 7, "recoveries": 6, "mixed-elections": 4, "members": 4, "downtime": 12,
         "duplicates": 10, "overlaps": 12, "alone": 8,
     }),

@@ -101,7 +101,7 @@ class StepRecorder(Trace):
 
     def on_event(self, now: int, event: str, name: str) -> None:
         """Stop the run when a member's disk is rolled back: ``Raft.tla`` does not model loss of durable state."""
-        if event == "revert":
+        if event in ("revert", "old_copy"):
             raise RunStopped
         if event == "sole_write_begun":
             self._record(now, self._cores[name], SoleCommit(is_finished=False), [])

@@ -406,7 +406,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
     (
         PreVoteReply(term=Term(1), granted=True),
         2,
-        {"term": 1, "granted": True, "removed_at": 0, "data_version": 1, "may_rejoin": False},
+        {"term": 1, "granted": True, "removed_at": 0, "data_version": 1, "may_rejoin": False, "unconfirmed": False},
     ),
     (
         RequestVote(term=Term(3), last_log_index=Index(2), last_log_term=Term(1)),
@@ -416,7 +416,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
     (
         RequestVoteReply(term=Term(1), granted=False, estimate=(9, (1, 5))),
         4,
-        {"term": 1, "granted": False, "estimate": [9, [1, 5]]},
+        {"term": 1, "granted": False, "estimate": [9, [1, 5]], "unconfirmed": False},
     ),
     (
         AppendEntries(

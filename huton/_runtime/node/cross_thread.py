@@ -46,15 +46,19 @@ class GuardedStorage:
 
     The database that holds the key-value state is replaced when the node installs a snapshot.
 
-    *check_directory* fails a write to a data directory that was deleted, moved or replaced. *save_clock* runs before
-    each write to the log, in the thread that writes.
+    *check_directory* fails a write to a data directory that was deleted, moved or replaced. The *savers* store the
+    clock and the commit mark. They run before each write to the log, in the thread that writes.
     """
 
     def __init__(
-        self, storage: Storage, guard: ThreadGuard, check_directory: Callable[[], None], save_clock: Callable[[], None]
+        self,
+        storage: Storage,
+        guard: ThreadGuard,
+        check_directory: Callable[[], None],
+        savers: Sequence[Callable[[], None]],
     ) -> None:
         self._check_directory = check_directory
-        self._save_clock = save_clock
+        self._savers = savers
         self._storage = storage
         self._guard = guard
 
@@ -62,9 +66,10 @@ class GuardedStorage:
         return getattr(self._storage, name)
 
     def persist(self, batch: Sequence[Persist]) -> None:
-        """Check the directory and save the clock, then call ``Storage.persist``."""
+        """Check the directory and run the savers, then call ``Storage.persist``."""
         self._check_directory()
-        self._save_clock()
+        for save in self._savers:
+            save()
         self._storage.persist(batch)
 
     def append(self, index: Index, entry: Entry) -> bool:

@@ -21,6 +21,7 @@ from huton._runtime.node.admin import AdminRequests, MembershipAdmin
 from huton._runtime.node.bootstrap import BootstrapDriver, bootstrap_protocol_for
 from huton._runtime.node.clock_store import ClockStore, StateAt
 from huton._runtime.node.compaction import Compactor, compact_at_close
+from huton._runtime.node.copy_guard import CopyGuard
 from huton._runtime.node.cross_thread import CrossThreadReader, GuardedStorage
 from huton._runtime.node.direct_reads import DirectReads
 from huton._runtime.node.driver import ReplicaDriver
@@ -174,6 +175,7 @@ class LocalNode:
         self._required_id = required_cluster_id(config) if storage.cluster_info is None else None
         self._address_store = AddressStore(env, storage)
         self._address_book, starts, self._previous_address = load_address_book(storage, self.me)
+        self._copy_guard = CopyGuard(env, storage, self._address_book, self._address_store, take_over=config.take_over)
         self._peer_callbacks = NodePeerCallbacks(
             self.event_log, self.redis_ports, fail=self._fail, waits_for_name=config.autopilot
         )
@@ -251,6 +253,7 @@ class LocalNode:
             self.bootstrapped.set()  # Wake the waiters, so that they see that the node is closed.
             if self._clock_store is not None and not self._failed:
                 await self._clock_store.close()
+                await self._copy_guard.close()
             if self._has_retired_driver:
                 await self._close_retired()
 
@@ -551,10 +554,13 @@ class LocalNode:
 
     async def _start_replica(self) -> None:
         """Recover the replica from disk and start it. The cluster info must already be durable."""
-        replica = await recover_replica(self.config, self.env, self.me.id, self._storage)
+        copy_guard = self._copy_guard
+        replica = await recover_replica(self.config, self.env, self.me.id, self._storage, is_copy=copy_guard.is_copy)
+        copy_guard.attach(replica.raft)
         replica.comparison.resume_dispute(self._storage.dispute)
         clock_store = self._clock_store = ClockStore(self.env, self._storage, replica, self._origin)
-        storage = cast("Storage", GuardedStorage(self._storage, self.guard, self.check_directory, clock_store.save))
+        savers = (clock_store.save, copy_guard.save_mark)
+        storage = cast("Storage", GuardedStorage(self._storage, self.guard, self.check_directory, savers))
         driver: ReplicaDriver = ReplicaDriver(
             self.env,
             self.reactor,
@@ -611,6 +617,7 @@ class LocalNode:
         outages = OutageLogger(self.env.clock, replica.raft, self.peers.is_reachable, voters_only=self.config.autopilot)
         nursery.start_soon(outages.run)
         nursery.start_soon(clock_store.run)
+        nursery.start_soon(copy_guard.run)
         nursery.start_soon(self._compactor.run)
         nursery.start_soon(scrub, self.env.clock, driver.disk)
         if self.ship_log is not None:

@@ -50,6 +50,11 @@ def not_ready_reason(
         reason = "other nodes that may know of an existing cluster"
     elif driver is None:
         reason = "the other initial members, to bootstrap the cluster"
+    elif driver.replica.status().leader is None and (copies := driver.replica.raft.unconfirmed_voters):
+        reason = (
+            f"a leader: the data directory of {', '.join(map(member_name, copies))} is a copy, which may lack "
+            "acknowledged writes. Start all voters, or accept that risk: restart it with take_over (--take-over)"
+        )
     elif driver.replica.status().leader is None:
         reason = "a leader: a majority of the members must be up and reachable"
     elif (obstacle := driver.replica.autopilot.obstacle) is not None:

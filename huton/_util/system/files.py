@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from io import BufferedReader
 from pathlib import Path
+from struct import Struct
 from typing import Final
 
 STDIN_PATH: Final = Path("/dev/stdin")
@@ -26,6 +27,10 @@ STDIN_PATH: Final = Path("/dev/stdin")
 
 IN_USE_TIMEOUT_S: Final = 2.0
 """How long a rename or deletion waits on Windows while a reader, such as a virus scanner, has the file open."""
+
+AT_FDCWD: Final = -100
+STATX_BTIME: Final = 0x800
+STATX: Final = Struct("=I76xqI164x")  # stx_mask, and the seconds and nanoseconds of stx_btime
 
 if sys.platform == "win32":
     import ctypes
@@ -157,6 +162,41 @@ def pin_inode(path: str) -> int | None:
     if sys.platform == "win32":
         return None
     return os.open(path, getattr(os, "O_PATH", os.O_RDONLY))
+
+
+def file_id(path: Path) -> str:
+    """Return a text that tells the file *path* from its copies, or "" if the system has no reliable one.
+
+    It stays the same when the file is written, renamed, given to another owner or mounted elsewhere.
+    """
+    if sys.platform == "linux":
+        # Linux reuses the inode numbers of deleted files, and some file systems assign new ones at each mount.
+        created_ns = _creation_time_ns(path)
+        return f"created {created_ns}" if created_ns else ""
+    # Copies keep their creation time on Windows and macOS, but NTFS and APFS do not reuse a file's number.
+    try:
+        inode = path.stat().st_ino
+    except OSError:
+        return ""
+    return f"inode {inode}" if inode else ""
+
+
+def _creation_time_ns(path: Path) -> int:
+    """Return when *path* was created, or 0 if that is unknown. ``os.stat`` lacks this field on Linux.
+
+    Source: statx(2).
+    """
+    try:
+        import ctypes  # optional in CPython, and slow to import
+
+        statx = ctypes.CDLL(None).statx
+    except (ImportError, OSError, AttributeError):
+        return 0
+    result = ctypes.create_string_buffer(STATX.size)
+    if statx(AT_FDCWD, os.fsencode(path), 0, STATX_BTIME, result):
+        return 0
+    mask, seconds, nanoseconds = STATX.unpack(result.raw)
+    return int(seconds * 1_000_000_000 + nanoseconds) if mask & STATX_BTIME else 0
 
 
 def native_error(code: int) -> OSError:

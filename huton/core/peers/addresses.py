@@ -13,12 +13,24 @@ import attrs
 from huton._util.address import is_address
 from huton.core.raft.types import Member, NodeId
 from huton.core.raft.validation import NUMBER_BITS, is_implausible_jump
-from huton.core.wire import MEMBER_ADDRESSES_MAX, Addresses, MemberAddress, decode_addresses, encode_addresses
+from huton.core.wire import MEMBER_ADDRESSES_MAX, MemberAddress, decode_addresses
+from huton.core.wire.codec import Codec
 from huton.errors import CorruptRecord, FrameError
 
 UNKNOWN_ADDRESS: Final = ""
 
 STARTS_MAX: Final = (1 << NUMBER_BITS) - 1
+
+
+@attrs.frozen
+class _StoredBook:
+    """``Addresses`` with a further field, which releases up to 0.6.0 ignore."""
+
+    located: tuple[MemberAddress, ...]
+    file_id: str = ""
+
+
+_STORED_BOOK_CODEC: Final = Codec[_StoredBook]("address list", {1: _StoredBook}, {})
 
 
 @attrs.define
@@ -33,6 +45,7 @@ class AddressBook:
 
     Attributes:
         changed: whether the book has changed since the caller last reset this flag.
+        file_id: the ``Storage.file_id`` with which this member was last confirmed, or "". It is never gossiped.
     """
 
     changed: bool = False
@@ -40,6 +53,7 @@ class AddressBook:
     _self_reported: dict[NodeId, str] = attrs.Factory(dict)
     _me: NodeId | None = None
     _non_members: tuple[NodeId, ...] = ()
+    file_id: str = ""
 
     def set_members(self, members: Iterable[Member], non_members: Iterable[NodeId] = ()) -> None:
         """Add the missing *members* to the address book, and remove all other nodes. Known addresses are kept.
@@ -144,7 +158,7 @@ class AddressBook:
 
     def encode(self) -> bytes:
         """Serialize the book for storage."""
-        return encode_addresses(Addresses(self.gossip_entries()))
+        return _STORED_BOOK_CODEC.encode(_StoredBook(self.gossip_entries(), self.file_id))
 
     @staticmethod
     def decode(record: bytes | None) -> AddressBook:
@@ -156,7 +170,7 @@ class AddressBook:
         if record is None:
             return AddressBook()
         try:
-            addresses = decode_addresses(record)
+            addresses, file_id = decode_addresses(record), _STORED_BOOK_CODEC.decode(record).file_id
         except FrameError as error:
             raise CorruptRecord(f"the peer addresses in this data directory are corrupt: {error}") from None
-        return AddressBook(entries={entry.node: entry for entry in addresses.located})
+        return AddressBook(entries={entry.node: entry for entry in addresses.located}, file_id=file_id)

@@ -15,6 +15,7 @@ import attr
 
 from huton.core.raft.apply import apply_committed, handle_applied
 from huton.core.raft.cluster_clock import GAP_NS_MIN, ClusterClock
+from huton.core.raft.copies import unconfirmed_voters
 from huton.core.raft.disk_full import defer, handle_disk_space_changed
 from huton.core.raft.effects import ConfigurationChanged, DropSnapshot, Effect, MessageRefused, RoleChanged
 from huton.core.raft.election import (
@@ -106,6 +107,7 @@ from huton.core.raft.types import (
     CANDIDATE,
     COMMAND,
     LEADER,
+    CommitMark,
     Entry,
     EntryKind,
     Index,
@@ -255,6 +257,21 @@ class Raft:
     def commit_index(self) -> Index:
         """The highest entry known to be committed."""
         return self.state.commit_index
+
+    @property
+    def commit_mark(self) -> CommitMark:
+        """The value to store for ``RecoveredState.commit_mark``, which needs no sync. Any thread may read it."""
+        return self.state.commit_mark
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether this member must still start with ``RecoveredState.is_copy``; see ``huton.core.raft.copies``."""
+        return self.state.is_unconfirmed
+
+    @property
+    def unconfirmed_voters(self) -> tuple[NodeId, ...]:
+        """The voters that were unconfirmed in this member's latest campaign, and this member if it is unconfirmed."""
+        return tuple(unconfirmed_voters(self.state))
 
     @property
     def applied(self) -> Index:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from huton.core.raft.cluster_clock import Estimate
+from huton.core.raft.copies import election_result, record_vote
 from huton.core.raft.data_version import maybe_upgrade_data_version
 from huton.core.raft.events import PeerRestarted, PeerUnreachable, Propose, Receive, Timeout
 from huton.core.raft.follower_commit import is_commit_blocked_by_full_disks
@@ -99,6 +100,7 @@ def campaign(state: RaftState, now: int, event: Timeout) -> None:
         state.suspected_leader = state.leader or state.suspected_leader
         state.leader = None
         state.votes, state.legacy_grants = {state.id: True}, []
+        state.unconfirmed_voters = []
     elif not (state.log.last_index or state.config.was_admitted):
         return
     # A non-voter also sends pre-votes: if it has been removed, the replies tell it so.
@@ -132,12 +134,13 @@ def handle_pre_vote_reply(state: RaftState, now: int, event: Receive[Message]) -
     handle_removal_notice(state, now, event)
     if reply.granted and reply.term != state.current_term + 1:
         return
-    state.votes[event.sender] = reply.granted or grant_legacy_pre_vote(state, now, event.sender, reply)
+    granted = reply.granted or grant_legacy_pre_vote(state, now, event.sender, reply)
+    record_vote(state, event.sender, granted=granted, unconfirmed=reply.unconfirmed)
     _decide_pre_vote(state, now)
 
 
 def _decide_pre_vote(state: RaftState, now: int) -> None:
-    result = vote_result(state.quorums, state.votes)
+    result = election_result(state)
     if result is True:
         _become_candidate(state, now, force=bool(state.legacy_grants))
     elif result is False:
@@ -166,6 +169,7 @@ def _become_candidate(state: RaftState, now: int, *, force: bool) -> None:
     state.role = Role.CANDIDATE
     state.enter_term(Term(state.current_term + 1), state.id)
     state.votes = {}
+    state.unconfirmed_voters = []
     state.clock.estimates = {}
     state.reset_election_timer(now)
     message = RequestVote(
@@ -189,7 +193,7 @@ def handle_vote_reply(state: RaftState, now: int, event: Receive[Message]) -> No
     """Candidate: count a voter's reply to this node's vote request in the current term."""
     reply = event.message
     assert isinstance(reply, RequestVoteReply)
-    state.votes[event.sender] = reply.granted
+    record_vote(state, event.sender, granted=reply.granted, unconfirmed=reply.unconfirmed)
     if reply.estimate is not None:
         state.clock.estimates[event.sender] = reply.estimate
     if not reply.granted:
@@ -198,10 +202,11 @@ def handle_vote_reply(state: RaftState, now: int, event: Receive[Message]) -> No
 
 
 def _decide_vote(state: RaftState, now: int) -> None:
-    result = vote_result(state.quorums, state.votes)
+    result = election_result(state)
     if result is True:
         state.role = Role.LEADER
         state.leader = state.id
+        state.is_unconfirmed = False
         init_leader(state, now)
     elif result is False:
         state.become_follower(now, state.current_term, None)
@@ -223,7 +228,7 @@ def handle_pre_vote(state: RaftState, now: int, event: Receive[Message]) -> None
         and state.log.is_up_to_date(message.last_log_index, message.last_log_term)
     )
     if granted:
-        state.send(event.sender, PreVoteReply(term=message.term, granted=True))
+        state.send(event.sender, PreVoteReply(term=message.term, granted=True, unconfirmed=state.is_unconfirmed))
         _yield_to_rival(state, now, event.sender, message)
     else:
         refusal = PreVoteReply(term=state.current_term, granted=False, data_version=state.config.data_version)
@@ -257,7 +262,9 @@ def handle_request_vote(state: RaftState, now: int, event: Receive[Message]) -> 
     )
     if granted:
         _vote_for(state, now, event.sender)
-    reply = RequestVoteReply(term=state.current_term, granted=granted, estimate=_estimate(state, now))
+    reply = RequestVoteReply(
+        term=state.current_term, granted=granted, estimate=_estimate(state, now), unconfirmed=state.is_unconfirmed
+    )
     state.send_when_durable(event.sender, reply)
 
 

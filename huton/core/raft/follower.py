@@ -6,6 +6,7 @@ Source: Raft paper §5.3, Figure 2 "AppendEntries RPC"; thesis §3.5.
 from __future__ import annotations
 
 from huton.core.raft.apply import commit
+from huton.core.raft.copies import check_entries, confirm_if_caught_up
 from huton.core.raft.events import CommitLearned, Receive, SnapshotReceived
 from huton.core.raft.messages import AppendEntries, AppendEntriesReply, Message
 from huton.core.raft.state import RaftState
@@ -29,8 +30,9 @@ def handle_append_entries(state: RaftState, now: int, event: Receive[Message]) -
         entries = _entries_accepted_when_full(state, message)
         if not entries:
             return
+    if prev < state.commit_index or prev < state.commit_mark[0]:
+        check_entries(state, message)
     if prev < state.commit_index:
-        _check_committed(state, message)
         entries = entries[state.commit_index - prev :]
         prev = state.commit_index
     elif state.log.term_at(prev) != message.prev_log_term:
@@ -43,6 +45,10 @@ def handle_append_entries(state: RaftState, now: int, event: Receive[Message]) -
         state.matched = matched
     if message.leader_commit > state.commit_index:
         commit(state, min(message.leader_commit, matched))
+    if state.is_unconfirmed:
+        if state.confirm_at is None:
+            state.confirm_at = message.leader_commit
+        confirm_if_caught_up(state)
     if appended or (entries and matched > state.durability.index):
         state.ack_pending = True
     else:
@@ -103,20 +109,6 @@ def follow_leader(state: RaftState, now: int, leader: NodeId) -> None:
         raise SafetyViolation(f"{leader} and {state.leader} both lead term {state.current_term}")
     state.leader_contact_at = now
     state.reset_heartbeat_timer(now)
-
-
-def _check_committed(state: RaftState, message: AppendEntries) -> None:
-    """Check that the leader's entries do not conflict with any entry that this node has committed.
-
-    Raft's Leader Completeness property rules out such a conflict.
-    """
-    overlap = message.entries[: state.commit_index - message.prev_log_index]
-    for index, entry in enumerate(overlap, start=message.prev_log_index + 1):
-        term = state.log.term_at(Index(index))
-        if term not in (None, entry.term):
-            raise SafetyViolation(
-                f"committed entry {index} has term {term}, but the leader's entry has term {entry.term}"
-            )
 
 
 def _append_new(state: RaftState, prev: Index, entries: tuple[Entry, ...]) -> bool:

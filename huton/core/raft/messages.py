@@ -50,6 +50,7 @@ class PreVoteReply:
             replying node first applies all committed entries, and then sends this field in a second reply.
         data_version: in a refusal, the newest data version that the voter can read. Older versions omit it.
         may_rejoin: with ``removed_at``, whether the removal was automatic. Older versions omit it.
+        unconfirmed: in a grant, whether the voter runs on a copied disk. Older versions omit it.
     """
 
     term: Term
@@ -57,6 +58,7 @@ class PreVoteReply:
     removed_at: Index = Index(0)
     data_version: int = 1
     may_rejoin: bool = attrs.field(default=False, repr=False)
+    unconfirmed: bool = attrs.field(default=False, repr=False)
 
 
 @attrs.frozen(kw_only=True)
@@ -80,11 +82,13 @@ class RequestVoteReply:
 
     Attributes:
         estimate: the voter's estimate of cluster time, if it counts downtime. Older versions omit it.
+        unconfirmed: whether the voter runs on a copied disk; see ``huton.core.raft.copies``. Older versions omit it.
     """
 
     term: Term
     granted: bool
     estimate: Estimate | None = None
+    unconfirmed: bool = attrs.field(default=False, repr=False)
 
 
 @fast_struct(kw_only=True)

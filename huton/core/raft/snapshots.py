@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 from huton.core.raft.apply import apply_committed, commit
+from huton.core.raft.copies import check_snapshot
 from huton.core.raft.effects import DropSnapshot, SendSnapshot, SnapshotRestored
 from huton.core.raft.events import Checkpointed, SnapshotReceived, SnapshotSent
 from huton.core.raft.follower import acknowledge, follow_leader
@@ -164,6 +165,7 @@ def handle_snapshot(state: RaftState, now: int, event: SnapshotReceived) -> None
     elif state.restoring is not None:
         state.effects.append(DropSnapshot(event.source, redundant=False))
     else:
+        check_snapshot(state, snapshot)
         _restore(state, snapshot, event.source)
 
 

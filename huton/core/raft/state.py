@@ -26,6 +26,8 @@ from huton.core.raft.log import RaftLog
 from huton.core.raft.messages import Message
 from huton.core.raft.progress import Progress
 from huton.core.raft.types import (
+    NO_COMMIT_MARK,
+    CommitMark,
     Configuration,
     Entry,
     Index,
@@ -112,6 +114,9 @@ class RaftState:
     Attributes:
         current_term, voted_for, log: paper Figure 2, "Persistent state".
         commit_index: highest entry known to be committed. Not persistent (rule R9 in docs/internals/disk.md).
+        commit_mark: the highest entry that this or an earlier process is known to have passed to the state machine.
+        is_unconfirmed: whether the disk is a copy, and the member has neither caught up with a leader nor led since.
+        confirm_at: while unconfirmed, the first commit index that this term's leader has sent, or None.
         applied: highest entry that the state machine has applied.
         applying_index: highest entry passed to the state machine with ``Apply``.
         checkpoint_index: highest entry in a durable checkpoint.
@@ -122,6 +127,7 @@ class RaftState:
         heartbeat_timeout_ns: how long this member tolerates a silent leader; drawn with each election timeout.
         election_deadline: when to campaign.
         votes: replies to this node's PreVote or RequestVote, including its own vote once that counts.
+        unconfirmed_voters: the other voters that have replied as unconfirmed in this node's latest campaign.
         legacy_grants: voters whose refusal of the last PreVote counts as a grant; see ``huton.core.raft.legacy``.
         matched: highest entry known to match this term's leader, durable or not.
         ack_pending: whether the leader awaits an acknowledgement of entries that are still being written.
@@ -166,6 +172,9 @@ class RaftState:
     applied: Index
     applying_index: Index
     checkpoint_index: Index
+    commit_mark: CommitMark = NO_COMMIT_MARK
+    is_unconfirmed: bool = False
+    confirm_at: Index | None = None
     restoring: Snapshot | None = None
     apply_reading_from: Index | None = None
     role: Role = Role.FOLLOWER
@@ -175,6 +184,7 @@ class RaftState:
     heartbeat_timeout_ns: int = 0
     election_deadline: int = 0
     votes: dict[NodeId, bool] = attr.Factory(dict)
+    unconfirmed_voters: list[NodeId] = attr.Factory(list)
     legacy_grants: list[NodeId] = attr.Factory(list)
     matched: Index = Index(0)
     ack_pending: bool = False
@@ -335,6 +345,7 @@ class RaftState:
         self.matched = Index(0)
         self.ack_pending = False
         self.round_seen = 0
+        self.confirm_at = None
         self.leader_durable_index = Index(0)
 
     def abort_requests(self, leader: NodeId | None) -> None:
@@ -392,16 +403,19 @@ def new_state(
     config: RaftConfig, recovered: RecoveredState, timeouts: Callable[[], int], frees_space: Callable[[bytes], bool]
 ) -> RaftState:
     """Return a follower's initial state, based only on what is *recovered* (rule R10 in docs/internals/disk.md)."""
+    log, mark = RaftLog(recovered, config.window_bytes_max), recovered.commit_mark
     return RaftState(
         config=config,
         timeouts=timeouts,
         frees_space=frees_space,
         current_term=recovered.hard_state.term,
         voted_for=recovered.hard_state.voted_for,
-        log=RaftLog(recovered, config.window_bytes_max),
+        log=log,
         durability=Durability(index=recovered.last_index),
         commit_index=recovered.applied,
         applied=recovered.applied,
         applying_index=recovered.applied,
         checkpoint_index=recovered.applied,
+        commit_mark=mark if log.term_at(mark[0]) == mark[1] else NO_COMMIT_MARK,
+        is_unconfirmed=recovered.is_copy,
     )

@@ -63,6 +63,11 @@ One id is enough, because at most one such entry is pending. Autopilot's changes
 ZERO_TERM: Final = Term(0)
 ZERO_INDEX: Final = Index(0)
 
+CommitMark = tuple[Index, Term, int]
+"""The index, term and stamp of an entry that a member has applied; see ``huton.core.raft.copies``."""
+
+NO_COMMIT_MARK: Final[CommitMark] = (ZERO_INDEX, ZERO_TERM, 0)
+
 
 class Role(enum.Enum):
     """A member's role in its current term (§5.1; PRE_CANDIDATE: thesis §9.6)."""
@@ -296,6 +301,8 @@ class RecoveredState:
         last_cluster_time: the cluster time of the last entry, or ``snapshot.stamp`` for an empty log.
         applied: the last entry in the durable state; ``snapshot.index <= applied <= last_index``.
         configurations: the configuration entries of the log, with their indexes, ascending.
+        commit_mark: the last stored value of ``Raft.commit_mark``. It is ignored if the log lacks that entry.
+        is_copy: whether the disk may be an outdated copy, so that the member starts as unconfirmed.
     """
 
     hard_state: HardState
@@ -306,6 +313,8 @@ class RecoveredState:
     last_cluster_time: int
     applied: Index
     configurations: tuple[tuple[Index, Configuration], ...] = ()
+    commit_mark: CommitMark = attrs.field(default=NO_COMMIT_MARK, repr=False)
+    is_copy: bool = attrs.field(default=False, repr=False)
 
 
 @attrs.frozen(kw_only=True)

@@ -16,7 +16,17 @@ import msgspec
 
 from huton.core.raft.effects import Persist
 from huton.core.raft.fast_struct import fast_struct
-from huton.core.raft.types import Configuration, Entry, HardState, Index, LogSummary, NodeId, RecoveredState, Snapshot
+from huton.core.raft.types import (
+    CommitMark,
+    Configuration,
+    Entry,
+    HardState,
+    Index,
+    LogSummary,
+    NodeId,
+    RecoveredState,
+    Snapshot,
+)
 from huton.core.statemachine import StateReader
 
 __all__ = [
@@ -206,7 +216,7 @@ class Storage(Protocol):
     - Only one log write may run at a time: ``persist``, ``restore``, ``save_cluster_info`` or ``save_promise``.
     - Only one state write may run at a time: ``checkpoint`` or ``restore``.
 
-    Reads, ``save_peers`` and ``save_clock`` may run at any time.
+    Reads, ``save_peers``, ``save_clock`` and one ``save_commit_mark`` may run at any time.
 
     Raises (any call):
         CorruptRecord: a record failed its checksum; the message names the record.
@@ -251,6 +261,15 @@ class Storage(Protocol):
 
     def save_clock(self, clock: bytes) -> None:
         """Replace the record that relates cluster time to this member's clocks."""
+        ...
+
+    @property
+    def file_id(self) -> str:
+        """Identifies the log's file, so that a copy has another id. Empty if the system has no reliable one."""
+        ...
+
+    def save_commit_mark(self, mark: CommitMark) -> None:
+        """Store *mark* for ``recover``, without a sync. Disk errors are ignored, and the mark may be lost."""
         ...
 
     def save_cluster_info(

@@ -8,6 +8,8 @@ from huton.core.raft.configurations import decode_configuration
 from huton.core.raft.effects import Persist
 from huton.core.raft.log import LogSizes
 from huton.core.raft.types import (
+    NO_COMMIT_MARK,
+    CommitMark,
     Configuration,
     Entry,
     EntryKind,
@@ -185,7 +187,9 @@ class LogScan:
         return self.term_runs[-1].term if self.term_runs else self.base.term
 
 
-def make_recovered_state(hard_state: HardState, log: LogScan, applied: Index) -> RecoveredState:
+def make_recovered_state(
+    hard_state: HardState, log: LogScan, applied: Index, commit_mark: CommitMark = NO_COMMIT_MARK
+) -> RecoveredState:
     """Return the state that the Raft core starts from.
 
     Raises:
@@ -211,4 +215,5 @@ def make_recovered_state(hard_state: HardState, log: LogScan, applied: Index) ->
         last_cluster_time=log.last_cluster_time,
         applied=applied,
         configurations=tuple(log.configurations),
+        commit_mark=commit_mark,
     )

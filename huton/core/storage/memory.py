@@ -22,7 +22,19 @@ import attr
 import attrs
 
 from huton.core.raft.effects import Persist
-from huton.core.raft.types import Entry, EntryKind, HardState, Index, LogSummary, NodeId, RecoveredState, Snapshot, Term
+from huton.core.raft.types import (
+    NO_COMMIT_MARK,
+    CommitMark,
+    Entry,
+    EntryKind,
+    HardState,
+    Index,
+    LogSummary,
+    NodeId,
+    RecoveredState,
+    Snapshot,
+    Term,
+)
 from huton.core.storage.interface import (
     ClusterInfo,
     FreeSpace,
@@ -261,6 +273,8 @@ class MemoryStorage:
         self._promise: bytes | None = None
         self._peers: bytes | None = None
         self._clock: bytes | None = None
+        self.file_id = ""
+        self.commit_mark: CommitMark = NO_COMMIT_MARK
         self._durable: MemoryLog
         self._written: MemoryLog
         self._unsynced: list[Sequence[Persist] | MemorySnapshotWriter] = []
@@ -310,6 +324,9 @@ class MemoryStorage:
         self._require_bootstrapped()
         self._clock = clock
 
+    def save_commit_mark(self, mark: CommitMark) -> None:
+        self.commit_mark = mark
+
     def save_cluster_info(
         self,
         cluster_info: ClusterInfo,
@@ -346,7 +363,7 @@ class MemoryStorage:
                     log.add(header.term, header.stamp, header.size, entry_configuration(entry))
                     continue
             log.add(entry.term, entry.stamp, len(entry.data), entry_configuration(entry))
-        return make_recovered_state(self._durable.hard_state, log, self._applied)
+        return make_recovered_state(self._durable.hard_state, log, self._applied, self.commit_mark)
 
     def append(self, index: Index, entry: Entry) -> bool:
         self.persist([Persist(seq=0, hard_state=None, truncate_from=None, first_index=index, entries=(entry,))])
@@ -614,7 +631,7 @@ class MemoryStorage:
         self._peers, self._durable, self._written = image.peers, image.log, image.log.copy()
         self._applied, self._checkpoint, self._state = image.applied, image.checkpoint, image.state
         self._summary = image.summary
-        self._clock = None
+        self._clock, self.commit_mark = None, NO_COMMIT_MARK
         self._unsynced.clear()
         self._damaged.clear()
         self._sync_failed = False

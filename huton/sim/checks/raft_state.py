@@ -106,6 +106,9 @@ def _check_other_roles(state: RaftState) -> None:
     if state.role is not Role.FOLLOWER:
         require(state.leader is None, "a member that campaigns must follow no leader")
         granted = [voter for voter, is_granted in state.votes.items() if is_granted]
+        copies = [*state.unconfirmed_voters, state.id] if state.is_unconfirmed else state.unconfirmed_voters
+        if any(voter not in granted for voter in state.voters):
+            granted = [voter for voter in granted if voter not in copies]
         require(not is_quorum(state.configuration, granted), "a quorum of votes must end the campaign")
     if state.role is Role.CANDIDATE:
         require(state.voted_for == state.id, "a candidate must have voted for itself")

@@ -30,7 +30,7 @@ FAULT_NOUNS: Final = {
     "planted difference": ("diverge",),
     "state verification": ("verify",),
     "lost disk": ("wipe",),
-    "disk rollback": ("revert",),
+    "disk rollback": ("revert", "old_copy"),
     "clock jump": ("clock_jump",),
     "clock rate change": ("clock_drift",),
     "address change": ("move",),

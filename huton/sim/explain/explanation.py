@@ -78,6 +78,7 @@ GUARANTEES: Final[Mapping[str, str]] = {
     "pop-timeout": "A blocking pop times out only after its timeout, and only if its keys are empty.",
     "core-assertion": "The assertions in the code hold.",
     "unhandled-error": "No input crashes a member.",
+    "old-copy": "A copied member is confirmed only with all committed entries, and no member gives up such an entry.",
     "sound-disk": "A member reports disk corruption only if its disk is corrupt.",
     "damage-unseen": "No member accepts a corrupt record, message or snapshot as valid.",
     "honest-refused": "A correctly started member is never rejected.",

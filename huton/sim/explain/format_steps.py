@@ -250,6 +250,7 @@ FAULT_TEMPLATES: Final[Mapping[str, str]] = {
     "break_links": "all connections of {who} are reset",
     "move": "{who} is killed, and restarts at another address",
     "copy": "a second process starts from a copy of {who}'s disk",
+    "old_copy": "{who}'s disk is copied; later the member restarts from that copy while its leader is down",
     "revert": "{who}'s disk is copied; later it is rolled back to that copy, and an operator readmits the member",
     "cut_transfers": "snapshot transfers to and from {who} are interrupted",
     "echo": "old messages to {who} are delivered again",

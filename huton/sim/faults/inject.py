@@ -18,6 +18,7 @@ from huton.sim.faults.admin import hand_over, reconfigure
 from huton.sim.faults.bootstrap import run_bootstrap
 from huton.sim.faults.disaster_recovery import force_new_cluster, restore_from_backup
 from huton.sim.faults.divergence import plant_difference, verify
+from huton.sim.faults.old_copy import restart_from_old_copy
 from huton.sim.faults.rejoin import run_discovery
 from huton.sim.model.network import links_between
 
@@ -338,6 +339,7 @@ NODE_FAULT_HANDLERS: Final[Mapping[str, Callable[[BaseWorld, Fault, SimMember], 
     "move": _move,
     "copy": _copy,
     "revert": _revert,
+    "old_copy": restart_from_old_copy,
     "cut_transfers": _cut_transfers,
     "echo": _echo,
     "hand_over": hand_over,

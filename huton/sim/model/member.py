@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+import attrs
 import msgspec
 
 from huton.core.raft.effects import (
@@ -216,6 +217,8 @@ class SimMember:
         lost_reason: why the member is permanently lost, or "" if it is not.
         removal: the last notice that the member was removed, or None.
         paused_until: the virtual time until which the process is paused.
+        on_confirmed: while the disk is an unconfirmed copy, the function to call when that ends; otherwise None.
+        down_until: the virtual time before which no process can start.
         is_blocked: whether the process is waiting for the sync of a commit in one step.
         build_version: the newest data format version that the member can read.
         protocol: the protocol version that the member speaks.
@@ -236,6 +239,8 @@ class SimMember:
         self.lost_reason = ""
         self.removal: Removed | None = None
         self.paused_until = 0
+        self.on_confirmed: Callable[[], None] | None = None
+        self.down_until = 0
         self.is_blocked = False
         self._sole_attempts = 0
         self.build_version = world.options.build_version
@@ -267,7 +272,7 @@ class SimMember:
             world.call_later(world.options.heartbeat_ns, lambda: world.restart(self))
             return
         try:
-            recovered = self.storage.recover()
+            recovered = attrs.evolve(self.storage.recover(), is_copy=self.on_confirmed is not None)
         except CorruptRecord as error:
             world.lose_member(self, str(error))
             return
@@ -490,6 +495,10 @@ class SimMember:
             raise
         if self._counts_downtime:
             self._save_clock(replica, now)
+        self.storage.save_commit_mark(replica.raft.commit_mark)
+        if self.on_confirmed is not None and not replica.raft.is_unconfirmed:
+            self.on_confirmed()
+            self.on_confirmed = None
         world.record_step(self, replica.raft.state, event, effects)
         for effect in effects:
             if type(effect) is Send:

@@ -225,6 +225,7 @@ def _fcntl(real: Callable[..., object], fd: int, command: int, *args: object) ->
 REPLACEMENTS: Final[Mapping[str, Callable[..., object]]] = {
     **{f"os.{name}": _on_disk(Disk.sync) for name in ("fsync", "fdatasync") if hasattr(os, name)},
     "huton._util.system.files.pwrite": _on_disk(Disk.pwrite),
+    "huton._util.system.files.file_id": lambda real, path: "",  # A simulated crash writes all files again.
     "os.statvfs": _on_disk(Disk.statvfs),
     "lmdb.open": _on_disk(Disk.open_lmdb),
     # All simulated processes share one real process, within which only ``flock`` locks conflict.

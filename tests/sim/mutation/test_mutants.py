@@ -31,6 +31,7 @@ PACKAGE = Path(huton.__file__).parent
 
 ERRORS = (
     *("core-assertion", "unhandled-error", "sound-disk", "damage-unseen", "stale-read", "node-progress", "rollback"),
+    "old-copy",
     *("copy-admitted", "honest-refused", "former-process", "stranger-heard", "bootstrap-once", "direct-reads"),
     *(name for workload in WORKLOADS for name in workload.violations),
 )

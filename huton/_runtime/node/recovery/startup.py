@@ -66,7 +66,7 @@ async def verify_state(env: Env, storage: Storage) -> None:
     await env.offload.run_sync(partial(storage.check_state, lambda: env.clock.now() >= until))
 
 
-async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage) -> Replica:
+async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage, *, is_copy: bool = False) -> Replica:
     """Recover the replica of the member *me* from *storage*.
 
     Raises:
@@ -99,7 +99,7 @@ async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage
             compare_interval_ns=COMPARE_INTERVAL_NS,
             autopilot=_autopilot_config(config),
         ),
-        boot=recovered,
+        boot=attrs.evolve(recovered, is_copy=is_copy),
         base=storage.state(),
         machine=KeyValueMachine(),
         timeouts=lambda: env.random.randrange(election_timeout_ns, 2 * election_timeout_ns),
