@@ -14,12 +14,15 @@ from tests.support.waiting import DEADLINE_S
 UNNEEDED = ("huton.core.raft", "huton.core.replica.replica", "huton.core.peers", "huton.core.lua", "lmdb")
 
 PROGRAM = f"""
-import sys
+import copy, sys
 import huton.sync
 
 with huton.sync.open(sys.argv[1], request_timeout={DEADLINE_S}) as node:
     node.bucket("b").set("k", b"v")
     assert node.bucket("b").get("k") == b"v"
+    loaded = set(sys.modules)  # An upgrade may replace the files from here on.
+    assert copy.deepcopy(node.bucket("b")).get("k") == b"v"
+    assert not [name for name in sys.modules.keys() - loaded if name.startswith("huton")]
 print([name for name in {UNNEEDED!r} if name in sys.modules])
 """
 

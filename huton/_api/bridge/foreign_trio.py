@@ -18,7 +18,7 @@ from huton._api.bridge.trio_thread import LoopCall, TrioLoop
 from huton._runtime.backend.leases.lock_tasks import HeldLeases
 from huton._runtime.backend.remote.backend import RpcBackend
 from huton._runtime.eventloop.thread_guard import Closed
-from huton._runtime.node.request_waiters import TaskWaiter
+from huton._runtime.eventloop.wakeup import TaskWaiter
 from huton._runtime.rpc.client import RpcClient
 from huton.core.wire.rpc import ClientWelcome
 

@@ -15,6 +15,7 @@ CLIENT_MODULES: Final = (
     "huton._runtime.runs.admin.changes",
     "huton._api.bridge.deferred_start",
     "huton._api.bridge.memoize",
+    "huton._api.bridge.received",
 )
 
 EMBEDDED_MODULES: Final = (

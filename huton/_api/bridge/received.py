@@ -6,7 +6,6 @@ first use and closes when the process exits.
 
 from __future__ import annotations
 
-import multiprocessing.util
 import os
 import threading
 from collections.abc import AsyncIterator, Callable
@@ -119,6 +118,8 @@ class _Connection:
         if self.opened is None or self.opened[0].loop.guard.is_forked:
             with self._lock:
                 if self.opened is None or self.opened[0].loop.guard.is_forked:
+                    import multiprocessing.util  # Most programs that load this module never unpickle a handle.
+
                     self.opened = open_runner(_connect, _make_config(self._handle))
                     if multiprocessing.parent_process() is not None:
                         # A forked worker of multiprocessing skips the handlers of atexit.
