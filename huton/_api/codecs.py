@@ -357,6 +357,16 @@ _NAMED_CODECS: Final[Mapping[str, Codec[Any]]] = {
 }
 
 
+@attrs.frozen
+class UnpickledType:
+    """The *type* argument of an unpickled handle, which must not be inspected yet.
+
+    If cloudpickle copies a class whose methods use the handle, it restores the handle before the class has its fields.
+    """
+
+    value_type: object
+
+
 def make_coder(codec: object, value_type: object = None, key_type: object = None) -> Coder[Any, Any]:
     """Return the ``Coder`` for the arguments *codec*, *type* and *key_type* of ``Node.bucket``.
 
@@ -371,11 +381,11 @@ def make_coder(codec: object, value_type: object = None, key_type: object = None
 
 
 def coder_arguments(coder: Coder[Any, Any]) -> dict[str, Any]:
-    """Reverse ``make_coder``: return the arguments of ``Node.bucket`` that result in *coder*."""
+    """Reverse ``make_coder``: return the arguments of ``Node.bucket`` that result in *coder*, for a pickle."""
     codec: object = None if coder.is_raw else coder.codec
     codec, value_type = next((name for name, pair in _NAMED_CODECS.items() if pair == codec), codec), None
     if coder.is_builtin and (typed := getattr(coder.codec[0], "__self__", None)) is not None:
-        codec, value_type = typed.arguments
+        codec, value_type = typed.arguments[0], UnpickledType(typed.arguments[1])
     return {"codec": codec, "type": value_type, "key_type": str if coder.text_keys else bytes}
 
 
@@ -395,8 +405,12 @@ def _find_codec(codec: object) -> Codec[Any]:
 
 
 def _typed_codec(name: object, value_type: Any) -> Codec[Any]:  # Any: a class or a type expression
-    from huton._api.typed_codec import cached_typed_codec, is_checked_class  # Most programs need none of its imports.
+    # Most programs need none of this module's imports.
+    from huton._api.typed_codec import DeferredCodec, cached_typed_codec, is_checked_class
 
+    if isinstance(value_type, UnpickledType):
+        deferred = DeferredCodec(str(name), value_type.value_type)
+        return deferred.encode, deferred.decode
     if name is not None and (type(name) is not str or name not in _TYPED_CODECS):
         names = "'json' or 'msgpack', optionally with the prefix 'plain-' or 'exact-'"
         raise InvalidRequest(f"codec is {describe_value(name)}: with type=, expected {names}")

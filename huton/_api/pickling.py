@@ -24,7 +24,7 @@ import attrs
 
 from huton._api.bucket import Bucket
 from huton._api.bucket_view import BucketView
-from huton._api.codecs import Coder, coder_arguments, make_coder
+from huton._api.codecs import Coder, UnpickledType, coder_arguments, make_coder
 from huton._api.coded_bucket import CodedBucket
 from huton._api.collections.access import TransactionAccess, ViewAccess
 from huton._api.collections.deques import StoredDeque
@@ -88,6 +88,11 @@ REFUSALS: Final[dict[type, tuple[str, str]]] = {
     Watch: ("a watch", "send the bucket and a revision, and call bucket.watch(since=revision) in the other process"),
 }
 """The classes whose state belongs to one process, each with a description and the advice for its error message."""
+
+OWN_ATTRIBUTES: Final = frozenset(
+    ("_access", "_backend", "_backend_try_get", "_coder", "_inner", "_loop", "_name", "_options", "_raw", "_target")
+)
+"""The attributes that huton sets on handles. The call that creates a handle sets them again, so no pickle has them."""
 
 _configs: Final[WeakKeyDictionary[NodeBackend, Config | ClientConfig]] = WeakKeyDictionary()
 """The settings with which each backend was opened."""
@@ -180,7 +185,7 @@ def _refuse(unsendable: object) -> NoReturn:
 def reduce_handle(handle: Any) -> _Call:
     """Return the call that creates *handle*, in the form of ``__reduce__``, with the program's own attributes."""
     state = handle.__getstate__() if hasattr(handle, "__dict__") else {}
-    added = {name: value for name, value in state.items() if not name.startswith("_")}
+    added = {name: value for name, value in state.items() if name not in OWN_ATTRIBUTES}
     return *_REDUCERS[type(handle).__name__](handle), added or None
 
 
@@ -193,6 +198,8 @@ def _unpickle(kind: str, *arguments: Any) -> object:
         case "coder", (given, is_for_cache):
             coder = make_coder(given["codec"], given["type"], given["key_type"])
             return coder.for_cache() if is_for_cache else coder
+        case "type", (value_type,):
+            return UnpickledType(value_type)
         case "collection entry", (fields,):
             return CollectionEntry(**fields)
     raise InvalidRequest(f"cannot unpickle a {kind} from a later version of huton: upgrade this process")
@@ -281,6 +288,10 @@ def _reduce_coder(coder: Coder[Any, Any]) -> _Call:
     return _unpickle, ("coder", coder_arguments(coder), is_for_cache)
 
 
+def _reduce_type(argument: UnpickledType) -> _Call:
+    return _unpickle, ("type", argument.value_type)
+
+
 def _reduce_collection_entry(entry: CollectionEntry) -> _Call:
     fields = {field.name: getattr(entry, field.name) for field in attrs.fields(CollectionEntry) if field.init}
     return _unpickle, ("collection entry", fields)
@@ -301,6 +312,7 @@ _REDUCERS: Final[dict[str, Callable[[Any], _Call]]] = {
 for _class in (Node, Bucket, CodedBucket, Queue, StoredDeque, StoredDict, StoredRanking, StoredSet, Memoizer):
     copyreg.pickle(_class, reduce_handle)
 copyreg.pickle(Coder, _reduce_coder)
+copyreg.pickle(UnpickledType, _reduce_type)
 copyreg.pickle(CollectionEntry, _reduce_collection_entry)
 for _kind in REFUSALS:
     copyreg.pickle(_kind, _refuse)

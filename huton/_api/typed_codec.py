@@ -206,6 +206,18 @@ class TypedCodec:
 cached_typed_codec: Final = lru_cache(TYPED_CODECS_MAX)(TypedCodec)
 
 
+class DeferredCodec(TypedCodec):
+    """A ``TypedCodec`` that inspects its type on first use; see ``UnpickledType``."""
+
+    def __init__(self, name: str, value_type: Any) -> None:
+        self._name, self._type = name, value_type
+
+    def __getattr__(self, name: str) -> Any:
+        if not name.startswith("__"):
+            vars(self).update(vars(cached_typed_codec(self._name, self._type)))
+        return object.__getattribute__(self, name)
+
+
 def is_checked_class(value_type: object) -> bool:
     """Return whether ``isinstance`` can check that a value is of *value_type*.
 

@@ -10,6 +10,8 @@ import os
 import pickle
 import re
 import shutil
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
@@ -282,6 +284,9 @@ def handles_with_options(node: Any) -> Iterator[Any]:
 def settings_of(value: Any) -> Any:
     """Return the class and the attributes of *value*, without its connection."""
     if not type(value).__module__.startswith("huton") or isinstance(value, msgspec.Struct):
+        typed = getattr(value[0], "__self__", None) if isinstance(value, tuple) and value else None
+        if hasattr(typed, "arguments"):  # The methods of a typed codec.
+            return typed.arguments, [method.__name__ for method in value]
         return getattr(value, "func", value)
     attributes = attrs.asdict(value, recurse=False) if attrs.has(type(value)) else vars(value)
     kept = {name: each for name, each in attributes.items() if not re.search("backend|loop|runners|closed", name)}
@@ -322,8 +327,44 @@ def test_a_handle_keeps_the_attributes_that_a_program_has_added(node: huton.sync
     )
 
     for handle in (bucket, bucket.as_dict("k"), node.queue("q"), *other_nodes):
-        handle.label = "orders"
-        assert duplicate(handle).label == "orders"
+        handle.label, handle._tenant = "orders", 7
+        assert (duplicate(handle).label, duplicate(handle)._tenant) == ("orders", 7)
+
+
+ACTIVE_RECORD = """
+import dataclasses, sys, cloudpickle, huton.sync
+
+@dataclasses.dataclass
+class Base:
+    id: int
+
+@dataclasses.dataclass
+class Order(Base):
+    item: str
+
+    def save(self):
+        orders.set("k", self)
+        batches.append([self])
+        return orders.get("k"), batches.pop()[0], queue.get(queue.put(self)).value
+
+node = huton.sync.connect(sys.argv[1])
+orders, queue = node.bucket("orders", type=Order), node.queue("orders", type=Order)
+batches = node.bucket("batches", type=list[Order]).as_deque("k")
+order = Order(1, "tea")
+sys.stdout.buffer.write(cloudpickle.dumps(eval(sys.argv[2])))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sent", ["orders, order", "[order]"])
+def test_cloudpickle_copies_a_class_whose_methods_use_handles_of_that_type(node: huton.sync.Node, sent: str) -> None:
+    address = node.status().members[0].address
+    script = subprocess.run([sys.executable, "-c", ACTIVE_RECORD, address, sent], stdout=subprocess.PIPE, check=True)
+
+    order = pickle.loads(script.stdout)[-1]
+
+    assert order.save() == (order, order, order)
+    assert node.bucket("orders", codec="json").get("k") == {"id": 1, "item": "tea"}
 
 
 class LockedNode(huton.sync.Node):
