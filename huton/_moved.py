@@ -1,4 +1,8 @@
-"""Keep the module names of releases up to 0.6 importable. Pickles and running programs contain them."""
+"""Keep the module names of releases up to 0.6 importable. Pickles and running programs contain them.
+
+A process that started with 0.6 lacks this finder. Files at the old paths must not supply it: the process would mix the
+classes of two releases, and could get wrong results instead of ``ModuleNotFoundError``.
+"""
 
 from __future__ import annotations
 
