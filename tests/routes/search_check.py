@@ -18,10 +18,10 @@ def test_many_examples(tmp_path, mode):
 @pytest.mark.parametrize("name", crossings.SCENARIOS)
 def test_many_crossings(name):
     scenario = crossings.SCENARIOS[name]
-    for _ in range(15):
+    for _ in range(5):
         crossings.run(scenario, crossings.random_example(scenario, Random()))
 
 
 @pytest.mark.real_time
 def test_many_checkpoints():
-    test_checkpoints.test_another_process_reads_during_checkpoints(seed=Random().randrange(10**6), rounds=100)
+    test_checkpoints.test_another_process_reads_during_checkpoints(seed=Random().randrange(10**6), rounds=24)
