@@ -477,6 +477,11 @@ class PreviewQuery(Query[Preview], frozen=True, tag=16):
     operations: Annotated[tuple[AnyOperation, ...], AtMostKeysMax]
     result_count: Revision
 
+    def direct_shape(self) -> Hashable | None:
+        first = self.operations[: DIRECT_RECORDS_MAX + 1]
+        size = sum([len(operation.words) if isinstance(operation, Call) else 1 for operation in first])
+        return (PreviewQuery, self.bucket, self.key) if size <= DIRECT_RECORDS_MAX else None
+
     def evaluate(self, context: ReadContext) -> Preview:
         state, scratch, bucket, key = context.state, ScratchState(context.state), self.bucket, self.key
         results, entry = try_operations(bucket, self.operations, self.result_count, scratch), b""
