@@ -19,7 +19,7 @@ from huton._runtime.backend.local import LocalBackend
 from huton._runtime.backend.remote.handlers import install_rpc_handler, serve_inspection_socket
 from huton._runtime.backend.remote.local_clients import serve_key_holder
 from huton._runtime.eventloop.env import Env
-from huton._runtime.eventloop.thread_guard import ThreadGuard
+from huton._runtime.eventloop.thread_guard import ThreadGuard, register_member
 from huton._runtime.node.adoption import check_cluster_id, check_stored_cluster, discard_if_unused, open_storage
 from huton._runtime.node.credentials_file import CredentialsFile, warn_if_clients_can_join
 from huton._runtime.node.directory_check import warn_of_running_alone
@@ -145,7 +145,8 @@ async def open_embedded(
                     await backups.prepare_to_serve(needs_base=restored is not None and restored.needs_base)
                     local_node.start_soon(backups.run)
                 async with nullcontext() if ports is None else ports.serve(local_node, backend.server_context(node)):
-                    yield node
+                    with register_member(local_node.guard, lambda: local_node.me.address):
+                        yield node
             finish(local_node, storage)
         except ExceptionGroup as group:
             # Several tasks may notice at once that the directory is gone.

@@ -5,13 +5,14 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 import attrs
 import trio
 
 from huton._api.bridge.late_modules import CLIENT_MODULES, EMBEDDED_MODULES, READ_ONLY_MODULES
-from huton._api.bridge.trio_thread import START_TIMEOUT_S, LoopCall, TrioLoop
+from huton._api.bridge.trio_thread import START_TIMEOUT_S, LoopCall, TrioLoop, run_in_task
 from huton._api.node import Node
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.eventloop.env import Env, Offload
@@ -24,6 +25,7 @@ from huton.errors import NoLeader
 
 if TYPE_CHECKING:
     from huton._runtime.backend.remote.backend import RpcBackend
+    from huton._runtime.rpc.client import RpcClient
 
 
 T = TypeVar("T")
@@ -100,6 +102,9 @@ class NodeRunner:
         try:
             async with self._opener(self._config, env) as node:
                 opened = True
+                if isinstance(self._config, ClientConfig) and node._backend.is_remote:
+                    connection = cast("RpcBackend", node._backend).connection
+                    connection.blocking_client.when_busy = partial(self._query_in_loop, connection.client)
                 task_status.started(node)
                 await self._stop.wait()
         except Exception as error:
@@ -109,6 +114,15 @@ class NodeRunner:
             self._on_failure()
         finally:
             self._closed.set()
+
+    def _query_in_loop(self, client: RpcClient, query: bytes, since: int | None, min_version: int) -> bytes | None:
+        """Send a thread's query on the connection of the event loop, which carries any number of them at once.
+
+        A pool of blocking connections would count against the member's limit on clients.
+        """
+        if self.loop.guard.in_loop_thread or not self.loop.guard.is_open:
+            return None
+        return run_in_task(self.loop, partial(client.query, query, min_version, since=since), None, None)
 
 
 def enter_loop(config: Config | ClientConfig) -> TrioLoop:

@@ -6,7 +6,8 @@ A node belongs to one event loop, and therefore to one thread of one process.
 from __future__ import annotations
 
 import sys
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from threading import RLock, get_ident  # noqa: TID251  # starts no thread; only identifies the calling thread
 from typing import Final, NoReturn
 
@@ -117,6 +118,24 @@ class ThreadGuard:
         """
         if get_ident() != self.thread_id[0] or not _in_task():
             self.raise_wrong_context()
+
+
+@contextmanager
+def register_member(guard: ThreadGuard, get_address: Callable[[], str]) -> Iterator[None]:
+    """Record that a member runs in the event loop of *guard* during the block."""
+    _members[guard] = get_address
+    try:
+        yield
+    finally:
+        del _members[guard]
+
+
+def members_in_this_thread() -> list[str]:
+    """Return the addresses of the members that cannot reply while the calling thread blocks."""
+    return [get_address() for guard, get_address in _members.copy().items() if guard.in_loop_thread]
+
+
+_members: Final[dict[ThreadGuard, Callable[[], str]]] = {}
 
 
 def check_trio(what: str) -> None:

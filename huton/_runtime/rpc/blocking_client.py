@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import attrs
+import trio
 
 from huton._runtime.rpc.client_protocol import NOT_UPGRADED_MESSAGE
 from huton._runtime.rpc.errors import decode_error
@@ -31,7 +35,17 @@ from huton.core.wire.rpc import (
 )
 from huton.errors import FrameError, HutonError, NoLeader, NotUpgraded, ViewExpired
 
+log: Final = logging.getLogger("huton.node")
+
 RECEIVE_BYTES: Final = 1 << 16
+
+SLOW_READ_S: float = 0.1
+"""A client logs a warning for the first plain read that blocks an event loop for this long."""
+
+SLOW_READ_MESSAGE: Final = (
+    "a read without await blocked the event loop for %.0f ms: await it instead, in a transaction through "
+    "bucket.within(transaction)"
+)
 
 CONNECT_RETRY_S: Final = 0.005
 """The delay between connection attempts, for example while a new process takes over from a node that has exited."""
@@ -69,6 +83,8 @@ class BlockingClient:
 
     Attributes:
         revision: the highest revision seen in any reply.
+        when_busy: if set, runs a query that would have to wait for another thread's request. It takes the arguments of
+            ``query``, and returns None if it cannot.
     """
 
     def __init__(
@@ -81,6 +97,8 @@ class BlockingClient:
         identify: bool = False,
     ) -> None:
         self.revision = 0
+        self.when_busy: Callable[[bytes, int | None, int], bytes | None] | None = None
+        self._has_warned = False
         self._connect = connect
         self._timeout_s = timeout_s
         self._describe_target = describe_target
@@ -116,7 +134,15 @@ class BlockingClient:
                 ``NoLeader`` if the node does not reply.
         """
         min_revision = None if since is None else max(since, self.revision)
-        return self._request(lambda request_id: QueryRequest(request_id, query, min_revision), min_version)
+        started_at = steady_clock_s()
+        try:
+            if self.is_busy and self.when_busy and (result := self.when_busy(query, min_revision, min_version)):
+                return result
+            return self._request(lambda request_id: QueryRequest(request_id, query, min_revision), min_version)
+        finally:
+            if (seconds := steady_clock_s() - started_at) >= SLOW_READ_S and not self._has_warned and _in_event_loop():
+                self._has_warned = True
+                log.warning(SLOW_READ_MESSAGE, seconds * 1000)
 
     def call_node(self, method: str, arguments: bytes = b"", min_version: int = 1) -> bytes:
         """Call *method* on the node, and return its result.
@@ -253,6 +279,13 @@ class BlockingClient:
             if sock is not None:
                 sock.close()
         self._sockets.clear()
+
+
+def _in_event_loop() -> bool:
+    """Return whether the calling thread runs trio or asyncio."""
+    with suppress(KeyError, RuntimeError):
+        return bool(sys.modules["asyncio"].get_running_loop())  # Importing asyncio would be slow.
+    return trio.lowlevel.in_trio_run()
 
 
 def _receive_message(sock: socket.socket, reader: FrameReader, deadline: float) -> ClientMessage:

@@ -12,6 +12,7 @@ from typing import Final, NoReturn
 import trio
 
 from huton._runtime.eventloop.env import Clock, Network
+from huton._runtime.eventloop.thread_guard import members_in_this_thread
 from huton._runtime.node.logs.errors import connect_failure_reason
 from huton._runtime.node.transport.names import follow_names
 from huton._runtime.rpc.blocking_client import LINK_TIMEOUT_S, BlockingClient, Connection
@@ -24,7 +25,7 @@ from huton._runtime.rpc.send_buffer import SendBuffer
 from huton._util.security.keys import KeyContext, explain_key_failure
 from huton._util.system.boot_clock import steady_clock_s
 from huton.config import parse_address
-from huton.errors import ConfigError, HutonError, NoLeader, NotCertified
+from huton.errors import ConfigError, HutonError, InvalidRequest, NoLeader, NotCertified
 
 __all__ = ["ClientConfig", "make_clients"]
 
@@ -34,6 +35,11 @@ REPLY_TIMEOUT_S: Final = 2.0
 
 ``CONNECT_TIMEOUT_S`` is the corresponding limit for a handshake.
 """
+
+OWN_LOOP_MESSAGE: Final = (
+    "a call without await would block the event loop in which this client's member runs: use the member's own node, "
+    "or await a transaction's reads through bucket.within(transaction)"
+)
 
 
 def make_clients(cluster: ClientConfig, network: Network, clock: Clock) -> tuple[RpcClient, BlockingClient]:
@@ -196,6 +202,7 @@ class BlockingClusterClient(BlockingClient):
         # Addresses that have failed in this round, and how many rounds of this request have failed.
         self._tried: list[str] = []
         self._rounds = 0
+        self._blocked: list[str] = []
 
     def open_link(self) -> Connection | None:
         # A member without a quorum disconnects the clients that take no updates, which leaves their writes in doubt.
@@ -205,12 +212,28 @@ class BlockingClusterClient(BlockingClient):
         return connection
 
     def _before_request(self, *, pinned: bool) -> None:
-        self._tried, self._rounds = [], 0
+        self._blocked = self._find_blocked()
+        self._tried, self._rounds = [*self._blocked], 0
         current = self._members.current
         if current != self._followed and not pinned:
             self._followed = current
             if current != self._address:
                 self._disconnect()
+        if self._address in self._blocked and not pinned:
+            self._disconnect()
+
+    def _find_blocked(self) -> list[str]:
+        """Return the addresses of the members that run in the calling thread, and so cannot reply.
+
+        Raises:
+            InvalidRequest: the cluster has no other member.
+        """
+        current, welcome, own = self._members.current, self._members.welcome, members_in_this_thread()
+        if welcome is None or welcome.process != os.getpid() or welcome.address not in own:
+            return []
+        if all(address in own for address in welcome.members):
+            raise InvalidRequest(OWN_LOOP_MESSAGE)
+        return [current, *own]
 
     def _attempt_timeout_s(self, *, connecting: bool) -> float:
         # Double the timeouts each time all addresses have been tried, so that a slow cluster is still usable.
@@ -237,7 +260,7 @@ class BlockingClusterClient(BlockingClient):
         untried = [address for address in self._members.addresses() if address not in self._tried]
         winner = DialRace(lambda address: self._dial(address, deadline, [])).run(untried, STAGGER_NS / 1e9)
         if winner is None:
-            self._tried, self._rounds = [], self._rounds + 1
+            self._tried, self._rounds = [*self._blocked], self._rounds + 1
             time.sleep(TICK_NS / 1e9)
             raise ConnectionError
         self._address, connection = winner

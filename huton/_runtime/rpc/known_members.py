@@ -23,6 +23,7 @@ class KnownMembers:
     Attributes:
         cluster_id: the id of the cluster that the client uses; "" until a member has reported it.
         current: the address of the member that the client uses, or used last; "" before the first connection.
+        welcome: the latest status message of that member, if any.
         resolved: the current IP addresses of the names that the user gave.
     """
 
@@ -32,6 +33,7 @@ class KnownMembers:
         # The addresses at which a node of another cluster has replied.
         self._foreign: tuple[str, ...] = ()
         self.current = ""
+        self.welcome: ClientWelcome | None = None
         self.resolved: tuple[str, ...] = ()
         self._configured: Final = tuple(configured)
         self._learned: tuple[str, ...] = ()
@@ -106,6 +108,6 @@ class KnownMembers:
         If that member has lost contact with its cluster, its list may be stale. Addresses are then added but not
         removed.
         """
-        self.cluster_id = welcome.cluster_id or self.cluster_id
+        self.welcome, self.cluster_id = welcome, welcome.cluster_id or self.cluster_id
         kept = () if welcome.in_contact and welcome.members else self._learned
         self._learned = tuple(dict.fromkeys([*kept, *welcome.members]))[-2 * MEMBER_ADDRESSES_MAX :]
