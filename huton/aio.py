@@ -49,6 +49,7 @@ from huton._api.bridge.asyncio import (
     current_task,
     exit_lock_block,
     iterate,
+    join,
     leadership_terms,
     wait_started,
 )
@@ -1221,6 +1222,24 @@ class Bucket:
         """Return a handle for the Redis sorted set at *key*; see ``as_dict``."""
         return StoredRanking(self._inner.as_ranking(key, ttl=ttl)._access.through(partial(call, self._loop)), NO_CODEC)
 
+    def within(self, transaction: Transaction) -> Bucket:
+        """Return this bucket as a part of *transaction*, which must belong to the same node.
+
+        Unlike the reads of ``Transaction.bucket``, its reads never block an event loop, and accept cancellation and
+        timeouts. The transaction stays usable after that. Concurrent calls in one transaction run one at a time.
+
+        The rules of ``TransactionBucket`` apply, but each call has its usual result. A call that returns a count or a
+        flag, such as ``delete``, ``clear`` or ``add``, therefore reads its keys. A call that returns a revision returns
+        0; see ``Transaction.revision``.
+
+        The result's ``watch``, ``mirror``, ``memoize``, ``usage``, ``set_size_limit`` and local reads raise
+        ``InvalidRequest``. So do *holding*, *min_revision*, the conditions of ``expire`` and ``persist``, and a pop
+        that would wait.
+        """
+        if not isinstance(transaction, Transaction):
+            raise arguments.not_a_transaction(transaction)
+        return Bucket(*join(self._inner, transaction._inner, transaction._loop))
+
     def watch(
         self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
     ) -> Watch:
@@ -1545,10 +1564,12 @@ class BucketView:
 class Transaction:
     """An atomic group of reads and writes within one ``async with`` block. Returned by ``Node.transaction``.
 
-    Reads and writes go through ``bucket``, without await. Reads see a consistent state, no older than the start of the
-    block, plus the transaction's own writes. Writes are buffered, and commit atomically at the end of the block. If
-    anything that the transaction read has changed, the commit or an earlier read raises ``Conflict``, and nothing is
-    written. A block that raises an exception writes nothing.
+    Reads and writes go through ``Bucket.within``, or through ``bucket``, whose plain reads block the caller's thread.
+
+    Reads see a consistent state, no older than the start of the block, plus the transaction's own writes. Writes are
+    buffered, and commit atomically at the end of the block. If anything that the transaction read has changed, the
+    commit or an earlier read raises ``Conflict``, and nothing is written. A block that raises an exception writes
+    nothing.
 
     Entering the block can raise the errors of a linearizable read, or ``NotUpgraded`` if a member runs an older
     version. Leaving it can raise the errors of a write.
@@ -2825,6 +2846,10 @@ class CodedBucket(Generic[V, K]):
         """See ``Bucket.as_ranking``."""
         return StoredRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
+    def within(self, transaction: Transaction) -> CodedBucket[V, K]:
+        """See ``Bucket.within``."""
+        return CodedBucket(self._raw.within(transaction), self._coder)
+
     def watch(
         self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
     ) -> CodedWatch[V, K]:
@@ -3280,8 +3305,7 @@ class CodedWatch(Generic[V, K]):
         self._raw.close()
 
     async def __aenter__(self) -> CodedWatch[V, K]:
-        await self._raw.__aenter__()
-        return self
+        return CodedWatch(await self._raw.__aenter__(), self._coder)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -3289,8 +3313,7 @@ class CodedWatch(Generic[V, K]):
         return await self._raw.__aexit__(kind, error, traceback)
 
     def __aiter__(self) -> CodedWatch[V, K]:
-        self._raw.__aiter__()
-        return self
+        return CodedWatch(self._raw.__aiter__(), self._coder)
 
     async def __anext__(self) -> Batch[V, K]:
         return self._coder.decode_batch(await self._raw.__anext__())

@@ -52,6 +52,7 @@ from huton._util.public import public
 
 if TYPE_CHECKING:
     from huton._api.memoize.decorator import Memoizer
+    from huton._api.transactions import Transaction
 
 V = TypeVar("V")
 D = TypeVar("D")
@@ -91,6 +92,7 @@ RESULTS: Final = {
     "list[KeyValue | None]": ("list[Entry[V, K] | None]", "list(map(self._coder.decode_optional_entry, {}))"),
     "list[KeyValue]": ("list[Entry[V, K]]", "self._coder.decode_entries({})"),
     "Batch[bytes]": ("Batch[V, K]", "self._coder.decode_batch({})"),
+    "Bucket": ("CodedBucket[V, K]", "CodedBucket({}, self._coder)"),
     "Memoizer": ("Memoizer", "{}._with_coder(self._coder)"),
     "Watch": ("CodedWatch[V, K]", "CodedWatch({}, self._coder)"),
     "Mirror[bytes, bytes]": ("Mirror[K, V]", "{}._with_coder(self._coder)"),
@@ -196,7 +198,7 @@ def coded_body(owner: str, method: Function, arguments: list[str]) -> tuple[str,
 
     if name in OPERATORS:
         return returns.replace("bytes", "V"), OPERATORS[name]
-    if returns == owner:
+    if returns == owner and returns not in RESULTS:
         return f"Coded{owner}[V, K]", f"{call(name, *arguments)}\nreturn self"
     if returns.startswith("bytes |"):
         return returns.replace("bytes", "V"), (

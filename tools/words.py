@@ -56,7 +56,6 @@ REPLACEMENTS: Final = (
     ),
     _sync_only("If the call is cancelled, no batch is lost.", "If the call times out, no batch is lost."),
     _sync_only("If the call is cancelled, no message is lost.", "If the call times out, no message is lost."),
-    _sync_only("go through ``bucket``, without await.", "go through ``bucket``."),
     _sync_only(
         "function: may be async.", "function: called in this thread; it must not return an awaitable or a generator."
     ),

@@ -99,6 +99,12 @@ def parse_expire_when(when: ExpireWhen | None) -> ExpireCondition | None:
     raise InvalidRequest(f"when is {describe_value(argument)}: expected {expected} or None")
 
 
+def not_a_transaction(argument: object) -> InvalidRequest:
+    """Return the error for an *argument* of ``Bucket.within`` that is not a transaction of the bucket's API."""
+    kind = type(argument)
+    return InvalidRequest(f"expected a transaction of this bucket's node, got {kind.__module__}.{kind.__name__}")
+
+
 def key_bytes(key: Key) -> bytes:
     """Return *key* as plain ``bytes`` (never a subclass), without checking its length.
 

@@ -17,6 +17,7 @@ from huton._api.arguments import (
     check_timeout,
     item_bytes,
     key_bytes,
+    not_a_transaction,
     parse_expire_when,
     parse_write_ttl,
 )
@@ -26,7 +27,7 @@ from huton._api.collections.dicts import StoredDict
 from huton._api.collections.no_codec import NO_CODEC
 from huton._api.collections.rankings import StoredRanking
 from huton._api.collections.sets import StoredSet
-from huton._api.collections.target import make_target
+from huton._api.collections.target import Target, make_target
 from huton._api.iteration import AsyncPageIterator, item_of, key_of, page_query, read_page, scan_query, value_of
 from huton._api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton._api.watch import Watch
@@ -71,6 +72,7 @@ from huton.errors import CompareFailed, InvalidRequest
 
 if TYPE_CHECKING:
     from huton._api.memoize.decorator import Memoizer
+    from huton._api.transactions import Transaction
 
 
 D = TypeVar("D")
@@ -459,11 +461,11 @@ class Bucket:
             ttl: if given, each write that adds or changes elements also sets the key's time to live to this value.
                 By default, writes keep the key's expiry.
         """
-        return StoredDict(AsyncAccess(make_target(self._name, key, ttl), self._backend), NO_CODEC)
+        return StoredDict(self._access(make_target(self._name, key, ttl)), NO_CODEC)
 
     def as_set(self, key: Key, *, ttl: Seconds | None = None) -> StoredSet[bytes]:
         """Return a handle for the Redis set at *key*; see ``as_dict``."""
-        return StoredSet(AsyncAccess(make_target(self._name, key, ttl), self._backend), NO_CODEC)
+        return StoredSet(self._access(make_target(self._name, key, ttl)), NO_CODEC)
 
     def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> StoredDeque[bytes]:
         """Return a handle for the Redis list at *key*; see ``as_dict``.
@@ -471,11 +473,34 @@ class Bucket:
         With *maxlen*, each call that adds elements also trims the other end to that length. Like *ttl*, it is an option
         of this handle, and is not stored.
         """
-        return StoredDeque(AsyncAccess(make_target(self._name, key, ttl, maxlen), self._backend), NO_CODEC)
+        return StoredDeque(self._access(make_target(self._name, key, ttl, maxlen)), NO_CODEC)
 
     def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> StoredRanking[bytes]:
         """Return a handle for the Redis sorted set at *key*; see ``as_dict``."""
-        return StoredRanking(AsyncAccess(make_target(self._name, key, ttl), self._backend), NO_CODEC)
+        return StoredRanking(self._access(make_target(self._name, key, ttl)), NO_CODEC)
+
+    def _access(self, target: Target) -> AsyncAccess:
+        return AsyncAccess(target, self._backend)
+
+    # ------------------------------------------------------------------ transactions
+
+    def within(self, transaction: Transaction) -> Bucket:
+        """Return this bucket as a part of *transaction*, which must belong to the same node.
+
+        Unlike the reads of ``Transaction.bucket``, its reads never block an event loop, and accept cancellation and
+        timeouts. The transaction stays usable after that. Concurrent calls in one transaction run one at a time.
+
+        The rules of ``TransactionBucket`` apply, but each call has its usual result. A call that returns a count or a
+        flag, such as ``delete``, ``clear`` or ``add``, therefore reads its keys. A call that returns a revision returns
+        0; see ``Transaction.revision``.
+
+        The result's ``watch``, ``mirror``, ``memoize``, ``usage``, ``set_size_limit`` and local reads raise
+        ``InvalidRequest``. So do *holding*, *min_revision*, the conditions of ``expire`` and ``persist``, and a pop
+        that would wait.
+        """
+        if not hasattr(transaction, "_join"):
+            raise not_a_transaction(transaction)
+        return transaction._join(self._backend, self._name)
 
     # ------------------------------------------------------------------ changes
 

@@ -39,6 +39,7 @@ from huton.core.kv.commands import OnlyIf
 
 if TYPE_CHECKING:
     from huton._api.memoize.decorator import Memoizer
+    from huton._api.transactions import Transaction
 
 V = TypeVar("V")
 D = TypeVar("D")
@@ -277,6 +278,10 @@ class CodedBucket(Generic[V, K]):
     def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> StoredRanking[V]:
         """See ``Bucket.as_ranking``."""
         return StoredRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
+
+    def within(self, transaction: Transaction) -> CodedBucket[V, K]:
+        """See ``Bucket.within``."""
+        return CodedBucket(self._raw.within(transaction), self._coder)
 
     def watch(
         self, prefix: Key = b"", *, since: int = 0, previous: bool = False, cluster_id: str | None = None
@@ -736,8 +741,7 @@ class CodedWatch(Generic[V, K]):
         self._raw.close()
 
     async def __aenter__(self) -> CodedWatch[V, K]:
-        await self._raw.__aenter__()
-        return self
+        return CodedWatch(await self._raw.__aenter__(), self._coder)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -745,8 +749,7 @@ class CodedWatch(Generic[V, K]):
         return await self._raw.__aexit__(kind, error, traceback)
 
     def __aiter__(self) -> CodedWatch[V, K]:
-        self._raw.__aiter__()
-        return self
+        return CodedWatch(self._raw.__aiter__(), self._coder)
 
     async def __anext__(self) -> Batch[V, K]:
         return self._coder.decode_batch(await self._raw.__anext__())

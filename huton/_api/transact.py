@@ -6,7 +6,7 @@ import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
 from typing import Any, Final
 
-from huton.errors import InvalidRequest
+from huton.errors import Conflict, InvalidRequest
 
 _calls: Final[list[None]] = []
 """An item for each running function of any thread. An interrupt or a fork can leave too many, but never too few."""
@@ -23,6 +23,14 @@ async def call_async(function: Callable[..., Any], *args: Any) -> Any:
     try:
         result = function(*args)
         return await result if isinstance(result, Awaitable) else result
+    except ExceptionGroup as group:
+        # A nursery or task group wraps the conflicts of concurrent reads, which must still cause a retry.
+        if group.split(Conflict)[1] is not None:
+            raise
+        first: BaseException = group
+        while isinstance(first, BaseExceptionGroup):
+            first = first.exceptions[0]
+        raise first from None
     finally:
         _calls.pop()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from math import inf
 
 from huton._api.arguments import Items, Key, Seconds, Ttl, check_batch, item_bytes, key_bytes, parse_write_ttl
@@ -16,7 +17,7 @@ from huton._api.collections.views_and_transactions import (
     TransactionSet,
 )
 from huton._runtime.backend.key_conditions import check_presence
-from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._runtime.backend.transactions.transaction_buffer import Steps, TransactionBuffer
 from huton._runtime.backend.ttl import ttl_ns
 from huton._util.public import public
 from huton.core.kv.commands import (
@@ -27,6 +28,8 @@ from huton.core.kv.commands import (
     check_only_if,
     check_revision,
 )
+from huton.core.kv.machine import KeyValue
+from huton.core.kv.queries import TtlQuery, ValueQuery
 from huton.core.kv.values.strings import add_integer
 from huton.errors import CompareFailed
 
@@ -68,20 +71,11 @@ class TransactionBucket(BucketView):
         Raises:
             CompareFailed: the *only_if* condition is not met.
         """
-        self._put({key_bytes(key): value}, ttl, only_if)
+        self._transaction.run(self._put({key_bytes(key): value}, ttl, only_if))
 
     def set_many(self, items: Items[bytes], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
         """Set all *items*, like ``set``. If one item is invalid or fails *only_if*, no key is set."""
-        self._put(item_bytes(items), ttl, only_if)
-
-    def _put(self, items: dict[bytes, bytes], ttl: Ttl | None, only_if: OnlyIf | None) -> None:
-        buffer, (duration_ns, keep_ttl) = self._buffer(), parse_write_ttl(ttl)
-        checked = check_items(items, buffer.value_bytes_max) if items else ()
-        if (only_if := check_only_if(only_if)) is not None:
-            for entry in buffer.get(self._name, tuple(items)):
-                check_presence(only_if, exists=entry is not None)
-        for key, value in checked:
-            buffer.set(self._name, key, value, duration_ns, keep_ttl=keep_ttl)
+        self._transaction.run(self._put(item_bytes(items), ttl, only_if))
 
     def compare_and_set(self, key: Key, value: bytes, *, expected_revision: int, ttl: Ttl | None = None) -> None:
         """Set *key* only if its ``mod_revision`` equals *expected_revision*, which is 0 if the key must not exist.
@@ -89,10 +83,7 @@ class TransactionBucket(BucketView):
         Raises:
             CompareFailed: the key has a different revision, or this transaction has already set it.
         """
-        expected, entry = check_revision(expected_revision), self.get_entry(key)
-        if (expected != 0) if entry is None else not 0 < entry.mod_revision == expected:
-            raise CompareFailed("the key has a different revision")
-        self.set(key, value, ttl=ttl)
+        self._transaction.run(self._compare_and_set(key, value, expected_revision, ttl))
 
     def compare_and_delete(self, key: Key, *, expected_revision: int) -> None:
         """Delete *key* only if its ``mod_revision`` equals *expected_revision*.
@@ -100,10 +91,7 @@ class TransactionBucket(BucketView):
         Raises:
             CompareFailed: the key has a different revision or does not exist, or this transaction has already set it.
         """
-        expected, entry = check_revision(expected_revision), self.get_entry(key)
-        if entry is None or not 0 < entry.mod_revision == expected:
-            raise CompareFailed("the key has a different revision or does not exist")
-        self.delete(key)
+        self._transaction.run(self._compare_and_delete(key, expected_revision))
 
     def delete(self, *keys: Key) -> None:
         """Delete *keys*, without reading them. Missing keys are ignored."""
@@ -130,32 +118,15 @@ class TransactionBucket(BucketView):
             CompareFailed: the *only_if* condition is not met.
             NotAnInteger: the value is not a 64-bit integer, or the result would overflow.
         """
-        checked, amount, duration_ns = (
-            check_key(key_bytes(key)),
-            check_amount(amount),
-            None if ttl is None else ttl_ns(ttl),
-        )
-        old = self.get(checked)
-        exists = old is not None
-        check_presence(check_only_if(only_if), exists=exists)
-        number = add_integer(old, amount)
-        self._buffer().set(self._name, checked, b"%d" % number, None if exists else duration_ns, keep_ttl=exists)
-        return number
+        return self._transaction.run(self._increment(key, amount, ttl, only_if))
 
     def expire(self, key: Key, ttl: Seconds) -> bool:
         """Set the time to live of *key*, and return whether the key exists. A *ttl* of 0 deletes the key."""
-        duration_ns, entry = ttl_ns(ttl, allow_zero=True), self.get_entry(key)
-        if entry is not None:
-            self._buffer().expire(self._name, entry.key, duration_ns)
-        return entry is not None
+        return self._transaction.run(self._expire(key, ttl))
 
     def persist(self, key: Key) -> bool:
         """Remove the time to live of *key*, and return whether it had one."""
-        checked = check_key(key_bytes(key))
-        remaining = self.ttl(checked)
-        if remaining is not None:
-            self._buffer().expire(self._name, checked, None)
-        return remaining not in (None, inf)
+        return self._transaction.run(self._persist(key))
 
     def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[bytes, bytes]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_dict``."""
@@ -174,3 +145,56 @@ class TransactionBucket(BucketView):
     def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[bytes]:
         """Return a handle for the collection at *key* in this transaction; see ``Bucket.as_ranking``."""
         return TransactionRanking(TransactionAccess(make_target(self._name, key, ttl), self._transaction), NO_CODEC)
+
+    # ------------------------------------------------------------------ writes that read; ``Bucket.within`` awaits them
+
+    def _entry(self, key: Key) -> Steps[KeyValue | None]:
+        checked = check_key(key_bytes(key))
+        return (yield from self._buffer().get(self._name, (checked,)))[0]
+
+    def _put(self, items: Mapping[bytes, bytes], ttl: Ttl | None, only_if: OnlyIf | None) -> Steps[None]:
+        buffer, (duration_ns, keep_ttl) = self._buffer(), parse_write_ttl(ttl)
+        checked = check_items(items, buffer.value_bytes_max) if items else ()
+        if (only_if := check_only_if(only_if)) is not None:
+            for entry in (yield from buffer.get(self._name, tuple(items))):
+                check_presence(only_if, exists=entry is not None)
+        for key, value in checked:
+            buffer.set(self._name, key, value, duration_ns, keep_ttl=keep_ttl)
+
+    def _compare_and_set(self, key: Key, value: bytes, expected_revision: int, ttl: Ttl | None) -> Steps[None]:
+        expected = check_revision(expected_revision)
+        entry = yield from self._entry(key)
+        if (expected != 0) if entry is None else not 0 < entry.mod_revision == expected:
+            raise CompareFailed("the key has a different revision")
+        yield from self._put({key_bytes(key): value}, ttl, None)
+
+    def _compare_and_delete(self, key: Key, expected_revision: int) -> Steps[None]:
+        expected = check_revision(expected_revision)
+        entry = yield from self._entry(key)
+        if entry is None or not 0 < entry.mod_revision == expected:
+            raise CompareFailed("the key has a different revision or does not exist")
+        self._buffer().delete(self._name, entry.key)
+
+    def _increment(self, key: Key, amount: int, ttl: Seconds | None, only_if: OnlyIf | None) -> Steps[int]:
+        checked, amount = check_key(key_bytes(key)), check_amount(amount)
+        duration_ns = None if ttl is None else ttl_ns(ttl)
+        old = yield from self._transaction.evaluate(ValueQuery(self._name, checked))
+        exists = old is not None
+        check_presence(check_only_if(only_if), exists=exists)
+        number = add_integer(old, amount)
+        self._buffer().set(self._name, checked, b"%d" % number, None if exists else duration_ns, keep_ttl=exists)
+        return number
+
+    def _expire(self, key: Key, ttl: Seconds) -> Steps[bool]:
+        duration_ns = ttl_ns(ttl, allow_zero=True)
+        entry = yield from self._entry(key)
+        if entry is not None:
+            self._buffer().expire(self._name, entry.key, duration_ns)
+        return entry is not None
+
+    def _persist(self, key: Key) -> Steps[bool]:
+        checked = check_key(key_bytes(key))
+        remaining = yield from self._transaction.evaluate(TtlQuery(self._name, checked))
+        if remaining is not None:
+            self._buffer().expire(self._name, checked, None)
+        return remaining not in (None, inf)

@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 
 from huton._api.arguments import Seconds
+from huton._api.bucket import Bucket
 from huton._api.codecs import Codec, CodecName, TypedCodecName, make_coder
 from huton._api.coded_bucket import CodedTransactionBucket
 from huton._api.interrupt_cleanup import closes_on_interrupt
@@ -15,6 +16,7 @@ from huton._api.queues.arguments import Backoff, QueueOptions
 from huton._api.queues.job import unwrap_job
 from huton._api.queues.transaction_queue import TransactionQueue
 from huton._api.transaction_bucket import TransactionBucket
+from huton._api.within import AwaitedTransaction, join
 from huton._runtime.backend.changes import K
 from huton._runtime.backend.fencing import Fence, FencingToken, fencing_condition
 from huton._runtime.backend.interface import TransactionBackend
@@ -34,10 +36,12 @@ V = TypeVar("V")
 class Transaction:
     """An atomic group of reads and writes within one ``async with`` block. Returned by ``Node.transaction``.
 
-    Reads and writes go through ``bucket``, without await. Reads see a consistent state, no older than the start of the
-    block, plus the transaction's own writes. Writes are buffered, and commit atomically at the end of the block. If
-    anything that the transaction read has changed, the commit or an earlier read raises ``Conflict``, and nothing is
-    written. A block that raises an exception writes nothing.
+    Reads and writes go through ``Bucket.within``, or through ``bucket``, whose plain reads block the caller's thread.
+
+    Reads see a consistent state, no older than the start of the block, plus the transaction's own writes. Writes are
+    buffered, and commit atomically at the end of the block. If anything that the transaction read has changed, the
+    commit or an earlier read raises ``Conflict``, and nothing is written. A block that raises an exception writes
+    nothing.
 
     Entering the block can raise the errors of a linearizable read, or ``NotUpgraded`` if a member runs an older
     version. Leaving it can raise the errors of a write.
@@ -51,6 +55,7 @@ class Transaction:
         finishing: object = None,
     ) -> None:
         self._buffer = new_buffer(backend, None if holding is None else fencing_condition(holding))
+        self._awaited: AwaitedTransaction | None = None
         self._job = None if finishing is None else unwrap_job(finishing)
         if self._job is not None:
             self._buffer.finish_job(self._job._lease)
@@ -104,6 +109,15 @@ class Transaction:
         if codec is None and type is None and key_type is None:
             return bucket
         return CodedTransactionBucket(bucket, make_coder(codec, type, key_type))
+
+    def _join(self, backend: object, name: bytes) -> Bucket:
+        """Implement ``within`` for the bucket *name* on *backend*."""
+        return join(self._as_awaited(), backend, name)
+
+    def _as_awaited(self) -> AwaitedTransaction:
+        if self._awaited is None:
+            self._awaited = AwaitedTransaction.on_trio(self._buffer)
+        return self._awaited
 
     def publish(
         self,

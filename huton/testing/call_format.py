@@ -77,6 +77,8 @@ def _format_receiver(receiver: object) -> str:
     ).lower()
     if kind == "job":
         return f"job({getattr(receiver, 'id', '')})"
+    if kind == "bucket_within":
+        kind = "bucket"
     kind = "iterator" if kind == "async_map" else kind.replace("transaction_", "transaction.")
     name = None if kind == "node" else getattr(receiver, "name", None)
     if isinstance(name, bytes):

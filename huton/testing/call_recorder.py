@@ -31,6 +31,7 @@ from huton._api.interrupt_cleanup import _GuardedExit
 from huton._api.memoize import decorator as memoize
 from huton._api.queues.consumer import log as queue_log
 from huton._api.queues.queue import Queue
+from huton._api.within import BucketWithin
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._util.public import DEFINED_IN
 from huton._util.system.imports import import_late
@@ -62,6 +63,7 @@ IGNORED_METHODS: Final = (
     "jobs",
     "semaphore",
     "transaction",
+    "within",
     "memoize",
     "close",
     "wait_ready",
@@ -109,7 +111,7 @@ def _is_from_live_process(record: object) -> bool:
 def _api_classes() -> tuple[type, ...]:
     """Return the public classes that access the cluster, and their base classes."""
     exported = [getattr(module, name) for module in (aio, sync, iteration) for name in module.__all__]
-    exported += [*DEFINED_IN, pages.ElementIterator, pages.AsyncElementIterator]
+    exported += [*DEFINED_IN, BucketWithin, pages.ElementIterator, pages.AsyncElementIterator]
     return tuple(
         dict.fromkeys(
             base

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import inspect
+import itertools
 import json
+import threading
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from math import inf
 from typing import Any
 from urllib.parse import quote
 
+import anyio.lowlevel
 import anyio.to_thread
 import attrs
 import httpx
@@ -30,6 +33,10 @@ class Unsupported(Exception):
     """The route has no equivalent of a call."""
 
 
+class Interrupted(Exception):
+    """A call within a transaction was cancelled."""
+
+
 @attrs.frozen
 class ThreadClient:
     """A node of ``huton.sync``."""
@@ -44,6 +51,23 @@ class ThreadClient:
 
     def run(self, bucket: str, call: Call) -> Any:
         return normalize(call, self.call(lambda: call.on(self.node.bucket(bucket))))
+
+    def run_within(self, transaction: Any, bucket: str, call: Call, *, cancels: bool) -> Any:
+        """Run *call* through ``within``. If *cancels*, first cancel it at its first query, then at its second, etc."""
+        joined = self.node.bucket(bucket).within(transaction)
+        awaited = getattr(transaction, "_inner", transaction)._awaited
+        query_at = awaited._query_at
+        for number in itertools.count(1) if cancels else [0]:
+            awaited._query_at = canceller = Canceller(query_at, number)
+            try:
+                with suppress(Interrupted):
+                    return normalize(call, self.call_with(canceller, lambda: call.on(joined)))
+            finally:
+                awaited._query_at = query_at
+        raise AssertionError
+
+    def call_with(self, canceller: Canceller, function: Callable[[], Any]) -> Any:
+        return function()
 
     def transact(self, body: Body, *, retries: bool, **options: Any) -> None:
         def function(transaction):
@@ -64,11 +88,13 @@ class AsyncClient(ThreadClient):
     portal: BlockingPortal
 
     def call(self, function: Callable[[], Any]) -> Any:
+        return self.portal.call(_complete, function)
+
+    def call_with(self, canceller: Canceller, function: Callable[[], Any]) -> Any:
         async def run():
-            result = function()
-            if isinstance(result, AsyncIterator):
-                return [item async for item in result]
-            return await result if inspect.isawaitable(result) else result
+            with anyio.CancelScope() as canceller.scopes[threading.get_ident()]:
+                return await _complete(function)
+            raise Interrupted
 
         return self.portal.call(run)
 
@@ -85,6 +111,35 @@ class AsyncClient(ThreadClient):
                 await function(transaction)
 
         self.call(lambda: self.node.transact(function, **options) if retries else once())
+
+
+async def _complete(function: Callable[[], Any]) -> Any:
+    result = function()
+    if isinstance(result, AsyncIterator):
+        return [item async for item in result]
+    return await result if inspect.isawaitable(result) else result
+
+
+@attrs.define
+class Canceller:
+    """Wraps *query_at*, and cancels the caller's scope at the query with this *number*.
+
+    In huton's own thread, which has no such scope, an error takes the place of the cancellation.
+    """
+
+    query_at: Callable[..., Any]
+    number: int
+    scopes: dict[int, anyio.CancelScope] = attrs.Factory(dict)
+
+    async def __call__(self, *args: Any) -> Any:
+        self.number -= 1
+        if self.number == 0:
+            if (scope := self.scopes.get(threading.get_ident())) is None:
+                raise Interrupted
+            scope.cancel()
+            await self.query_at(*args)
+            await anyio.lowlevel.checkpoint()  # The node may have answered without waiting.
+        return await self.query_at(*args)
 
 
 @attrs.frozen

@@ -108,6 +108,10 @@ choices = st.sampled_from(range(60))
 RETURNS_REVISION = ("set", "set_many", "compare_and_set")
 BLIND_WRITES = ("delete", "clear", "as_dict.update", "as_set.update", "as_deque.extend", "as_ranking.update")
 """In a transaction, these calls read nothing, so they return nothing and fail only at the commit."""
+BLIND_WRITES_WITHIN = ("as_deque.extend",)
+
+forms = st.sampled_from(["plain", "within", "cancelled"])
+"""How a transaction makes a call. "cancelled" is "within", after the call was cancelled at each of its queries."""
 
 
 class Store:
@@ -236,23 +240,33 @@ class Routes(RuleBasedStateMachine):
                 return name, outcome(route.run, self.bucket, call)
 
     @rule(
-        steps=st.lists(reads | writes, min_size=2, max_size=6),
+        steps=st.lists(st.tuples(reads | writes, forms), min_size=2, max_size=6),
         choice=choices,
         retries=st.booleans(),
         option=st.sampled_from([None, "holding", "lost lock", "finishing", "abort"]),
         rival=st.none() | st.tuples(choices, value_writes, choices),
     )
-    def transact(self, steps: list[Call], choice: int, retries: bool, option: str | None, rival: Any) -> None:
+    def transact(
+        self, steps: list[tuple[Call, str]], choice: int, retries: bool, option: str | None, rival: Any
+    ) -> None:
         """A transaction sees one state and commits on the latest, although a *rival* writes after one of its steps."""
         name, client = list(self.store.clients.items())[choice % len(self.store.clients)]
-        steps = [self.resolve(without_min_revision(call)) for call in steps]
+        steps = [(self.resolve(without_min_revision(call)), form) for call, form in steps]
         before, attempts, failure = self.model, [], None
 
         def body(transaction: Any) -> Iterator[Callable[[], object]]:
             attempts.append((transaction, results := []))
             bucket = transaction.bucket(self.bucket)
-            for number, call in enumerate(steps):
-                results.append(outcome(lambda call: normalize(call, call.on(bucket)), call))
+
+            def run_within(call: Call, form: str) -> None:
+                run = partial(client.run_within, transaction, self.bucket, cancels=form == "cancelled")
+                results.append(outcome(run, call))
+
+            for number, (call, form) in enumerate(steps):
+                if form == "plain":
+                    results.append(outcome(lambda call: normalize(call, call.on(bucket)), call))
+                else:
+                    yield partial(run_within, call, form)
                 yield partial(self.store.node.bucket("other").set, "key", b"")
                 if rival and len(attempts) == 1 and number == rival[0] % len(steps):
                     yield partial(self.write, *rival[1:])
@@ -385,17 +399,19 @@ class Routes(RuleBasedStateMachine):
         self.watched_from = self.revision = self.store.node.bucket("other").set("key", b"")
 
 
-def predict(state: Model, steps: list[Call]) -> tuple[Model, list[Any]]:
+def predict(state: Model, steps: list[tuple[Call, str]]) -> tuple[Model, list[Any]]:
     """Return the state after a transaction, and its results.
 
-    They are ``ANY`` after a write that will fail the commit, unless ``clear`` discards that write.
+    They are ``ANY`` after a write that will fail the commit, unless a plain ``clear`` discards that write.
     """
     after, results = state.fork(), []
     is_doomed = False
-    for call in steps:
+    for call, form in steps:
         result = after.run(call)
-        is_blind = call.name in BLIND_WRITES
-        is_doomed = call.name != "clear" and (is_doomed or (is_blind and result is huton.WrongType))
+        if form != "plain" and call.name in RETURNS_REVISION and result is None:
+            result = 0
+        is_blind = call.name in (BLIND_WRITES if form == "plain" else BLIND_WRITES_WITHIN)
+        is_doomed = (call.name, form) != ("clear", "plain") and (is_doomed or (is_blind and result is huton.WrongType))
         results.append(ANY if is_doomed else None if is_blind else result)
     return after, results
 

@@ -29,6 +29,7 @@ from huton._api.bridge.asyncio import (
     current_task,
     exit_lock_block,
     iterate,
+    join,
     leadership_terms,
     wait_started,
 )
@@ -249,6 +250,11 @@ class Bucket(SameRepr):
 
     def as_ranking(self, **forwarded: Any) -> StoredRanking[bytes]:
         return StoredRanking(self._inner.as_ranking(**forwarded)._access.through(partial(call, self._loop)), NO_CODEC)
+
+    def within(self, transaction: Transaction) -> Bucket:
+        if not isinstance(transaction, Transaction):
+            raise arguments.not_a_transaction(transaction)
+        return Bucket(*join(self._inner, transaction._inner, transaction._loop))
 
     def watch(self, **forwarded: Any) -> Watch:
         loop = pin_to_process(self._loop)

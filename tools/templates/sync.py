@@ -134,6 +134,11 @@ class Bucket:
             close()
             raise
 
+    def within(self, transaction: Transaction) -> Bucket:
+        if not isinstance(transaction, Transaction):
+            raise arguments.not_a_transaction(transaction)
+        return Bucket(self._inner.within(transaction._inner), transaction._loop)
+
     def as_dict(self, **forwarded: Any) -> StoredDict[bytes, bytes]:
         return StoredDict(BlockingAccess(self._inner.as_dict(**forwarded)._access, partial(call, self._loop)), NO_CODEC)
 

@@ -10,12 +10,16 @@ from typing import Any, Final, ParamSpec, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from huton._api.bridge.call_queue import CallQueue
-from huton._api.bridge.forks import Attachment, NodeLoop
+from huton._api.bridge.forks import Attachment, CallerLoop, NodeLoop
 from huton._api.bridge.single_query import try_in_caller
 from huton._api.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
+from huton._api.bucket import Bucket
 from huton._api.locks import Lock, LockBlock, leadership_terms
+from huton._api.transactions import Transaction
+from huton._api.within import AwaitedTransaction
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.declined import DECLINED
+from huton.core.kv.queries import Query
 from huton.errors import WrongProcess, WrongThread
 
 __all__ = [
@@ -25,6 +29,7 @@ __all__ = [
     "current_task",
     "exit_lock_block",
     "iterate",
+    "join",
     "leadership_terms",
     "wait_started",
 ]
@@ -43,6 +48,9 @@ _starts: Final[WeakValueDictionary[tuple[asyncio.AbstractEventLoop, Attachment],
 async def call(loop: Loop, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run *function* in the trio thread *loop*, and return its result. Cancelling this call cancels *function*."""
     _check_asyncio()
+    if type(loop) is CallerLoop:
+        loop._check_process()
+        return await function(*args, **kwargs)
     if isinstance(loop, NodeLoop) and loop.attachment.is_deferred:
         await wait_started(loop)
     if (found := try_in_caller(function, args, kwargs)) is not DECLINED:
@@ -107,6 +115,26 @@ async def iterate(loop: Loop, items: AsyncGenerator[T, None]) -> AsyncGenerator[
     finally:
         with suppress(Closed, WrongProcess):
             await call(loop, iteration.close)
+
+
+def join(bucket: Bucket, transaction: Transaction, loop: Loop) -> tuple[Bucket, Loop]:
+    """Return *bucket* within *transaction*, which belongs to *loop*, and the loop for that bucket's calls."""
+    if isinstance(loop, NodeLoop) and loop.attachment.is_shared:
+        await_on_asyncio(transaction, loop)
+        loop = CallerLoop(loop)
+    return bucket.within(transaction), loop
+
+
+def await_on_asyncio(transaction: Transaction, loop: Loop) -> None:
+    """Run the awaited calls of *transaction*, whose node is remote, on asyncio. Only their queries run in *loop*."""
+    backend: Any = transaction._buffer._backend  # Any: an ``RpcBackend``, or the proxy of an unpickled node
+
+    async def query_at(query: Query[T], revision: int) -> T:
+        found: T = backend.try_query(query, revision)
+        return await call(loop, backend.query, query, revision) if found is DECLINED else found
+
+    if transaction._awaited is None:
+        transaction._awaited = AwaitedTransaction(transaction._buffer, asyncio.Lock(), checkpoint, query_at)
 
 
 def _resolve(future: asyncio.Future[None]) -> None:

@@ -218,6 +218,13 @@ class _PinnedLoop(NodeLoop):
             )
 
 
+class CallerLoop(_PinnedLoop):
+    """The loop of a bucket within an asyncio transaction on a remote node, whose methods run in the caller's task.
+
+    The transaction's plain calls run in the caller's thread too, so no two threads change its buffer.
+    """
+
+
 def pin_to_process(loop: Loop) -> Loop:
     """Return a proxy of *loop* that refuses calls from forked children.
 

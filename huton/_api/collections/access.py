@@ -35,7 +35,7 @@ from huton.core.kv.results import CallResult
 from huton.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
+    from huton._runtime.backend.transactions.transaction_buffer import Steps, TransactionBuffer
 
 
 T = TypeVar("T")
@@ -168,9 +168,6 @@ class TransactionAccess(ViewAccess):
 
     reader: TransactionBuffer
 
-    def read(self, command: Command) -> Any:
-        return self.run(self._preview, [command])[0]
-
     def write(self, *commands: Command) -> list[Any]:
         replies: list[Any] = self.run(self._write, commands)
         return replies
@@ -181,12 +178,20 @@ class TransactionAccess(ViewAccess):
     def pop(self, name: bytes) -> list[Any]:
         return _as_list(*self.write((name,)))
 
-    def _preview(self, commands: Sequence[Command]) -> list[Any]:
-        operations = self.target.operations(commands, self.reader.value_bytes_max)
-        return _replies(self.reader.preview(self.target.key, operations, _named_elements(commands)))
+    def _query(self, command: Command) -> Any:
+        return self.reader.run(self.read_steps([command]))[0]
 
     def _write(self, commands: Sequence[Command]) -> list[Any]:
-        replies = self._preview(commands)
+        return self.reader.run(self.write_steps(commands))
+
+    def read_steps(self, commands: Sequence[Command]) -> Steps[list[Any]]:
+        """Return the replies that *commands* would have."""
+        operations = self.target.operations(commands, self.reader.value_bytes_max)
+        return _replies((yield from self.reader.preview(self.target.key, operations, _named_elements(commands))))
+
+    def write_steps(self, commands: Sequence[Command]) -> Steps[list[Any]]:
+        """Buffer *commands*, and return their replies."""
+        replies = yield from self.read_steps(commands)
         if commands[0] == (b"SPOP",):  # At commit, SPOP would choose another member.
             commands = [(b"SREM", member) for member in replies if member is not None]
         self._send(commands)

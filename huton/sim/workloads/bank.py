@@ -204,12 +204,12 @@ class _BankTransaction:
             self._set(held, amount, hold_ns)
 
     def _get(self, bucket_key: BucketKey) -> bytes | None:
-        (entry,) = self._buffer.get(bucket_key[0], (bucket_key[1],))
+        (entry,) = self._buffer.run(self._buffer.get(bucket_key[0], (bucket_key[1],)))
         value = self.reads[bucket_key] = None if entry is None else entry.value
         return value
 
     def _scan(self, bank: bytes, limit: int | None = None, *, reverse: bool = False) -> list[KeyValue]:
-        found = self._buffer.scan(bank, b"", start=None, stop=None, limit=limit, reverse=reverse)
+        found = self._buffer.run(self._buffer.scan(bank, b"", start=None, stop=None, limit=limit, reverse=reverse))
         values = {entry.key: entry.value for entry in found}
         for key in sorted(ACCOUNTS, reverse=reverse):
             self.reads[bank, key] = values.get(key)

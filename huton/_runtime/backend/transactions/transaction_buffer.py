@@ -7,15 +7,17 @@ writes.
 
 The buffer itself applies its writes of strings to later reads. Any other operation is kept as it is, and the node
 replays it for each later read of its key: see ``add_operations`` and ``preview``.
+
+Each read is a generator of queries (``Steps``), so the same code serves plain calls and awaited ones.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import attrs
 
@@ -62,6 +64,13 @@ from huton.errors import Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown, 
 
 R = TypeVar("R")
 
+Steps: TypeAlias = Generator[tuple[Query[Any], int], Any, R]  # Any: the result of each query
+"""A call that reads. It yields each query with the oldest revision that may answer it, and receives the result.
+
+If the node refuses a query, the ``InvalidRequest`` is thrown into the generator. A call buffers writes only after its
+last query, so the transaction stays usable if the call is abandoned. Its keys may then count as read.
+"""
+
 CHANGES_MIN: int = 64
 """The initial limit on how many recent changes a transaction scans to check that its earlier reads are still valid.
 
@@ -90,6 +99,7 @@ class TransactionBuffer:
         revision: the commit revision; None before the commit, or if nothing was written.
         is_open: whether reads and writes are allowed. The caller checks this.
         changed: the key or range whose change caused a ``Conflict``, if any.
+        call_count: increases with each write and each plain read. Suspended ``Steps`` are then out of date.
     """
 
     def __init__(self, backend: TransactionBackend, fence_condition: Fence | None) -> None:
@@ -98,6 +108,7 @@ class TransactionBuffer:
         self._fence_condition = fence_condition
         self.is_open = False
         self.changed: Subject | None = None
+        self.call_count = 0
         # A point at which all reads so far were valid.
         self._read_point: ReadPoint = (0, 0)
         self._conditions: list[AtRevision | RangeUnchanged] = []
@@ -261,7 +272,27 @@ class TransactionBuffer:
 
     # ------------------------------------------------------------------ reads
 
+    def run(self, steps: Steps[R]) -> R:
+        """Run *steps* without await, and return their result. This blocks if a query must go to another process."""
+        self.call_count += 1
+        try:
+            request = next(steps)
+            while True:
+                try:
+                    result = self._backend.query_at(*request)
+                except InvalidRequest as error:
+                    request = steps.throw(error)
+                else:
+                    request = steps.send(result)
+        except StopIteration as stop:
+            value: R = stop.value
+            return value
+
     def query_local(self, query: Query[R]) -> R:
+        """Run ``evaluate`` without await."""
+        return self.run(self.evaluate(query))
+
+    def evaluate(self, query: Query[R]) -> Steps[R]:
         """Evaluate *query* as part of the transaction. The result includes the transaction's own writes.
 
         Raises:
@@ -271,38 +302,39 @@ class TransactionBuffer:
         result: Any  # Any: mypy does not infer R from the class of the query
         match query:
             case ValueQuery(bucket, key):
-                (entry,) = self.get(bucket, (key,))
+                (entry,) = yield from self.get(bucket, (key,))
                 result = None if entry is None else entry.value
             case EntriesQuery(bucket, keys):
-                result = self.get(bucket, keys)
+                result = yield from self.get(bucket, keys)
             case ScanQuery(bucket, prefix, start, stop, limit, reverse):
-                result = self.scan(bucket, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
+                result = yield from self.scan(bucket, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
             case CountQuery(bucket):
-                result = len(self.scan(bucket, b"", start=None, stop=None, limit=None, reverse=False))
+                result = len((yield from self.scan(bucket, b"", start=None, stop=None, limit=None, reverse=False)))
             case TtlQuery(bucket, key):
-                result = self._ttl(bucket, key)
+                result = yield from self._ttl(bucket, key)
             case _:
                 raise InvalidRequest(f"a transaction does not support {type(query).__name__}")
         return result
 
-    def get(self, bucket: bytes, keys: Sequence[bytes]) -> list[KeyValue | None]:
+    def get(self, bucket: bytes, keys: Sequence[bytes]) -> Steps[list[KeyValue | None]]:
         """Return the entries for *keys* in order, including the transaction's own writes."""
         pending = self._writes.get(bucket, {})
-        stored = self._get_stored(bucket, [key for key in dict.fromkeys(keys) if key not in pending])
-        return [self._with_own_writes(bucket, key, stored.get(key)) for key in keys]
+        stored = yield from self._get_stored(bucket, [key for key in dict.fromkeys(keys) if key not in pending])
+        return (yield from self._with_own_writes(bucket, keys, stored))
 
-    def _get_stored(self, bucket: bytes, keys: Sequence[bytes]) -> dict[bytes, KeyValue | None]:
+    def _get_stored(self, bucket: bytes, keys: Sequence[bytes]) -> Steps[dict[bytes, KeyValue | None]]:
         """Read the stored entries for the distinct *keys*, and require at commit that they are unchanged."""
         if not keys or bucket in self._cleared:
             return {}
-        entries, now = self._read(EntriesQuery(bucket, tuple(keys)))
+        entries, now = yield from self._read(EntriesQuery(bucket, tuple(keys)))
         found = dict(zip(keys, entries, strict=True))
         for key, entry in found.items():
             self._stored_ttls[bucket, key] = inf if entry is None else entry.ttl
-        self._note_read(bucket, {key: 0 if entry is None else entry.mod_revision for key, entry in found.items()}, now)
+        mod_revisions = {key: 0 if entry is None else entry.mod_revision for key, entry in found.items()}
+        yield from self._note_read(bucket, mod_revisions, now)
         return found
 
-    def _note_read(self, bucket: bytes, mod_revisions: Mapping[bytes, int], now: ReadPoint) -> None:
+    def _note_read(self, bucket: bytes, mod_revisions: Mapping[bytes, int], now: ReadPoint) -> Steps[None]:
         """Require at commit that keys still have the *mod_revisions* that they had at *now*. An absent key has 0."""
         earlier_count = len(self._conditions)
         for key, mod_revision in mod_revisions.items():
@@ -316,11 +348,11 @@ class TransactionBuffer:
                 raise self._conflict(earlier)
         # A key that has not been modified since the read point needs no revalidation.
         if [revision for revision in mod_revisions.values() if not 0 < revision <= self._read_point[0]]:
-            self._advance_read_point(now, earlier_count)
+            yield from self._advance_read_point(now, earlier_count)
 
     def preview(
         self, key: bytes, operations: Sequence[Operation], elements: Elements | None = None
-    ) -> tuple[CommandResult, ...]:
+    ) -> Steps[tuple[CommandResult, ...]]:
         """Return the results that *operations* on *key* would have after the transaction's writes so far.
 
         This counts as a read of the whole key. To commit the operations, also pass them to ``add_operations``. They
@@ -334,17 +366,17 @@ class TransactionBuffer:
             Conflict: a key or range that was read earlier has changed.
         """
         self.check_open()
-        return self._preview(operations[0].bucket, key, operations, elements).results
+        return (yield from self._preview(operations[0].bucket, key, operations, elements)).results
 
     def _preview(
         self, bucket: bytes, key: bytes, operations: Sequence[Operation], elements: Elements | None
-    ) -> Preview:
+    ) -> Steps[Preview]:
         is_cleared = bucket in self._cleared
         earlier = [*self._plain_writes(bucket, key), *self._pending.select(bucket, key, elements)]
         query = PreviewQuery(bucket, key, (*[Clear(bucket)] * is_cleared, *earlier, *operations), len(operations))
-        preview = self._query_at(query, self._read_point)
+        preview = yield from self._query_at(query, self._read_point)
         if not is_cleared:
-            self._note_read(bucket, {key: preview.mod_revision}, preview.read_point)
+            yield from self._note_read(bucket, {key: preview.mod_revision}, preview.read_point)
         if preview.results and isinstance(failure := preview.results[0], FailureResult):
             raise command_failed(failure.code, failure.message)
         return preview
@@ -355,17 +387,27 @@ class TransactionBuffer:
             return list(build_operations({bucket: {key: self._writes[bucket][key]}}))
         return [Expire(bucket, key, self._new_ttls[bucket, key])] if (bucket, key) in self._new_ttls else []
 
-    def _ttl(self, bucket: bytes, key: bytes) -> float | None:
+    def _ttl(self, bucket: bytes, key: bytes) -> Steps[float | None]:
         pending = self._writes.get(bucket, {}).get(key)
         if pending is not None and pending.keep_ttl:
-            self._get_stored(bucket, (key,))
-        (entry,) = self.get(bucket, (key,))
+            yield from self._get_stored(bucket, (key,))
+        (entry,) = yield from self.get(bucket, (key,))
         return None if entry is None else entry.ttl
 
-    def _with_own_writes(self, bucket: bytes, key: bytes, stored: KeyValue | None) -> KeyValue | None:
-        """Return the entry of *key* after applying the transaction's writes to its *stored* entry."""
-        if self._pending.has_key(bucket, key):
-            return EntryQuery(bucket, (key,)).decode_result(self._preview(bucket, key, (), None).entry)[0]
+    def _with_own_writes(
+        self, bucket: bytes, keys: Iterable[bytes], stored: Mapping[bytes, KeyValue | None]
+    ) -> Steps[list[KeyValue | None]]:
+        """Return the entries of *keys* after applying the transaction's writes to their *stored* entries."""
+        entries: list[KeyValue | None] = []
+        for key in keys:
+            if self._pending.has_key(bucket, key):
+                preview = yield from self._preview(bucket, key, (), None)
+                entries += EntryQuery(bucket, (key,)).decode_result(preview.entry)
+            else:
+                entries.append(self._with_plain_writes(bucket, key, stored.get(key)))
+        return entries
+
+    def _with_plain_writes(self, bucket: bytes, key: bytes, stored: KeyValue | None) -> KeyValue | None:
         writes = self._writes.get(bucket, {})
         if key not in writes:
             if stored is None or (bucket, key) not in self._new_ttls:
@@ -379,10 +421,10 @@ class TransactionBuffer:
 
     def _merge(
         self, bucket: bytes, stored: Iterable[KeyValue], written: Iterable[bytes], *, reverse: bool
-    ) -> list[KeyValue]:
+    ) -> Steps[list[KeyValue]]:
         """Return the *stored* entries and the *written* keys in order, after applying the transaction's writes."""
         by_key: dict[bytes, KeyValue | None] = {**dict.fromkeys(written), **{entry.key: entry for entry in stored}}
-        entries = [self._with_own_writes(bucket, key, by_key[key]) for key in sorted(by_key, reverse=reverse)]
+        entries = yield from self._with_own_writes(bucket, sorted(by_key, reverse=reverse), by_key)
         return [entry for entry in entries if entry is not None]
 
     def scan(
@@ -394,7 +436,7 @@ class TransactionBuffer:
         stop: bytes | None,
         limit: int | None,
         reverse: bool,
-    ) -> list[KeyValue]:
+    ) -> Steps[list[KeyValue]]:
         """Return the entries in a range, including the transaction's own writes. See ``Bucket.scan``."""
         low = prefix if start is None else max(prefix, start)
         high = prefix_end(prefix) if prefix.strip(b"\xff") else None
@@ -405,10 +447,10 @@ class TransactionBuffer:
         # Fetch extra entries, because each buffered write may hide a stored key.
         fetch_limit = KEYS_MAX + 1 if limit is None else min(limit + len(writes), KEYS_MAX + 1)
         if bucket in self._cleared:
-            return self._merge(bucket, (), writes, reverse=reverse)[:limit]
-        entries, now = self._read(ScanQuery(bucket, b"", low, high, fetch_limit, reverse))
+            return (yield from self._merge(bucket, (), writes, reverse=reverse))[:limit]
+        entries, now = yield from self._read(ScanQuery(bucket, b"", low, high, fetch_limit, reverse))
         found = [entry for entry in entries if entry is not None]
-        result = self._merge(bucket, found, writes, reverse=reverse)[:limit]
+        result = (yield from self._merge(bucket, found, writes, reverse=reverse))[:limit]
         requested = bucket, low, high
         if len(result) == limit:
             # Keys beyond the last result were not read.
@@ -418,17 +460,18 @@ class TransactionBuffer:
         condition = RangeUnchanged(bucket, low, high, len(revisions), max(revisions, default=0))
         self._scans[condition] = requested
         self._add_condition(condition, len(revisions))
-        self._advance_read_point(now, earlier_count)
+        yield from self._advance_read_point(now, earlier_count)
         return result
 
-    def _read(self, query: EntriesQuery | ScanQuery) -> tuple[Sequence[KeyValue | None], ReadPoint]:
+    def _read(self, query: EntriesQuery | ScanQuery) -> Steps[tuple[Sequence[KeyValue | None], ReadPoint]]:
         """Return the stored entries that *query* selects, and the revision and time at which they were read."""
-        now, _, entries = self._query_at(TransactionQuery(query=query), self._read_point)
+        now, _, entries = yield from self._query_at(TransactionQuery(query=query), self._read_point)
         return entries, now
 
-    def _query_at(self, query: Query[R], since: ReadPoint) -> R:
+    def _query_at(self, query: Query[R], since: ReadPoint) -> Steps[R]:
         """Evaluate *query* on a state that is no older than *since*."""
-        return self._backend.query_at(query, since[0])
+        result: R = yield query, since[0]
+        return result
 
     def _add_condition(self, condition: AtRevision | RangeUnchanged, count: int) -> None:
         """Add a condition that must still hold at commit. It counts as *count* keys towards the limit on reads."""
@@ -437,7 +480,7 @@ class TransactionBuffer:
         if self._read_count > KEYS_MAX or len(self._conditions) > KEYS_MAX:
             raise InvalidRequest(f"a transaction can read at most {KEYS_MAX} keys")
 
-    def _advance_read_point(self, now: ReadPoint, earlier_count: int) -> None:
+    def _advance_read_point(self, now: ReadPoint, earlier_count: int) -> Steps[None]:
         """Advance the read point, the point in time at which all of the transaction's reads are known to be valid.
 
         Args:
@@ -449,13 +492,13 @@ class TransactionBuffer:
         Raises:
             Conflict: a key or range that was read earlier has changed.
         """
-        if now != self._read_point and earlier_count and self._may_have_changed(now, earlier_count):
-            now, unmet, _ = self._query_at(TransactionQuery(tuple(self._conditions)), now)
+        if now != self._read_point and earlier_count and (yield from self._may_have_changed(now, earlier_count)):
+            now, unmet, _ = yield from self._query_at(TransactionQuery(tuple(self._conditions)), now)
             if unmet is not None:
                 raise self._conflict(self._conditions[unmet])
         self._read_point = now
 
-    def _may_have_changed(self, now: ReadPoint, earlier_count: int) -> bool:
+    def _may_have_changed(self, now: ReadPoint, earlier_count: int) -> Steps[bool]:
         """Return whether any key or range that the transaction read earlier may have changed by the time *now*.
 
         The transaction records one condition for each key or range that it reads, and the first *earlier_count*
@@ -463,8 +506,9 @@ class TransactionBuffer:
         this method instead looks at the changes that were made since the last check.
         """
         limit = min(CHANGES_MIN + earlier_count + self._read_count, V9_KEYS_MAX)  # Older nodes accept no more.
+        query = ChangesQuery(*self._read_point, limit)
         try:
-            revision, cluster_time, changed = self._query_at(ChangesQuery(*self._read_point, limit), self._read_point)
+            revision, cluster_time, changed = yield from self._query_at(query, self._read_point)
         except InvalidRequest:  # The member runs an older version, which does not know this query.
             return True
         latest = revision, cluster_time
@@ -583,6 +627,7 @@ class TransactionBuffer:
         self._count_writes(is_new)
 
     def _count_writes(self, count: int) -> None:
+        self.call_count += 1
         self._write_count += count
         if self._write_count > KEYS_MAX:
             raise InvalidRequest(f"a transaction can write at most {KEYS_MAX} keys")

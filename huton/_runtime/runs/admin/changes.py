@@ -210,10 +210,11 @@ class _Bucket:
     name: bytes
 
     def get_many(self, keys: Sequence[str]) -> list[KeyValue | None]:
-        return self.buffer.get(self.name, [_key(key) for key in keys])
+        return self.buffer.run(self.buffer.get(self.name, [_key(key) for key in keys]))
 
     def scan(self, prefix: str, *, start: bytes | None = None, limit: int | None = None) -> list[KeyValue]:
-        return self.buffer.scan(self.name, _key(prefix), start=start, stop=None, limit=limit, reverse=False)
+        steps = self.buffer.scan(self.name, _key(prefix), start=start, stop=None, limit=limit, reverse=False)
+        return self.buffer.run(steps)
 
     def set(self, key: str | bytes, value: bytes, *, ttl: float | None = None) -> None:
         self.buffer.set(self.name, _key(key), value, None if ttl is None else ttl_ns(ttl), keep_ttl=False)

@@ -1,0 +1,266 @@
+"""``Bucket.within``: the awaitable methods of a bucket and its collections, as a part of a transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from typing import Any, Final, NoReturn, TypeVar, cast
+
+import attrs
+
+from huton._api.arguments import ExpireWhen, Key, Seconds, Ttl, check_batch
+from huton._api.bucket import Bucket
+from huton._api.collections.access import AsyncAccess, TransactionAccess, _as_list
+from huton._api.collections.arguments import Command
+from huton._api.collections.target import Target
+from huton._api.transaction_bucket import TransactionBucket
+from huton._runtime.backend.fencing import FencingToken
+from huton._runtime.backend.interface import Backend, NodeBackend
+from huton._runtime.backend.transactions.transaction_buffer import Steps, TransactionBuffer
+from huton._util.declined import DECLINED, Declined
+from huton.core.kv.commands import OnlyIf
+from huton.core.kv.queries import CountQuery, Query
+from huton.errors import InvalidRequest
+
+R = TypeVar("R")
+
+# Any, throughout this module: the results of queries and of the commands on collections.
+
+
+class AwaitedTransaction:
+    """Runs the awaited calls of the transaction *buffer*. It also takes the place of its buckets' backend.
+
+    Args:
+        lock: makes the calls take turns. Otherwise a late reply could pass for current after another call has moved
+            the transaction's read point.
+        checkpoint: yields to other tasks, and checks that the caller may use the node.
+        query_at: like ``TransactionBackend.query_at``, but awaited.
+    """
+
+    is_remote: Final = False  # So that no caller reads the node's files instead of the transaction.
+
+    def __init__(
+        self,
+        buffer: TransactionBuffer,
+        lock: AbstractAsyncContextManager[object],
+        checkpoint: Callable[[], Awaitable[object]],
+        query_at: Callable[[Query[Any], int], Awaitable[Any]],
+    ) -> None:
+        self.buffer: Final = buffer
+        self.node_backend: Final = cast("NodeBackend", buffer._backend)
+        self._lock: Final = lock
+        self._checkpoint: Final = checkpoint
+        self._query_at: Final = query_at
+
+    @classmethod
+    def on_trio(cls, buffer: TransactionBuffer) -> AwaitedTransaction:
+        """Return the instance for calls that run in the node's trio loop."""
+        import trio  # Imported here, because the simulator uses transactions without trio.
+
+        backend = cast("NodeBackend", buffer._backend)
+
+        async def query_at(query: Query[R], revision: int) -> R:
+            return await backend.query(query, revision) if backend.is_remote else backend.query_at(query, revision)
+
+        return cls(buffer, trio.StrictFIFOLock(), backend.checkpoint, query_at)
+
+    async def run(self, call: Callable[..., Steps[R]], *args: object) -> R:
+        """Run the steps of ``call(*args)``, and let other tasks run while they wait for the node.
+
+        A plain call cannot wait for its turn. If another task makes one meanwhile, the steps begin again.
+        """
+        buffer = self.buffer
+        await self.checkpoint()
+        async with self._lock:
+            while True:
+                buffer.check_open()
+                steps, call_count = call(*args), buffer.call_count
+                resume: Callable[[], tuple[Query[Any], int]] = steps.__next__
+                while buffer.is_open and buffer.call_count == call_count:
+                    try:
+                        request = resume()
+                    except StopIteration as stop:
+                        result: R = stop.value
+                        return result
+                    try:
+                        resume = partial(steps.send, await self._query_at(*request))
+                    except InvalidRequest as error:
+                        resume = partial(steps.throw, error)
+
+    # ------------------------------------------------------------------ as a backend
+
+    async def checkpoint(self) -> None:
+        await self._checkpoint()
+        self.buffer.check_open()
+
+    async def query(self, query: Query[R], min_revision: int | None = None) -> R:
+        _refuse_options(min_revision=min_revision)
+        return await self.run(self.buffer.evaluate, query)
+
+    def try_get(self, bucket: bytes, key: bytes, min_revision: int | None) -> Declined:
+        return DECLINED
+
+    def get_local(self, bucket: bytes, key: bytes) -> NoReturn:
+        _refuse("local reads")
+
+    def query_local(self, query: object) -> NoReturn:
+        _refuse("local reads")
+
+    def new_cursor(self, *args: object, **options: object) -> NoReturn:
+        _refuse("watches and mirrors")
+
+
+def join(transaction: AwaitedTransaction, backend: object, name: bytes) -> Bucket:
+    """Return the bucket *name* of *backend* within *transaction*."""
+    own, other = transaction.node_backend, backend.node_backend if isinstance(backend, AwaitedTransaction) else backend
+    # Unpickled handles of one node have separate backends, which share a connection.
+    if other is not own and getattr(other, "connection", other) is not getattr(own, "connection", own):
+        raise InvalidRequest("this transaction belongs to another node: get the bucket from the transaction's node")
+    return BucketWithin(transaction, name)
+
+
+class BucketWithin(Bucket):
+    """The result of ``Bucket.within``. Reads go through its backend, so it overrides only the writes."""
+
+    def __init__(self, transaction: AwaitedTransaction, name: bytes) -> None:
+        super().__init__(cast("Backend", transaction), name)
+        self._transaction: Final = transaction
+        self._plain: Final = TransactionBucket(transaction.buffer, name)
+
+    def __repr__(self) -> str:
+        return f"<huton bucket {self._name!r} within a transaction>"
+
+    async def _put(
+        self,
+        items: Mapping[bytes, bytes],
+        ttl: Ttl | None,
+        *,
+        only_if: OnlyIf | None = None,
+        expected_revision: int | None = None,
+        holding: FencingToken | None = None,
+    ) -> int:
+        _refuse_options(holding=holding)
+        if expected_revision is None:
+            await self._transaction.run(self._plain._put, items, ttl, only_if)
+        else:
+            ((key, value),) = items.items()
+            await self._transaction.run(self._plain._compare_and_set, key, value, expected_revision, ttl)
+        return 0
+
+    async def compare_and_delete(
+        self, key: Key, *, expected_revision: int, holding: FencingToken | None = None
+    ) -> None:
+        _refuse_options(holding=holding)
+        await self._transaction.run(self._plain._compare_and_delete, key, expected_revision)
+
+    async def delete(self, *keys: Key, holding: FencingToken | None = None) -> int:
+        _refuse_options(holding=holding)
+        return await self._transaction.run(self._delete, tuple(dict.fromkeys(check_batch(keys))))
+
+    def _delete(self, keys: Sequence[bytes]) -> Steps[int]:
+        buffer = self._transaction.buffer
+        entries = yield from buffer.get(self._name, keys)
+        for key in keys:
+            buffer.delete(self._name, key)
+        return sum(entry is not None for entry in entries)
+
+    async def clear(self, *, holding: FencingToken | None = None) -> int:
+        _refuse_options(holding=holding)
+        return await self._transaction.run(self._clear)
+
+    def _clear(self) -> Steps[int]:
+        buffer = self._transaction.buffer
+        count = yield from buffer.evaluate(CountQuery(self._name))
+        buffer.clear(self._name)
+        return count
+
+    async def increment(
+        self,
+        key: Key,
+        amount: int = 1,
+        *,
+        ttl: Seconds | None = None,
+        only_if: OnlyIf | None = None,
+        holding: FencingToken | None = None,
+    ) -> int:
+        _refuse_options(holding=holding)
+        return await self._transaction.run(self._plain._increment, key, amount, ttl, only_if)
+
+    async def expire(
+        self,
+        key: Key,
+        ttl: Seconds,
+        *,
+        when: ExpireWhen | None = None,
+        expected_revision: int | None = None,
+        holding: FencingToken | None = None,
+    ) -> bool:
+        _refuse_options(when=when, expected_revision=expected_revision, holding=holding)
+        return await self._transaction.run(self._plain._expire, key, ttl)
+
+    async def persist(
+        self, key: Key, *, expected_revision: int | None = None, holding: FencingToken | None = None
+    ) -> bool:
+        _refuse_options(expected_revision=expected_revision, holding=holding)
+        return await self._transaction.run(self._plain._persist, key)
+
+    async def usage(self) -> NoReturn:
+        _refuse("usage and size limits")
+
+    def memoize(self, **options: object) -> NoReturn:
+        _refuse("memoize")
+
+    def _access(self, target: Target) -> AsyncAccess:
+        return _AccessWithin(target, self._backend)
+
+
+@attrs.frozen
+class _AccessWithin(AsyncAccess):
+    """Runs the commands of a collection in the ``AwaitedTransaction`` *backend*."""
+
+    @property
+    def _transaction(self) -> AwaitedTransaction:
+        return cast("AwaitedTransaction", self.backend)
+
+    @property
+    def _plain(self) -> TransactionAccess:
+        return TransactionAccess(self.target, self._transaction.buffer)
+
+    async def _read(self, command: Command) -> Any:
+        return (await self._transaction.run(self._plain.read_steps, [command]))[0]
+
+    async def _write(self, commands: Sequence[Command], holding: FencingToken | None) -> list[Any]:
+        _refuse_options(holding=holding)
+        return await self._transaction.run(self._write_steps, commands)
+
+    def _write_steps(self, commands: Sequence[Command]) -> Steps[list[Any]]:
+        if commands and commands[0][0] not in BLIND_COMMANDS and commands[-1] != (b"DEL",):
+            return (yield from self._plain.write_steps(commands))
+        self._plain.send(*commands)
+        return []
+
+    async def _pop(self, name: bytes, timeout: float | None, holding: FencingToken | None) -> list[Any]:  # noqa: ASYNC109  # as in the base class
+        if timeout != 0:
+            _refuse("a pop that waits")
+        return _as_list(*await self._write([(name,)], holding))
+
+
+BLIND_COMMANDS: Final = (b"LMOVE", b"LPUSH", b"RPUSH")
+"""The handles ignore the replies to these commands and to ``clear``, so those calls read nothing."""
+
+ADVICE: Final = {
+    "holding": "pass it to transact or transaction",
+    "min_revision": "a transaction sees all writes from before its start",
+}
+
+
+def _refuse_options(**options: object) -> None:
+    for name, value in options.items():
+        if value is not None:
+            advice = ADVICE.get(name, "read the key, and check the condition yourself")
+            raise InvalidRequest(f"a call within a transaction takes no {name}: {advice}")
+
+
+def _refuse(feature: str) -> NoReturn:
+    raise InvalidRequest(f"a transaction does not support {feature}: use the bucket outside the transaction")
