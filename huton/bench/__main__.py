@@ -22,6 +22,7 @@ from huton.bench.ageing import format_ageing, measure_ageing
 from huton.bench.backup import measure_backups_and_scrapes
 from huton.bench.clusters import parse_agent_command
 from huton.bench.compare import FAILURE_SIGNALS, compare, compare_with_redis
+from huton.bench.concurrent_transactions import format_concurrent_transactions, measure_concurrent_transactions
 from huton.bench.data_types import format_data_types, measure_data_types
 from huton.bench.django_cache import format_django_cache, measure_django_cache
 from huton.bench.embedded import format_embedded, measure_embedded
@@ -379,6 +380,27 @@ def transactions_(rounds: int, seconds: float, directory: Path | None, json_file
         shown = "   ".join(f"{call} {duration_ms:.2f} ms" for call, duration_ms in calls.items())
         click.echo(f"{f'at the {role}':<30} {shown}   ratio {calls['transfer'] / calls['compare_and_set']:.2f}")
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, **results})
+
+
+@main.command("concurrent-transactions", epilog="\b\nExample:\n  python -m huton.bench concurrent-transactions")
+@rounds_option(default=3)
+@seconds_option(default=3.0)
+@click.option("--round-trip", type=click.FloatRange(0), default=2.0, show_default=True, help="Network delay in ms.")
+@click.option("--baseline", metavar="PYTHON", help="Also measure plain reads with the huton of this interpreter.")
+@directory_option
+@json_option
+def concurrent_transactions_(  # noqa: PLR0917  # click passes them by keyword
+    rounds: int, seconds: float, round_trip: float, baseline: str | None, directory: Path | None, json_file: Path | None
+) -> None:
+    """Compare plain and awaited reads in transactions.
+
+    50 tasks or threads of one client each run transactions of five dependent reads. The results are their throughput,
+    and the delay of an unrelated task in the same event loop.
+    """
+    with _work_directory(directory) as work_dir:
+        results = measure_concurrent_transactions(work_dir, rounds, seconds, round_trip, baseline)
+    click.echo("\n".join(format_concurrent_transactions(results)))
+    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "runtimes": results})
 
 
 @main.command(
