@@ -56,6 +56,7 @@ KEPT = (
     "cli/test_every_command.py",
     "cluster/test_durability.py",
     "cluster/test_kill_nine.py",
+    "examples/test_raft_cluster.py",
     "sim/app/",
     "sim/mutation/test_mutants.py",
     "testing/test_simulate.py",
