@@ -356,6 +356,9 @@ class Config:
             keeps old data on disk and in memory.
         pause_time_while_down: stop TTLs, rate limits and job delays while the directory is closed, the machine is
             suspended or the cluster has no leader. Set it on all members.
+        data_version: raise the format of the data to this version at once, and no further, so that the release with
+            that version can still open it. By default, existing data keeps its version for seven days after an
+            upgrade, or until a call needs a newer one. The version never decreases.
         max_value_bytes: the maximum size of a value. A setting above 16 MiB is capped, with a warning in the log.
         map_size_bytes: the quota: the maximum size of each of the two LMDB maps, the memory-mapped database
             files that hold the log and the data.
@@ -410,6 +413,7 @@ class Config:
     request_timeout: float = attrs.field(default=5.0, converter=to_seconds)
     view_age_max: float = attrs.field(default=10.0, converter=to_seconds)
     pause_time_while_down: bool = False
+    data_version: int | None = None
     max_value_bytes: int = 8 << 20
     map_size_bytes: int = 64 << 30
     disk_reserve_bytes: int = 64 << 20
@@ -598,6 +602,7 @@ class Settings(TypedDict, total=False):
     request_timeout: Seconds
     view_age_max: Seconds
     pause_time_while_down: bool
+    data_version: int | None
     max_value_bytes: int
     map_size_bytes: int
     disk_reserve_bytes: int

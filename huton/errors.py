@@ -154,7 +154,7 @@ class StorageFull(RequestError):
 class NotUpgraded(RequestError):
     """The request needs a newer data format than a member supports. Nothing was written.
 
-    The request works once all members are upgraded.
+    The request works once all members are upgraded, and no member's setting ``data_version`` is too low.
     """
 
 

@@ -64,6 +64,7 @@ LIMITS: Final = (
     "heartbeat_interval",
     "view_age_max",
     "pause_time_while_down",
+    "data_version",
     "max_value_bytes",
     "map_size_bytes",
     "disk_reserve_bytes",

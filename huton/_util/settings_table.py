@@ -13,6 +13,8 @@ from typing import Final
 
 import attrs
 
+from huton._util.version import DATA_VERSION, HELD_VERSION_MIN
+
 MAP_SIZE_BYTES_MIN: Final = 1 << 20
 """The smallest LMDB map size with which a data directory can be created."""
 
@@ -241,6 +243,13 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     ),
     "pause_time_while_down": Setting(
         Kind.FLAG, "Stop TTLs, rate limits and job delays while the cluster is down, suspended or without a leader."
+    ),
+    "data_version": Setting(
+        Kind.COUNT,
+        "Raise the data version to this one at once, and no further. By default, it rises seven days after an "
+        "upgrade, or when a call needs it.",
+        minimum=HELD_VERSION_MIN,
+        maximum=DATA_VERSION,
     ),
     # Sizes
     "max_value_bytes": Setting(

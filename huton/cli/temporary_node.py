@@ -125,7 +125,7 @@ def _make_node(config: Config, env: Env, storage: Storage) -> LocalNode:
     address = members.pop(storage.identity.node_id, "")
     kind = StoppedMember if members else LocalNode
     node = kind(config, env, storage, parse_address(address) if address else NO_ADDRESS)
-    node.hold_data_version(True)
+    node.version_hold.pin(True)
     return node
 
 

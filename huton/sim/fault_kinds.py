@@ -35,6 +35,7 @@ FAULTS: Final = {
     "restore": "like `recover`, but from a backup that the running node writes over the duration `for`",
     "bootstrap": "empty nodes form a separate cluster, under faults of their own",
     "discover": "like `bootstrap`, but nodes with autopilot share one DNS name, or rejoin after losing their disks",
+    "raise_version": "the node is asked for a newer data version, as by a call; needs `holds_version`",
     "hand_over": "the leader is asked to transfer leadership to the node",
     "reconfigure": (
         "the leader is asked to add, remove, promote or demote the node, and each other node with the "
@@ -107,6 +108,7 @@ FAULTS_WITHOUT_UNTIL: Final = (
     "discover",
     "diverge",
     "verify",
+    "raise_version",
     "hand_over",
     "reconfigure",
     "delay",

@@ -271,6 +271,7 @@ class Options:
         chunk_ns: the maximum transfer time of one snapshot chunk.
         data_version: the data format version with which the cluster is bootstrapped.
         build_version: the newest data format version that members can read until an ``upgrade`` fault updates them.
+        holds_version: whether the data version rises only at a ``raise_version`` fault.
         protocol: the initial version of the protocol between members. Tier "core" only.
         absent_ns: how long a follower may be silent before the leader raises the data version without waiting for it.
         survey_every: the number of steps between two runs of the checks that inspect the whole cluster.
@@ -326,6 +327,7 @@ class Options:
     chunk_ns: int = 2 * MS
     data_version: int = min_field(1, 1)
     build_version: int = min_field(1, 1)
+    holds_version: bool = False
     protocol: int = min_field(1, NEWEST_PROTOCOL)
     absent_ns: int = 600 * SECOND
     survey_every: int = min_field(1, 1000)

@@ -100,6 +100,9 @@ class ProcessBackend:
     async def wait_for_cluster(self) -> None:
         """Return immediately, since a simulated member always belongs to a cluster."""
 
+    async def request_version(self, version: int) -> None:
+        """Do nothing: in the simulator, only an operator asks for a data version."""
+
     async def submit(self, command: CommandSource) -> bytes:
         member, checks = self._member, self._world.checks
         data = self.command = command if isinstance(command, bytes) else command()

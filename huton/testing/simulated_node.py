@@ -91,6 +91,7 @@ class SimulatedLocalNode:
         self.bootstrapped.set()
         cluster_info = member.storage.cluster_info
         self.cluster_id: Final = None if cluster_info is None else cluster_info.cluster_id
+        self.version_hold: Final = None
         self.peers: Final = _SimulatedPeers(member)
         self._read_snapshots = ReadSnapshots(self.env.clock, round(config.view_age_max * 1e9), self.guard)
         self._nursery: trio.Nursery | None = None
@@ -250,6 +251,9 @@ class _MemberReplica:
     async def wait_for_cluster(self) -> None:
         """Return immediately: a simulated member always belongs to a cluster."""
 
+    async def request_version(self, version: int) -> None:
+        """Do nothing: a simulated cluster has the newest data version."""
+
     async def wait_for_wakeup(self, watcher: Watcher) -> None:
         await trio.lowlevel.checkpoint()
         woken, thread = trio.Event(), self._local_node.thread
@@ -314,6 +318,9 @@ class LeaderReplica:
 
     async def wait_for_cluster(self) -> None:
         """Return immediately: the simulated cluster is already bootstrapped."""
+
+    async def request_version(self, version: int) -> None:
+        """Do nothing: a simulated cluster has the newest data version."""
 
     async def submit(self, command: CommandSource) -> bytes:
         """Apply *command* exactly once. Retries reuse its session and sequence number, even at a new leader."""

@@ -54,7 +54,7 @@ def test_mixed_members_agree_after_a_rolling_upgrade(tmp_path: Path) -> None:
     """The last release writes the first checkpoints. Each member has its own hash seed."""
     pythons = [sys.executable, *filter(None, os.environ.get("OTHER_PYTHONS", "").split(os.pathsep))]
     children, random = make_agents(["a", "b", "c"], tmp_path), Random(0)
-    settings = ("/usr/bin/env", "PYTHONSAFEPATH=1")
+    settings = ("/usr/bin/env", "PYTHONSAFEPATH=1", f"HUTON_DATA_VERSION={DATA_VERSION}")
     released = installed(LAST_RELEASE, tmp_path / "released")
     for child in children:
         child.command = released

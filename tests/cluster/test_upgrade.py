@@ -64,6 +64,11 @@ def agents_for(commit: str, names: list[str], directory: Path) -> list[Agent]:
     return make_agents(names, directory, request_timeout=DEADLINE_S if RELEASED[commit] >= 10 else None)
 
 
+def at_newest_version(command: tuple[str, ...], version: int = DATA_VERSION) -> tuple[str, ...]:
+    """Return *command* with the setting that raises the data version as soon as all members can read it."""
+    return ("/usr/bin/env", f"HUTON_DATA_VERSION={version}", *command)
+
+
 def data_version(child: Agent) -> int:
     return int(child.client.status()["data_version"])
 
@@ -83,7 +88,7 @@ def test_rolling_upgrade_under_load(tmp_path: Path) -> None:
             wait_until(lambda: {data_version(other) for other in children} == {DATA_VERSION})
             before = writer.written
             child.stop()
-            child.command = NEXT
+            child.command = at_newest_version(NEXT, DATA_VERSION + 1)
             child.start()
             child.wait_ready()
             wait_until(lambda: writer.written > before)  # noqa: B023  # called here
@@ -108,7 +113,7 @@ def test_rolling_upgrade_under_load(tmp_path: Path) -> None:
 def test_cluster_of_each_release_is_upgraded_member_by_member(commit: str, tmp_path: Path) -> None:
     """With two members, each write needs both versions. The data version rises only after the last upgrade."""
     first, last = children = agents_for(commit, ["a", "b"], tmp_path)
-    newer, version = first.command, RELEASED[commit]
+    newer, version = at_newest_version(first.command), RELEASED[commit]
     first.command = last.command = installed(commit, tmp_path / "released")
     with stop_on_exit(children):
         start(children)
@@ -140,7 +145,7 @@ def test_cluster_of_each_release_is_upgraded_member_by_member(commit: str, tmp_p
 def test_mixed_version_cluster_works(commit: str, tmp_path: Path) -> None:
     """With an old or a new leader, all members can read each other's writes, and none drops a peer."""
     children = agents_for(commit, ["a", "b", "c"], tmp_path)
-    newer, older = children[0].command, installed(commit, tmp_path / "released")
+    newer, older = at_newest_version(children[0].command), installed(commit, tmp_path / "released")
     for child in children:
         child.command = older
     with stop_on_exit(children):

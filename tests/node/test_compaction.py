@@ -13,7 +13,6 @@ from click.testing import CliRunner
 
 import huton
 from huton._lmdb.mapped.closed import load_closed_state
-from huton._runtime.node import compaction
 from huton._runtime.node.recovery.startup import _log_bytes_kept_alone
 from huton._util.system import files
 from huton.cli import main
@@ -134,7 +133,6 @@ async def test_members_that_cannot_compact_are_reported(tmp_path, monkeypatch):
         await cluster.ready()
         node = cluster.node("n1")
         core = node._backend.core
-        await until(lambda: core.driver.replica.status().configuration.version >= compaction.COMPACTION_SINCE)
         await cluster.stop("n3")
         await until(lambda: [member.name for member in node.members() if not member.reachable] == ["n3"])
         cluster.node("n2")._backend.core._storage.quarantine(1)
@@ -147,7 +145,7 @@ async def test_members_that_cannot_compact_are_reported(tmp_path, monkeypatch):
         core._compactor._timeout_s = 0.1
         with pytest.raises(OutcomeUnknown, match="no reply from n3"):
             await core.compact_member("n3")
-        monkeypatch.setattr(compaction, "COMPACTION_SINCE", 1000)
+        monkeypatch.setattr("huton._runtime.node.local_node.COMPACTION_SINCE", 1000)
         with pytest.raises(NotUpgraded):
             await core.compact_member("n2")
 

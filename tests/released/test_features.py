@@ -65,7 +65,12 @@ def test_released_features_are_complete_and_usable(tmp_path: Path, sample: str) 
     resp = free_address()
     with (
         huton.sync.open(
-            tmp_path / directory, resp=str(resp), timeout=DEADLINE_S, request_timeout=DEADLINE_S, **options
+            tmp_path / directory,
+            resp=str(resp),
+            data_version=DATA_VERSION,
+            timeout=DEADLINE_S,
+            request_timeout=DEADLINE_S,
+            **options,
         ) as node,
         closing(Client(host=resp.host, port=resp.port, protocol=2, socket_timeout=DEADLINE_S)) as call,
     ):

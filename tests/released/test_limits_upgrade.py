@@ -13,7 +13,7 @@ from itertools import accumulate
 import pytest
 
 from huton.core.raft.types import DATA_VERSION
-from tests.cluster.test_upgrade import data_version, replace, start
+from tests.cluster.test_upgrade import at_newest_version, data_version, replace, start
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.releases import released_python
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -90,7 +90,7 @@ def test_no_run_is_lost_and_no_limit_is_exceeded(tmp_path, monkeypatch):
         workers = [start_worker(old) for _ in agents]
         enqueue(old)
         for agent in agents:
-            replace(agent, new_agent)
+            replace(agent, at_newest_version(new_agent))
         wait_until(lambda: {data_version(agent) for agent in agents} == {DATA_VERSION})
         for worker, producer in zip(workers, (old, [sys.executable], old), strict=True):
             enqueue(producer)

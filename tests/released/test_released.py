@@ -161,7 +161,7 @@ async def test_released_directory_keeps_its_data_and_accepts_writes(
         await node.wait_ready()
         check_contents(node, expected)
         await check_writable(node, expected["applied"])
-    async with open_node(config) as node:
+    async with open_node(attrs.evolve(config, data_version=DATA_VERSION)) as node:
         await node.wait_ready()
         check_contents(node, expected)
         assert node.bucket(NEW_BUCKET).get_local(b"k") == b"2"
@@ -307,7 +307,7 @@ async def test_new_member_can_join_a_released_cluster(tmp_path: Path, released: 
     """The new member receives the whole log or a snapshot, and has the same data."""
     expected = EXPECTED[released][directory]
     unpack(released, tmp_path)
-    config = single_node_config(tmp_path / directory, name=expected["name"])
+    config = single_node_config(tmp_path / directory, name=expected["name"], data_version=DATA_VERSION)
     async with open_node(config) as node:
         await node.wait_ready()
         await check_writable(node, expected["applied"])

@@ -392,6 +392,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
             "located": [{"node": MEMBER.id, "address": "h:6", "starts": 7}],
             "joins": False,
             "data_version": 1,
+            "upgrade": None,
             "nonce": None,
         },
     ),
@@ -557,7 +558,7 @@ FROZEN: list[tuple[object, int, dict[str, object]]] = [
     (
         AdminChangeMembers(id=1, put=(MEMBER,), remove=(MEMBER.id,)),
         1,
-        {"id": 1, "put": [{"id": MEMBER.id, "address": "h:1", "part": 1}], "remove": [MEMBER.id]},
+        {"id": 1, "put": [{"id": MEMBER.id, "address": "h:1", "part": 1}], "remove": [MEMBER.id], "data_version": 0},
     ),
     (AdminTransferLeadership(id=1, to=MEMBER.id), 2, {"id": 1, "to": MEMBER.id}),
     (AdminQueryProgress(id=1), 3, {"id": 1}),

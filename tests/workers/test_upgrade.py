@@ -19,8 +19,8 @@ import pytest
 
 import huton
 from huton._runtime.shared.deployments import RESTART_GRACE_S
+from huton._util.version import DATA_VERSION, HELD_VERSION_MIN
 from huton.cli.agent_process import free_addresses
-from huton.core.raft.types import DATA_VERSION
 from tests.support.releases import RELEASED, released_python, releases
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.workers.server import Client, Server, node_processes
@@ -92,7 +92,7 @@ def load(server: Server) -> Iterator[None]:
 
 @pytest.mark.parametrize("commit", releases(since=9))
 def test_workers_are_upgraded_in_turn_without_a_failed_request(commit: str, tmp_path: Path) -> None:
-    """The node gets the new setting and data version after the last old worker has left.
+    """The node gets the new setting after the last old worker has left, and only then may its data version rise.
 
     It gets the new code at the same time. Only a node process that cannot hand over is replaced at once.
     """
@@ -126,6 +126,8 @@ def test_workers_are_upgraded_in_turn_without_a_failed_request(commit: str, tmp_
         wait_until(lambda: second not in server.workers())
         wait_until(has_new_code)
         shutil.rmtree(old)
-        wait_until(lambda: version_and_setting() == [DATA_VERSION, NEW_SETTING])
+        wait_until(
+            lambda: version_and_setting() == [version if version >= HELD_VERSION_MIN else DATA_VERSION, NEW_SETTING]
+        )
 
     wait_until(lambda: not node_processes(tmp_path))

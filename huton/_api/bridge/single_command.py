@@ -145,6 +145,10 @@ class _BlockingBackend:
         self._in_task(self._backend.wait_for_cluster)
         self.data_version = self._backend.data_version
 
+    async def request_version(self, version: int) -> None:
+        self._in_task(partial(self._backend.request_version, version))
+        self.data_version = self._backend.data_version
+
     async def query(self, query: Query[T]) -> T:
         return self._in_task(partial(self._backend.query, query))
 

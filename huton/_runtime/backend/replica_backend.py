@@ -63,6 +63,9 @@ class ReplicaBackend:
     def data_version(self) -> int:
         return self.replica.data_version
 
+    def request_version(self, version: int) -> Awaitable[object]:
+        return self.replica.request_version(version)
+
     async def query(self, query: Query[R], min_revision: int | None = None) -> R:
         replica = self.replica
         if min_revision is not None and replica.revision >= check_revision(min_revision):

@@ -9,11 +9,13 @@ and the simulator (``huton.sim.tcp.redis_server``) implement the protocols.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol, TypeVar
 
 from huton._runtime.backend.fencing import FencingToken, fencing_condition, lock_lost_error
 from huton._util.pacing import pace
+from huton._util.version import HELD_VERSION_MIN
 from huton.core.kv.commands import (
     COMMAND_SINCE,
     KEYS_MAX,
@@ -65,7 +67,7 @@ class WriteBackend(Protocol):
 
     @property
     def data_version(self) -> int:
-        """The data format version that all members support; 0 until the node belongs to a cluster."""
+        """The cluster's data format version; 0 until the node belongs to a cluster."""
         ...
 
     def wait_for_cluster(self) -> Awaitable[object]:
@@ -73,6 +75,15 @@ class WriteBackend(Protocol):
 
         Raises:
             NoLeader: the request timeout expired first.
+        """
+        ...
+
+    def request_version(self, version: int) -> Awaitable[object]:
+        """Ask the cluster to raise its data version to *version*, and update ``data_version``.
+
+        Raises:
+            NotUpgraded: a member prevents that. A backend may also return without having raised the version.
+            RequestError: the cluster cannot write now.
         """
         ...
 
@@ -170,18 +181,29 @@ async def submit(backend: WriteBackend, command: Command, expected: type[A], hol
 
 
 async def require_version(backend: WriteBackend, version: int) -> None:
-    """Check that all members support the data *version*.
+    """Check that the cluster has the data *version*, and have it raised if it is only being held after an upgrade.
+
+    That ends the way back to the previous release. A caller that can do without the version compares
+    ``backend.data_version`` instead.
 
     Raises:
-        NotUpgraded: a member runs an older version.
-        NoLeader: see ``WriteBackend.wait_for_cluster``.
+        NotUpgraded: a member runs an older version, or the setting ``data_version`` is lower.
+        RequestError: the cluster cannot write now.
     """
     if backend.data_version < version:
         await backend.wait_for_cluster()
+    if HELD_VERSION_MIN <= backend.data_version < version:
+        await backend.request_version(version)
     if backend.data_version < version:
         raise NotUpgraded(
             "a cluster member runs an older version that does not support this operation: upgrade it first"
         )
+
+
+async def prefer_version(backend: WriteBackend, version: int) -> None:
+    """Like ``require_version``, for a call that runs at the older version if the cluster must stay there."""
+    with suppress(NotUpgraded):
+        await require_version(backend, version)
 
 
 async def _submit_fenced(backend: WriteBackend, command: Command, expected: type[A], holding: FencingToken) -> A:

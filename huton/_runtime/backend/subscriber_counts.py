@@ -31,7 +31,9 @@ async def count_subscribers(backend: WatchBackend, kind: CensusKind, names: Sequ
             await backend.confirm_read()  # The replica sends the queries along with this request.
             await _wait(backend, count)
         if count.missing:
-            await require_version(backend, required_version(kind))
+            if backend.data_version < required_version(kind):
+                await require_version(backend, required_version(kind))
+                return await count_subscribers(backend, kind, names)
             silent = ", ".join(map(member_name, count.missing))
             raise RequestError(f"cannot count the cluster's subscribers: no reply from {silent}; try again later")
         totals |= count.totals

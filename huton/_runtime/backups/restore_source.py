@@ -24,6 +24,7 @@ from huton._runtime.backups.archive_store import Store, is_backup_target, open_s
 from huton._runtime.backups.directory import staging_directory
 from huton._runtime.eventloop.env import Env
 from huton._runtime.node.restore import (
+    BACKUP_DATA_VERSION,
     InitialState,
     Origin,
     make_origin,
@@ -36,6 +37,7 @@ from huton._runtime.object_store import REQUESTS_MAX, ObjectStore
 from huton._util.object_url import ARCHIVE_NAME, BACKUP_SUFFIXES, parse_object_url
 from huton._util.system import files
 from huton._util.user_files import open_chunks
+from huton._util.version import DATA_VERSION, Upgrade, earliest_upgrade
 from huton.config import Config, restores_on_start
 from huton.core.archive.catalog import BASE, FORK, Archived, Catalog, format_time
 from huton.core.archive.lineage import ListedBackup, list_backups
@@ -44,7 +46,9 @@ from huton.core.archive.prefix import claim_numbers, next_floor, read_old_archiv
 from huton.core.archive.replay import Replay, forked_records, replay_archive
 from huton.core.archive.shipper import ShippingRules
 from huton.core.archive.survey import Survey
+from huton.core.bootstrap.force_new_cluster import inherited_version
 from huton.core.kv.backup import empty_backup
+from huton.core.kv.timeline import TIMELINES_SINCE
 from huton.core.storage.interface import Storage
 from huton.errors import BackupUnavailable, ConfigError, CorruptRecord, FormatTooNew, StorageError
 
@@ -106,10 +110,10 @@ async def fetch_restore(config: Config, env: Env, storage: Storage, time_ms: int
             state, origin = await _continue_latest(config, env, store)
         else:
             plan, survey = await choose(store, config.restore, time_ms)
-            path, listed = await fetch_backup(config, env, store, plan, time_ms)
+            path, listed, data_version, upgrade = await fetch_backup(config, env, store, plan, time_ms, survey=survey)
             highest = await _find_highest(store) if survey is None else survey.highest_number()
             origin = make_origin(await env.offload.run_sync(partial(read_header, path)), listed, highest)
-            state = restored_state(path, origin)
+            state = restored_state(path, origin, None, data_version, upgrade)
         if own and condition is not None and not await own.update(OWNER, storage.identity.node_id.encode(), condition):
             raise BackupUnavailable(
                 f"restore: another node has just started from {source}: run only one, and join the others"
@@ -174,14 +178,22 @@ async def _continue_latest(config: Config, env: Env, store: Store) -> tuple[Init
     plan = _plan_start(survey)
     if plan and plan.catalog and plan.catalog.last and not plan.catalog.leading_to(plan.catalog.last.last):
         plan = _plan_start(survey := await survey_prefix(store, whole=True))
+    now_ms, (data_version, upgrade) = env.clock.utc() // 10**6, _version_of(survey, plan)
+    # A start that writes nothing leaves only its timeline, which therefore passes the time of the upgrade on.
+    latest = survey.timelines[max(survey.described)].upgrade if survey.described else None
+    upgrade = earliest_upgrade(upgrade, latest, (DATA_VERSION, now_ms))
     if plan is None:
+        data_version = max(config.data_version or DATA_VERSION, TIMELINES_SINCE)
         log.warning("%s has no backup yet: starting without data", store.url)
         path = staging_directory(config).path / "empty.backup"
         await env.offload.run_sync(partial(path.write_bytes, empty_backup(env.clock.utc())))
     elif plan.catalog is None or not plan.timeline:
-        path, _ = await fetch_backup(config, env, store, plan)
-    elif fork := await _replay(config, env, store, plan, Replay.fork):
-        history = history_of_start(survey, floor, env.clock.utc() // 10**6, plan.timeline, fork)
+        path, *_ = await fetch_backup(config, env, store, plan)
+    elif replayed_to := await _replay(config, env, store, plan, lambda replay: (replay.fork(), replay.upgrade)):
+        fork, upgrade = replayed_to[0], earliest_upgrade(upgrade, replayed_to[1])
+        history = history_of_start(
+            survey, floor, now_ms, plan.timeline, fork, data_version=fork.data_version, upgrade=upgrade
+        )
 
         def records(cluster_id: bytes) -> Iterator[tuple[bytes, bytes]]:
             with closing(_open_scratch(config, env)) as replayed:
@@ -189,7 +201,9 @@ async def _continue_latest(config: Config, env: Env, store: Store) -> tuple[Init
 
         needs_base = ShippingRules(interval_ns=0).replay_share(plan.catalog.leading_to(fork.index - 1)) >= 2
         end, epoch_ns = survey.ends[plan.timeline], fork.time_ms * 10**6 - fork.stamp
-        state = InitialState(_scratch(config), records, (fork.index, fork.stamp), needs_base)
+        state = InitialState(
+            _scratch(config), records, (fork.index, fork.stamp), needs_base, fork.data_version, upgrade
+        )
         return state, Origin(end.cluster, end.revision, floor, "", epoch_ns)
     else:
         path = await _download(config, store, RestorePlan(plan.substitute))
@@ -198,8 +212,18 @@ async def _continue_latest(config: Config, env: Env, store: Store) -> tuple[Init
     # A renamed backup may have a higher revision than its name says.
     floor = floor if floor >= header.revision else origin.first_revision
     origin = replace(origin, first_revision=floor, epoch_ns=header.written_ns)
-    history = history_of_start(survey, floor, env.clock.utc() // 10**6, plan.timeline if plan else "", None)
-    return restored_state(path, origin, history), origin
+    history = history_of_start(
+        survey, floor, now_ms, plan.timeline if plan else "", None, data_version=data_version, upgrade=upgrade
+    )
+    return restored_state(path, origin, history, data_version, upgrade), origin
+
+
+def _version_of(survey: Survey | None, plan: RestorePlan | None) -> tuple[int, Upgrade | None]:
+    """Return the data version of the backup file in *plan*, and the time of the upgrade, as its timeline has them."""
+    if survey is None or plan is None or not plan.timeline:
+        return BACKUP_DATA_VERSION, None
+    timeline = survey.timelines[plan.timeline]
+    return min(timeline.data_version, DATA_VERSION), timeline.upgrade
 
 
 def _plan_start(survey: Survey) -> RestorePlan | None:
@@ -212,24 +236,33 @@ def _plan_start(survey: Survey) -> RestorePlan | None:
 
 
 async def fetch_backup(
-    config: Config, env: Env, store: Store, plan: RestorePlan, time_ms: int | None = None
-) -> tuple[Path, ListedBackup | None]:
-    """Return a local backup file with the result of *plan*, and what the name of a downloaded one says."""
+    config: Config,
+    env: Env,
+    store: Store,
+    plan: RestorePlan,
+    time_ms: int | None = None,
+    *,
+    survey: Survey | None = None,
+) -> tuple[Path, ListedBackup | None, int, Upgrade | None]:
+    """Return a local backup file with the result of *plan*, and what the name of a downloaded one says.
+
+    The last two items are the source's data version, and when this release first ran on it.
+    """
     path = staging_directory(config).path / "replayed.backup"
 
-    def write_backup(replay: Replay) -> bool:
+    def write_backup(replay: Replay) -> tuple[int, Upgrade | None]:
         with open(path, "wb", opener=files.open_file) as file:
             for block in replay.backup_blocks(time_ms):
                 trio.from_thread.check_cancelled()
                 file.write(block)
-        return True
+        return inherited_version(replay.applied.revisions.version), replay.upgrade
 
     if plan.catalog is not None:
-        if await _replay(config, env, store, plan, write_backup, time_ms=time_ms):
+        if version := await _replay(config, env, store, plan, write_backup, time_ms=time_ms):
             await env.offload.run_sync(partial(files.discard_tree, _scratch(config)))
-            return path, None
+            return path, None, *version
         plan = RestorePlan(plan.substitute)
-    return await _download(config, store, plan), next(iter(list_backups([plan.name])), None)
+    return await _download(config, store, plan), next(iter(list_backups([plan.name])), None), *_version_of(survey, plan)
 
 
 async def _download(config: Config, store: Store, plan: RestorePlan) -> Path:

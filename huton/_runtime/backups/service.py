@@ -24,6 +24,7 @@ from huton.core.archive.audit import Audit
 from huton.core.archive.prefix import ClusterArchive
 from huton.core.archive.shipper import Shipper, ShippingRules
 from huton.core.kv.backup_schedule import read_schedule
+from huton.core.kv.timeline import TIMELINES_SINCE
 from huton.core.storage.interface import Storage
 from huton.errors import HutonError
 
@@ -60,6 +61,8 @@ class NodeBackups:
         self._timeline: OwnTimeline | None = None
         if config.backup_url or config.backup_log_interval is not None or is_latest or self._restores_on_start:
             self._timeline = OwnTimeline(backend, config, origin, is_latest=is_latest)
+            if origin is not None or self._restores_on_start:
+                backend.core.version_hold.minimum = TIMELINES_SINCE
             # The operator may store a manual backup under the prefix, where only the history explains it.
             backend.on_backup = partial(backend.start_soon, self._use_archive, ClusterArchive.ensure_history)
 
@@ -214,6 +217,16 @@ class NodeBackups:
         async with trio.open_nursery() as nursery:
             host = NodeShipperHost(config, core.env, driver, nursery)
             audit = Audit(archive, rules.interval_ns, host.now, log)
-            shipper = Shipper(host, driver.replica, storage, archive, rules, log=log, saved=self._restored, audit=audit)
+            shipper = Shipper(
+                host,
+                driver.replica,
+                storage,
+                archive,
+                rules,
+                log=log,
+                saved=self._restored,
+                audit=audit,
+                upgrade=lambda: core.version_hold.book.upgrade,
+            )
             core.shipper = shipper
             await shipper.run()

@@ -112,7 +112,14 @@ class OwnTimeline:
             floor, survey = await claim(self._store, survey, backend.core.env, origin.first_revision)
             restored = Restored(origin.cluster, origin.revision, is_latest=bool(origin.latest_of))
             counts_as_write = not self._is_latest or floor != origin.first_revision
-        timeline = Timeline(floor, cluster_id, backend.clock.utc() // 10**6, counts_as_write=counts_as_write)
+        timeline = Timeline(
+            floor,
+            cluster_id,
+            backend.clock.utc() // 10**6,
+            counts_as_write=counts_as_write,
+            data_version=backend.data_version,
+            upgrade=backend.core.version_hold.book.upgrade,
+        )
         previous = read_timeline(backend.replica.state())
         lost = None if previous is None else decode_history(previous.history)
         command = history_of_cluster(survey, timeline, restored, lost).command(bytes.fromhex(cluster_id))

@@ -186,6 +186,10 @@ class AdminRequests:
             message = f"no reply from {', '.join(member_name(peer) for peer, _ in reply.silent)}: {message}"
         raise error(message)
 
+    async def raise_data_version(self, version: int) -> None:
+        """Ask the leader to raise the data version to *version*. See ``request`` for the errors."""
+        await self.request(lambda number: AdminChangeMembers(id=number, data_version=version))
+
     async def transfer(self, to: NodeId | None) -> None:
         """Transfer leadership to the member *to*, and wait until that member is the leader.
 
@@ -290,6 +294,8 @@ class AdminRequests:
             self._executing[id] = sender, message.id
             if isinstance(message, AdminTransferLeadership):
                 self._driver.post_event(TransferLeadership(id, message.to))
+            elif message.data_version:
+                self._driver.post_event(ChangeMembers(id, data_version=message.data_version))
             elif _is_repeated_addition(message, self._status().configuration):
                 # The Raft core confirms an empty change once the current configuration is committed.
                 self._driver.post_event(ChangeMembers(id))

@@ -80,6 +80,9 @@ class TaskBackend(_NodeBackend):
     async def wait_for_cluster(self) -> None:
         await self._node.wait_for_driver()
 
+    async def request_version(self, version: int) -> None:
+        await self._node.version_hold.request(version)
+
     def submit(self, command: CommandSource) -> Awaitable[bytes]:
         self._node.guard.check_task()
         return (self._node.driver or _raise_no_cluster()).submit(command)
@@ -122,6 +125,9 @@ class ReactorBackend(_NodeBackend):
 
     async def wait_for_cluster(self) -> None:
         await InTask(self._node.wait_for_driver)
+
+    async def request_version(self, version: int) -> None:
+        await InTask(partial(self._node.version_hold.request, version))
 
     def submit(self, command: CommandSource) -> Awaitable[bytes]:
         driver = self._node.driver or _raise_no_cluster()

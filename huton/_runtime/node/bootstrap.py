@@ -16,6 +16,7 @@ from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.logs.errors import ErrorLog
 from huton._runtime.node.restore import InitialState
+from huton._runtime.node.version_hold import inherit_upgrade
 from huton.config import Config, DirectoryConfig
 from huton.core.bootstrap import (
     AddressesResolved,
@@ -43,7 +44,7 @@ from huton.core.bootstrap import (
     SendMessage,
     SingleNodeBootstrap,
 )
-from huton.core.raft.types import Configuration, Member, MemberRole, NodeId
+from huton.core.raft.types import DATA_VERSION, Configuration, Member, MemberRole, NodeId
 from huton.core.storage.interface import ClusterInfo, Storage
 from huton.core.wire import BootstrapMessage, Hello, member_name
 from huton.core.wire.bootstrap import MEMBERS_MAX
@@ -56,7 +57,14 @@ INBOX_MAX: Final = 1024
 
 
 def bootstrap_protocol_for(
-    config: Config, env: Env, storage: Storage, me: Member, members: Iterable[Member], *, cluster_id: bytes | None
+    config: Config,
+    env: Env,
+    storage: Storage,
+    me: Member,
+    members: Iterable[Member],
+    *,
+    cluster_id: bytes | None,
+    restored: InitialState | None,
 ) -> BootstrapProtocol | JoinProtocol | BootstrapResponder:
     """Return the protocol that the node *me* must run: bootstrap, join, or ``BootstrapResponder``.
 
@@ -65,6 +73,7 @@ def bootstrap_protocol_for(
     Args:
         members: the last known members of the node's cluster.
         cluster_id: the only cluster that a new node may join, or None.
+        restored: the state with which a new cluster starts, if any.
     """
     if storage.cluster_info is not None:
         return BootstrapResponder(me, storage.cluster_info, members, take_over=config.take_over)
@@ -79,6 +88,7 @@ def bootstrap_protocol_for(
         member=me,
         expect=config.expect or 1,
         promise=storage.promise,
+        data_version=restored.data_version if restored else config.data_version or DATA_VERSION,
         new_cluster_id=partial(env.random.randbytes, 16),
         single_node=SingleNodeBootstrap(
             me,
@@ -311,6 +321,7 @@ class BootstrapDriver:
                 "node with its previous options to finish forming that cluster"
             )
         self._storage.save_cluster_info(cluster_info, restored.records(cluster_info.cluster_id), restored.position)
+        inherit_upgrade(self._storage, self._me, restored.upgrade)
 
     async def _save(self, write: Callable[[], None]) -> None:
         try:

@@ -23,8 +23,8 @@ from huton.core.replica import Replica
 from huton.core.replica.disk_queue import checkpoint_fits
 from huton.core.storage.interface import Storage
 from huton.core.wire import member_name
-from huton.core.wire.admin import COMPACTION_SINCE, ERROR_CHARACTERS_MAX, Compact, CompactionStatus
-from huton.errors import AdminRequestRefused, NoLeader, NoSpace, NotUpgraded, OutcomeUnknown, Overloaded, StorageError
+from huton.core.wire.admin import ERROR_CHARACTERS_MAX, Compact, CompactionStatus
+from huton.errors import AdminRequestRefused, NoLeader, NoSpace, OutcomeUnknown, Overloaded, StorageError
 
 if TYPE_CHECKING:
     from huton._lmdb.storage import LmdbStorage
@@ -80,12 +80,12 @@ class Compactor:
     async def request(self, member: NodeId) -> tuple[int, int]:
         """Have *member* compact its files, and return their size before and after. Cancelling does not stop it.
 
+        For another member, the data version must be at least ``COMPACTION_SINCE``.
+
         Raises:
-            NotUpgraded, AdminRequestRefused: the member cannot compact its files.
+            AdminRequestRefused: the member cannot compact its files.
             OutcomeUnknown: the member does not reply.
         """
-        if member != self._me and self._driver.replica.status().configuration.version < COMPACTION_SINCE:
-            raise NotUpgraded("a member runs a huton version that is too old for this operation: upgrade it first")
         id = self._env.random.getrandbits(63)
         try:
             silent_s = 0.0

@@ -37,6 +37,10 @@ class _Peers(Protocol):
     def is_reachable(self, node: NodeId, /) -> bool: ...
 
 
+class _VersionHold(Protocol):
+    def held_until(self, version: int, /) -> float | None: ...
+
+
 class LocalNodeProtocol(Protocol):
     """A node that runs in this process. ``LocalNode`` documents the methods and attributes."""
 
@@ -54,6 +58,9 @@ class LocalNodeProtocol(Protocol):
 
     @property
     def cluster_id(self) -> bytes | None: ...
+
+    @property
+    def version_hold(self) -> _VersionHold | None: ...
 
     @property
     def bootstrapped(self) -> trio.Event: ...

@@ -44,15 +44,17 @@ from huton._runtime.node.transport.listener import keep_open
 from huton._runtime.node.transport.names import follow_names
 from huton._runtime.node.transport.peer_callbacks import NodePeerCallbacks
 from huton._runtime.node.transport.redis_ports import RedisPorts
+from huton._runtime.node.version_hold import VersionHold
 from huton.config import Address, Config
 from huton.core.access.credentials import Credentials
 from huton.core.peers import Peers
 from huton.core.raft.effects import ChangeFinished, ConfigurationChanged, Removed, RoleChanged, SendSnapshot
-from huton.core.raft.types import DATA_VERSION, Configuration, Member, NodeId
+from huton.core.raft.types import Configuration, Member, NodeId
 from huton.core.replica import DisputeChanged, StatesDiffer
 from huton.core.statemachine import StateReader
 from huton.core.storage.interface import FreeSpace, LiveState, Storage
 from huton.core.wire import DurableState, Frame, FrameReader, ProcessId
+from huton.core.wire.admin import COMPACTION_SINCE
 from huton.errors import (
     AdminRequestRefused,
     CorruptRecord,
@@ -91,6 +93,7 @@ class LocalNode:
         bootstrapped: set once the node belongs to a cluster and its replica is running, or the node is closed.
         members: membership operations; available once the replica is running.
         event_log: recent cluster events, for operators.
+        version_hold: decides when the data version rises.
         redis_ports: the Redis ports of the other members.
         driver: the replica driver; None before bootstrap. A member that is quarantined, or that autopilot removed,
             keeps its stopped driver, which refuses requests, until a new one has caught up.
@@ -140,7 +143,7 @@ class LocalNode:
         self.shipper: Shipper | None = None
         self.prepare_for_kill: Callable[[trio.Event | None], Awaitable[str | None]] | None = None
         self.final_backup_error: str | None = None
-        self._holds_data_version = False
+        self.version_hold: Final = VersionHold(config, env)
         self._storage_lock = trio.Lock()
         # Whether a removal has replaced the storage that the caller opened.
         self._has_own_storage = False
@@ -176,6 +179,8 @@ class LocalNode:
         self._address_store = AddressStore(env, storage)
         self._address_book, starts, self._previous_address = load_address_book(storage, self.me)
         self._copy_guard = CopyGuard(env, storage, self._address_book, self._address_store, take_over=config.take_over)
+        self.version_hold.book = self._address_book
+        self._address_book.record_upgrade(self._restored.upgrade if self._restored else None)
         self._peer_callbacks = NodePeerCallbacks(
             self.event_log, self.redis_ports, fail=self._fail, waits_for_name=config.autopilot
         )
@@ -205,7 +210,13 @@ class LocalNode:
             storage,
             self.me,
             bootstrap_protocol_for(
-                config, env, storage, self.me, self._address_book.members(), cluster_id=self._required_id
+                config,
+                env,
+                storage,
+                self.me,
+                self._address_book.members(),
+                cluster_id=self._required_id,
+                restored=self._restored,
             ),
             send=self.transport.send_bootstrap,
             on_peers_changed=self._reconcile_peers,
@@ -264,6 +275,7 @@ class LocalNode:
         while True:
             async with trio.open_nursery() as nursery:
                 self._member_nursery = nursery
+                self.version_hold.begin()
                 if self._storage.cluster_info is None:
                     self._peer_callbacks.startup_check_passed.set()
                     self._reconcile_peers()
@@ -354,16 +366,6 @@ class LocalNode:
         """Close all connections of the peer port, so that each peer and client must authenticate again."""
         self.transport.disconnect_all()
 
-    def hold_data_version(self, is_held: bool) -> None:
-        """Keep the cluster at its current data version, or stop doing so. May be called before ``run``.
-
-        The member then acts like one of an older release, which cannot read a newer version.
-        """
-        self._holds_data_version = is_held
-        if self.driver is not None:
-            raft = self.driver.replica.raft
-            raft.offer_data_version(raft.log.configurations.newest.version if is_held else DATA_VERSION)
-
     @property
     def has_read_snapshots(self) -> bool:
         """Whether a view or a backup is open."""
@@ -417,7 +419,10 @@ class LocalNode:
         driver = await self.wait_for_driver()
         if self._compactor is None:
             raise AdminRequestRefused("only a running member can compact its files: start its program or agent")
-        return await self._compactor.request(self.members.find_member(driver.replica.status().configuration, name).id)
+        member = self.members.find_member(driver.replica.status().configuration, name).id
+        if member != self.me.id:
+            await self.version_hold.request(COMPACTION_SINCE)
+        return await self._compactor.request(member)
 
     async def compact_at_close(self) -> None:
         """Compact the files if that is worthwhile. The node must have stopped without an error."""
@@ -514,6 +519,7 @@ class LocalNode:
     def _on_configuration_changed(self, configuration: Configuration) -> None:
         self.event_log.on_configuration_changed(configuration)
         self._bootstrap.set_configuration(configuration)
+        self.version_hold.apply()
 
     def _reconcile_peers(self) -> None:
         self.transport.reconcile(self._bootstrap.protocol.peers())
@@ -600,11 +606,10 @@ class LocalNode:
             probe_address=self.transport.probe_address,
             listens=not self.me.address.endswith(":0"),
         )
+        self.version_hold.attach(driver, self._admin_requests.raise_data_version)
         nursery = self._member_nursery
         if self.driver is None:
             self.driver = driver
-            if self._holds_data_version:
-                self.hold_data_version(True)
         else:
             nursery.start_soon(self._resume_serving, self.driver, driver)
         self._compactor = Compactor(
@@ -618,6 +623,7 @@ class LocalNode:
         nursery.start_soon(outages.run)
         nursery.start_soon(clock_store.run)
         nursery.start_soon(copy_guard.run)
+        nursery.start_soon(self.version_hold.run)
         nursery.start_soon(self._compactor.run)
         nursery.start_soon(scrub, self.env.clock, driver.disk)
         if self.ship_log is not None:
@@ -713,7 +719,6 @@ class LocalNode:
             await trio.sleep(self.config.heartbeat_interval)
         driver.adopt_watchers(retired)
         self.driver, self._former_peers = driver, ()
-        self.hold_data_version(self._holds_data_version)
         log.info("%s again as %s", "serving" if self.is_quarantined else "joined the cluster", self.me.id)
         self._set_refusal(self._bootstrap_refusal)
 

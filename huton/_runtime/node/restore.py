@@ -17,6 +17,7 @@ from huton._runtime.object_store import is_temporary, require_obstore
 from huton._util.system.files import is_stream, open_file, open_from_start
 from huton._util.system.fsync import sync_directory, sync_file
 from huton._util.user_files import is_backup_folder, open_decompressed
+from huton._util.version import Upgrade
 from huton.config import Config
 from huton.core.archive.history import History
 from huton.core.archive.lineage import ListedBackup
@@ -24,13 +25,15 @@ from huton.core.bootstrap.force_new_cluster import REVISION_BUMP
 from huton.core.kv.backup import BackupReader, restored_records
 from huton.core.kv.queues.backup import RESTORE_ID_GAP
 from huton.core.kv.timeline import raise_job_ids
-from huton.core.raft.types import DATA_VERSION
 from huton.core.replica.revisions import revision_record
 from huton.errors import BackupUnavailable, ConfigError, StorageError
 
 log = logging.getLogger("huton.node")
 
 ORIGIN_FILE: Final = "restored"
+
+BACKUP_DATA_VERSION: Final = 11
+"""A backup file does not state its data version. This is the oldest one that can hold any such file."""
 
 RestoreObserver = Callable[[str, BufferedIOBase], AbstractContextManager[BufferedIOBase]]
 """Takes the name of a step, "verify" or "restore", and the backup file. Yields the file that the step reads."""
@@ -64,12 +67,16 @@ class InitialState:
         records: takes the id of the cluster, and yields its state. It blocks, and may raise ``ConfigError``.
         position: see ``Storage.save_cluster_info``.
         needs_base: whether the replay took so long that the node must store a base before it serves.
+        data_version: that of the records.
+        upgrade: when this release first ran on the source, if that is known.
     """
 
     path: Path
     records: Callable[[bytes], Iterator[tuple[bytes, bytes]]]
     position: tuple[int, int] = (1, 0)
     needs_base: bool = False
+    data_version: int = BACKUP_DATA_VERSION
+    upgrade: Upgrade | None = None
 
 
 def read_header(backup: Path) -> BackupReader:
@@ -145,7 +152,13 @@ def check_restore(config: Config) -> bool:
     return False
 
 
-def restored_state(path: Path, origin: Origin | None, history: History | None = None) -> InitialState:
+def restored_state(
+    path: Path,
+    origin: Origin | None,
+    history: History | None = None,
+    data_version: int = BACKUP_DATA_VERSION,
+    upgrade: Upgrade | None = None,
+) -> InitialState:
     """Return the state in the backup at *path*. A restore on start passes the *history* of its timeline."""
 
     def records(cluster_id: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -157,13 +170,13 @@ def restored_state(path: Path, origin: Origin | None, history: History | None = 
                 yield history.command(cluster_id).record()
             # A start has claimed its job ids, and needs no gap.
             unused = 0 if history is None else RESTORE_ID_GAP
-            yield from raise_job_ids(restored_records(backup.records(), DATA_VERSION), floor, unused)
+            yield from raise_job_ids(restored_records(backup.records(), data_version), floor, unused)
         if any(backup.cluster_id):
             log.info(
                 "restored %s, a backup of cluster %s at revision %d", path, backup.cluster_id.hex(), backup.revision
             )
 
-    return InitialState(path, records)
+    return InitialState(path, records, data_version=data_version, upgrade=upgrade)
 
 
 @contextmanager

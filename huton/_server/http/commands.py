@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 import msgspec
 
 from huton._runtime.backend.server_context import ServerContext
-from huton._runtime.backend.submit import linearizable_state, require_version, submit_transaction
+from huton._runtime.backend.submit import linearizable_state, prefer_version, require_version, submit_transaction
 from huton._runtime.eventloop.slices import TaskRunner
 from huton._server.common.reply_budget import get_reply_budget
 from huton._server.http.messages import HttpProblem, Request, Response
@@ -18,7 +18,7 @@ from huton.core.access.policy import redis_rule
 from huton.core.kv.commands import KEYS_MAX, TransactionCommand, check_bucket_name
 from huton.core.kv.limits import INTEGER_MAX, WORDS_MAX, limits_at
 from huton.core.kv.redis.calls import Call, CallWords
-from huton.core.kv.redis.command_table import CALLS_SINCE, find_row
+from huton.core.kv.redis.command_table import CALLS_SINCE, TableRow, find_row
 from huton.core.kv.redis.replies import PairsReply, TaggedReply, decode_reply, format_double
 from huton.core.kv.results import FailureResult
 from huton.core.kv.transactions import evaluate_reads
@@ -35,7 +35,7 @@ async def put_commands(context: ServerContext, request: Request) -> Response:
     """Run the commands in the body. If any of them writes, the first failure undoes them all."""
     request.query.reject_unknown()
     backend, runner, now = context.backend, TaskRunner(), max(context.clock.utc(), 0)
-    calls, since, is_read_only = await runner.run(lambda: _parse(request, now, backend.value_bytes_max))
+    calls, rows, is_read_only = await runner.run(lambda: _parse(request, now, backend.value_bytes_max))
     transaction = TransactionCommand((), calls, continue_on_error=is_read_only)
     if is_read_only:
         await linearizable_state(backend)
@@ -44,7 +44,8 @@ async def put_commands(context: ServerContext, request: Request) -> Response:
         cluster_time = backend.cluster_time
         result = await runner.read(backend.state, lambda state: evaluate_reads(transaction, state, cluster_time))
     else:
-        await require_version(backend, since)
+        await prefer_version(backend, max([row.revised for row in rows], default=0))
+        await require_version(backend, max([row.since for row in rows], default=CALLS_SINCE))
         result = await submit_transaction(backend, transaction)
     content = {
         "replies": await runner.run(lambda: _replies(result.results)),
@@ -54,11 +55,12 @@ async def put_commands(context: ServerContext, request: Request) -> Response:
     return Response(200, ((b"Content-Type", b"application/msgpack"),), msgspec.msgpack.encode(content))
 
 
-def _parse(request: Request, unix_time: int, bytes_max: int) -> tuple[tuple[Call, ...], int, bool]:
-    """Return the calls of *request*, the data version that they need, and whether they all only read."""
+def _parse(request: Request, unix_time: int, bytes_max: int) -> tuple[tuple[Call, ...], list[TableRow], bool]:
+    """Return the calls of *request*, the rows of their commands, and whether they all only read."""
     bucket = check_bucket_name(request.path_parameters[0])
     calls: list[Call] = []
-    since, is_read_only, word_count = CALLS_SINCE, True, 0
+    rows: dict[bytes, TableRow] = {}
+    is_read_only, word_count = True, 0
     try:
         for encoded in _COMMANDS_DECODER.decode(request.body):
             words = _WORDS_DECODER.decode(encoded)
@@ -69,11 +71,11 @@ def _parse(request: Request, unix_time: int, bytes_max: int) -> tuple[tuple[Call
             if row.group not in GROUPS:
                 raise InvalidRequest(f"expected a command on keys, got {name.decode()}: send it to the Redis port")
             request.permissions.check(redis_rule(name, row.flags), name.decode(), bucket)
-            since, is_read_only = max(since, row.since), is_read_only and row.is_read_only
+            rows[name], is_read_only = row, is_read_only and row.is_read_only
             calls.append(Call(bucket, words, unix_time, bytes_max=bytes_max))
     except (msgspec.DecodeError, RecursionError) as error:
         raise HttpProblem(400, "bad-request", f"expected MessagePack arrays of binary strings: {error}") from None
-    return tuple(calls), since, is_read_only
+    return tuple(calls), list(rows.values()), is_read_only
 
 
 def _replies(results: Iterable[Any]) -> list[object]:

@@ -185,6 +185,8 @@ async def get_status(context: ServerContext, request: Request) -> Response:
         "applied_index": status.applied_index,
         "cluster_id": status.cluster_id,
         "data_version": status.data_version,
+        "oldest_release": status.oldest_release,
+        "held_until": status.held_until,
         "wrong_passwords": context.warning_log.counts.get(WRONG_PASSWORD, 0),
         "wrong_tokens": context.warning_log.counts.get(WRONG_TOKEN, 0),
         "members": [

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from huton._runtime.backend.submit import linearizable_state, require_version, submit
+from huton._runtime.backend.submit import linearizable_state, prefer_version, require_version, submit
 from huton._server.common.reply_budget import REPLY_BYTES_MAX, SMALL_MESSAGE_BYTES
 from huton._server.redis.command_spec import COMMANDS, CommandSpec, ReadCall, WriteCommand
 from huton._server.redis.resp import Command, Reply
 from huton._server.redis.session import RedisSession
 from huton.core.kv.commands import COMMAND_SINCE
 from huton.core.kv.redis.calls import Call, evaluate_call
-from huton.core.kv.redis.command_table import TABLE
+from huton.core.kv.redis.command_table import TABLE, TableRow
 from huton.core.kv.redis.replies import decode_reply
 from huton.core.kv.results import CallResult, decode_result
 from huton.core.kv.work import BYTES_PER_UNIT, WorkMeter
@@ -65,12 +65,18 @@ def make_call(session: RedisSession, command: Command) -> Call:
 
 async def submit_call(session: RedisSession, command: Command) -> Reply:
     """Execute a command of the table through the log. It is submitted before this coroutine first suspends."""
-    since = TABLE[command[0].upper()].since
-    if session.backend.data_version < since:
-        await require_version(session.backend, since)
+    row = TABLE[command[0].upper()]
+    if session.backend.data_version < row.revised:
+        await _request_version(session, row)
     call = make_call(session, command)
     result = await submit(session.backend, call, CallResult)
     return _client_reply(session, call, command, decode_reply(result.reply))
+
+
+async def _request_version(session: RedisSession, row: TableRow) -> None:
+    if row.revised > row.since:
+        await prefer_version(session.backend, row.revised)
+    await require_version(session.backend, row.since)
 
 
 TABLE_WRITE: Final = WriteCommand(submit_call)
@@ -97,9 +103,9 @@ async def execute_read_calls(session: RedisSession, commands: Sequence[Command])
     for command in commands:
         meters: list[WorkMeter] = []
         try:
-            since = TABLE[command[0].upper()].since
-            if backend.data_version < since:
-                await require_version(backend, since)
+            row = TABLE[command[0].upper()]
+            if backend.data_version < row.revised:
+                await _request_version(session, row)
             call = make_call(session, command)
             read = partial(_evaluate, call, backend.cluster_time, meters)
             reply = await server.runner.read(backend.state, read)

@@ -164,7 +164,7 @@ class FastPath:
         if command is None:
             return False
         row = TABLE[command[0].upper()]
-        if len(command) < -row.arity or self._backend.data_version < row.since:
+        if len(command) < -row.arity or self._backend.data_version < row.revised:
             return False
         self._session.last_command, self._session.active_ns = command[0], self._now()
         call_when_done(self._backend.submit(encode_command_unchecked(make_call(self._session, command))), self._on_call)

@@ -16,7 +16,6 @@ from huton._server.redis.calls import (
     TABLE_WRITE,
     decode_call_reply,
     execute_read_calls,
-    is_callable,
     make_call,
     needs_call,
 )
@@ -29,6 +28,7 @@ from huton._util.version import DATA_VERSION
 from huton.core.kv.commands import check_key, check_keys, encode_command
 from huton.core.kv.keyspace import get_entry
 from huton.core.kv.limits import RAISED_LIMITS_SINCE
+from huton.core.kv.redis.command_table import TABLE
 from huton.core.kv.values.expiry import TTL_COMMANDS
 from huton.errors import InvalidRequest, RequestError, WrongType
 
@@ -157,7 +157,7 @@ async def _execute_writes(
     if session.backend.data_version < DATA_VERSION:
         # A command that needs a newer version suspends before it submits or fails, so it must run alone.
         for position, (action, write) in enumerate(run):
-            if needs_call(write) and not is_callable(session, write):
+            if needs_call(write) and session.backend.data_version < TABLE[write[0].upper()].revised:
                 if not position:
                     return [await submit_one(session, action, write)]
                 run = run[:position]

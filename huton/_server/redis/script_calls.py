@@ -5,15 +5,18 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from huton._runtime.backend.submit import submit
+from huton._runtime.backend.submit import linearizable_state, prefer_version, submit
 from huton._server.redis.resp import Command, ErrorReply, Reply
 from huton._server.redis.session import RedisSession
+from huton._util.version import DATA_VERSION, HELD_VERSION_MIN
 from huton.core.access.policy import WRITE
 from huton.core.kv.limits import WORDS_MAX
 from huton.core.kv.redis.replies import FailureReply, decode_reply
 from huton.core.kv.results import CallResult
 from huton.core.kv.scripts.operation import ScriptCall
 from huton.core.kv.scripts.redis_api import NEEDS_SPACE
+from huton.core.kv.scripts.store import find_script
+from huton.core.kv.scripts.versions import script_version
 from huton.core.replica import Overtaken
 from huton.errors import CommandFailed, InvalidRequest, StorageFull
 
@@ -38,6 +41,18 @@ def make_script_call(session: RedisSession, command: Command, *, only_frees: boo
     return ScriptCall(bucket, tuple(command), unix_time, seed, session.backend.value_bytes_max, scope, only_frees)
 
 
+async def request_script_version(session: RedisSession, command: Command) -> None:
+    """Ask for the data version that the script in *command* needs. Without it, the script runs as before."""
+    backend, name = session.backend, command[0].upper()
+    if not HELD_VERSION_MIN <= backend.data_version < DATA_VERSION:
+        return
+    text: bytes | None = command[-1] if name == b"SCRIPT" else command[1]
+    if name.startswith(b"EVALSHA"):
+        sha = command[1].lower()
+        text = find_script(backend.state(), sha) or find_script(await linearizable_state(backend), sha)
+    await prefer_version(backend, script_version(text or b"", command[3:]))
+
+
 async def submit_script(session: RedisSession, command: Command, *, only_frees: bool = False) -> Reply:
     """Execute *command* through the log. It is submitted before this coroutine first suspends."""
     call = make_script_call(session, command, only_frees=only_frees)
@@ -49,6 +64,7 @@ async def submit_script(session: RedisSession, command: Command, *, only_frees: 
 
 async def evaluate_script(session: RedisSession, command: Command) -> Reply:
     """Execute EVAL or EVALSHA outside a transaction. On a full disk, a script that needs no space still succeeds."""
+    await request_script_version(session, command)
     try:
         return await submit_script(session, command)
     except StorageFull as full:

@@ -359,7 +359,7 @@ class _SharedNodeProcess:
         has_older = min(versions, default=DATA_VERSION) < DATA_VERSION or self._standby_lock is None
         self._hold.update(trio.current_time(), has_older=has_older, has_current=bool(versions))
         if self._local_node is not None:
-            self._local_node.hold_data_version(self._hold.is_held)
+            self._local_node.version_hold.pin(self._hold.is_held)
 
     async def _start_handover(self, successor: Successor) -> None:
         """Disconnect the clients and close the node, if *successor* is still wanted."""

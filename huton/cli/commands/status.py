@@ -10,6 +10,7 @@ import click
 
 from huton._util.cli_output import exit_with_error
 from huton._util.text import escape_controls
+from huton._util.version import DATA_VERSION, oldest_release
 from huton.cli.client.http_client import NodeClient
 from huton.cli.options import EXIT_UNAVAILABLE, DurationType
 from huton.cli.output import json_option, print_json
@@ -83,6 +84,8 @@ def _print_status(node_status: dict[str, Any], *, is_closed: bool) -> None:
     elif node_status["leader"] is None and not is_closed and _lacks_quorum(node_status["members"]):
         click.echo("state      no quorum: restart the voters that do not answer, or repair the network")
         click.echo("           if their disks are lost, stop the remaining members and run huton recover")
+    if node_status.get("oldest_release") not in (None, oldest_release(DATA_VERSION)):
+        click.echo(escape_controls(f"rollback   {_describe_rollback(node_status)}"))
     if full := node_status.get("full_members"):
         click.echo(escape_controls(f"warning    the disk or quota is full on {', '.join(full)}"))
     if addresses := node_status.get("other_cluster_addresses"):
@@ -106,6 +109,13 @@ def _print_status(node_status: dict[str, Any], *, is_closed: bool) -> None:
     if "autopilot" in node_status:
         click.echo(f"tolerance  {_describe_tolerance(node_status)}")
         _print_autopilot(node_status["autopilot"])
+
+
+def _describe_rollback(node_status: dict[str, Any]) -> str:
+    text = f"huton {node_status['oldest_release']} can open data version {node_status['data_version']}"
+    if (until := node_status["held_until"]) is None:
+        return text
+    return f"{text} until {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(until))}, or until a call needs a newer one"
 
 
 def _join_obstacle(node_status: dict[str, Any]) -> str:

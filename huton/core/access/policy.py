@@ -188,6 +188,7 @@ RPC_RULES: Final[Mapping[str, Rule]] = {
     "look": READ,  # The query has its own rule.
     "backup": READ_ALL,
     "session": WRITE,
+    "request_version": WRITE,
     "turn": WRITE_NAME,
     "job": WRITE_QUEUE,
     "element": WRITE_BUCKET,

@@ -9,6 +9,7 @@ from typing import BinaryIO, Final, TypeVar
 
 import msgspec
 
+from huton._util.version import Upgrade
 from huton.core.raft.types import DATA_VERSION, Entry, EntryKind, Term
 from huton.errors import CorruptRecord, FormatTooNew
 
@@ -50,6 +51,7 @@ class BaseHeader(_Header, frozen=True, tag="base"):
         size, digest: those of the snapshot.
         session_limits: the fields of ``ReplicaConfig`` that affect the results of commands.
         is_compressed: whether the snapshot follows as results of ``compress_block``.
+        upgrade: as in ``SegmentHeader``.
     """
 
     snapshot: bytes
@@ -57,6 +59,7 @@ class BaseHeader(_Header, frozen=True, tag="base"):
     digest: bytes
     session_limits: tuple[int, int, int, int]
     is_compressed: bool = False
+    upgrade: Upgrade | None = None
 
 
 class SegmentHeader(_Header, frozen=True, tag="segment"):
@@ -66,12 +69,14 @@ class SegmentHeader(_Header, frozen=True, tag="segment"):
         previous_stamp: the cluster time of the entry before *first*.
         revision: the revision after the last entry, if the writer knew it.
         wall_offset: the wall clock minus the cluster time, in nanoseconds.
+        upgrade: when the writer's release first ran on the data. Releases before 0.7 omit it.
     """
 
     first: int
     previous_stamp: int
     revision: int | None
     wall_offset: int
+    upgrade: Upgrade | None = None
 
 
 H = TypeVar("H", BaseHeader, SegmentHeader)

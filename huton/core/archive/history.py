@@ -17,7 +17,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from huton.core.kv.timeline import BeginTimeline
+from huton._util.version import Upgrade
+from huton.core.kv.timeline import TIMELINES_SINCE, BeginTimeline
 from huton.errors import CorruptRecord, FormatTooNew
 
 TIMELINES: Final = "huton-timelines/"
@@ -53,6 +54,8 @@ class Timeline(msgspec.Struct, frozen=True, array_like=True):
         parent: the name of the timeline that it continues, or "". An explicit restore begins a new line.
         fork: where it continues the parent's log. Without a fork, its archive needs a base of its own.
         counts_as_write: whether it began with anything else than the latest state under the prefix.
+        data_version, upgrade: its first data version, and when its release first ran on the data. Releases before 0.7
+            omit them.
     """
 
     floor: int
@@ -62,6 +65,8 @@ class Timeline(msgspec.Struct, frozen=True, array_like=True):
     parent: str = ""
     fork: Fork | None = None
     counts_as_write: bool = True
+    data_version: int = TIMELINES_SINCE
+    upgrade: Upgrade | None = None
 
     @property
     def name(self) -> str:

@@ -15,6 +15,7 @@ import attrs
 from msgspec.structs import replace
 
 from huton._util.object_url import archive_name
+from huton._util.version import DATA_VERSION, Upgrade
 from huton.core.archive.catalog import BASE, BASES, PENDING, SEGMENT, SEGMENTS, Archived, Catalog, format_time
 from huton.core.archive.history import Fork, History, Timeline, history_path
 from huton.core.archive.lineage import Lineage, only_choice, select_backup
@@ -103,10 +104,22 @@ class Restored:
     is_latest: bool
 
 
-def history_of_start(survey: Survey, floor: int, now_ms: int, parent: str, fork: Fork | None) -> History:
+def history_of_start(
+    survey: Survey,
+    floor: int,
+    now_ms: int,
+    parent: str,
+    fork: Fork | None,
+    *,
+    data_version: int = DATA_VERSION,
+    upgrade: Upgrade | None = None,
+) -> History:
     """Return the history of a cluster that restores the latest state on start, from the timeline *parent* or none."""
     line = survey.timelines[parent].line if parent else (floor, now_ms)
-    return _history(survey, Timeline(floor, "", now_ms, line, parent, fork, counts_as_write=False), [])
+    timeline = Timeline(
+        floor, "", now_ms, line, parent, fork, counts_as_write=False, data_version=data_version, upgrade=upgrade
+    )
+    return _history(survey, timeline, [])
 
 
 def history_of_cluster(

@@ -12,8 +12,8 @@ from huton.core.archive.history import Fork, Timeline
 from huton.core.bootstrap.force_new_cluster import apply_all_entries, apply_entry
 from huton.core.kv.backup import backup_blocks
 from huton.core.kv.commands import encode_command
-from huton.core.kv.timeline import TIMELINE_KEY, BeginTimeline, raise_job_ids
-from huton.core.raft.types import COMMAND, DATA_VERSION, Entry, NodeId, RaftConfig, Term
+from huton.core.kv.timeline import TIMELINE_KEY, TIMELINES_SINCE, BeginTimeline, raise_job_ids
+from huton.core.raft.types import COMMAND, Entry, NodeId, RaftConfig, Term
 from huton.core.replica import ReplicaConfig
 from huton.core.replica.revisions import revision_record
 from huton.core.replica.sessions.encoding import NO_SESSION, encode_batch
@@ -90,6 +90,7 @@ class Replay:
         applied: the state.
         time_ms: the wall-clock time of its last entry.
         skipped: why a later base was not used, or "".
+        upgrade: as in the header of the last object.
     """
 
     def __init__(self, base: Archived, file: BinaryIO, storage: Storage) -> None:
@@ -113,7 +114,7 @@ class Replay:
             history_bytes_max=0,
         )
         self.applied: Final = apply_all_entries(config, snapshot, storage.state(), ())
-        self.time_ms, self.skipped = base.time_ms, ""
+        self.time_ms, self.skipped, self.upgrade = base.time_ms, "", header.upgrade
         self._cluster_id = header.cluster_id
         self._storage = storage
 
@@ -150,7 +151,7 @@ class Replay:
                 if time_ms == self.time_ms:
                     return  # The last good time is always restorable, even if more entries have that millisecond.
                 raise
-            start_ms = self.time_ms
+            start_ms, self.upgrade = self.time_ms, header.upgrade
             for entry in entries:
                 entry_ms = wall_time_ms(entry.stamp, header.wall_offset) + segment.correction_ms
                 if applied.index >= index and (time_ms is None or entry_ms > time_ms):
@@ -168,7 +169,8 @@ class Replay:
     def fork(self) -> Fork:
         """Return the entry with which a new timeline continues this state. The storage then has all its data."""
         self._save_changes()
-        return Fork(self.applied.index + 1, self.applied.overlay.cluster_time, self.time_ms, DATA_VERSION)
+        version = max(self.applied.revisions.version, TIMELINES_SINCE)
+        return Fork(self.applied.index + 1, self.applied.overlay.cluster_time, self.time_ms, version)
 
     def _begin(self, timeline: Timeline) -> None:
         """Apply the first entry of *timeline*. ``forked_records`` has the same effect."""

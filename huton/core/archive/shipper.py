@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 
 import attrs
 
+from huton._util.version import Upgrade
 from huton.core.archive.audit import Audit
 from huton.core.archive.catalog import (
     BASE,
@@ -144,6 +145,7 @@ class Shipper:
     Args:
         saved: the cluster's first revision, if the storage already has its data at that revision.
         audit: checks for the writes of other clusters, if there can be any.
+        upgrade: returns the field of that name for the objects' headers.
     """
 
     def __init__(
@@ -157,7 +159,9 @@ class Shipper:
         log: logging.Logger,
         saved: int | None = None,
         audit: Audit | None = None,
+        upgrade: Callable[[], Upgrade | None] = lambda: None,
     ) -> None:
+        self._upgrade = upgrade
         assert storage.cluster_info is not None, "a replica belongs to a cluster"
         self._cluster_id = storage.cluster_info.cluster_id
         self._host = host
@@ -514,7 +518,9 @@ class Shipper:
         known, wall_offset = revision if end == last else None, self._wall_offset()
         written = self._written[1] if self._written[0] <= end else 0
         at_least = max(previous.revision, written, *[mark.revision for mark in self._marks if mark.last <= end])
-        header = SegmentHeader(self._cluster_id, version, end, first, previous.stamp, known, wall_offset)
+        header = SegmentHeader(
+            self._cluster_id, version, end, first, previous.stamp, known, wall_offset, self._upgrade()
+        )
         content = encode_header(header) + body
         kind = SEGMENT if previous.last <= self._restorable else PENDING
         time_ms = wall_time_ms(stamp, wall_offset)
@@ -599,7 +605,7 @@ class Shipper:
         snapshot, config = reader.snapshot, self._replica.config
         limits = (config.session_idle_ns, config.sessions_max, config.clients_idle_ns, config.clients_max)
         about = (self._cluster_id, snapshot.configuration.version, snapshot.index, encode_snapshot(0, b"", snapshot))
-        head = encode_header(BaseHeader(*about, reader.size, reader.digest, limits, spool is not None))
+        head = encode_header(BaseHeader(*about, reader.size, reader.digest, limits, spool is not None, self._upgrade()))
 
         def compress(target: Spool, offset: int, _pause: object) -> None:
             target.write(compress_block(reader.read(offset, BLOCK_BYTES)))

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from huton._util.version import HELD_VERSION_MIN
 from huton.core.kv.backup import BackupRecord, iter_backup_records, restored_records
 from huton.core.kv.machine import KeyValueMachine
 from huton.core.kv.timeline import raise_job_ids
@@ -51,7 +52,9 @@ The counter wraps around to 0 when it reaches this number.
 """
 
 
-def initial_state_records(records: Iterable[BackupRecord], revision: int) -> Iterator[tuple[bytes, bytes]]:
+def initial_state_records(
+    records: Iterable[BackupRecord], revision: int, data_version: int = DATA_VERSION
+) -> Iterator[tuple[bytes, bytes]]:
     """Yield the initial state of a new cluster that holds the backed-up *records*, as (key, value) storage records.
 
     The storage records are unique but unordered.
@@ -59,17 +62,25 @@ def initial_state_records(records: Iterable[BackupRecord], revision: int) -> Ite
     Args:
         records: the keys in chunks, and the size limits. All chunks of one bucket must be consecutive.
         revision: the last known revision of the old cluster.
+        data_version: that of the new cluster.
     """
     yield revision_record(revision + REVISION_BUMP)
-    yield from raise_job_ids(restored_records(records, DATA_VERSION), revision + REVISION_BUMP)
+    yield from raise_job_ids(restored_records(records, data_version), revision + REVISION_BUMP)
 
 
-def next_cluster_info(previous: ClusterInfo, me: Member, randbytes: Callable[[int], bytes]) -> ClusterInfo:
+def inherited_version(data_version: int) -> int:
+    """Return the data version of a cluster that is restored or recovered from data of *data_version*."""
+    return data_version if data_version >= HELD_VERSION_MIN else DATA_VERSION
+
+
+def next_cluster_info(
+    previous: ClusterInfo, me: Member, randbytes: Callable[[int], bytes], data_version: int = DATA_VERSION
+) -> ClusterInfo:
     """Return the info of a new cluster that replaces *previous* and has *me* as its only member."""
     lineage, rest = previous.cluster_id[:LINEAGE_BYTES], previous.cluster_id[LINEAGE_BYTES:]
     generation = (int.from_bytes(rest[:GENERATION_BYTES], "big") + 1) % GENERATION_COUNT
     cluster_id = lineage + generation.to_bytes(GENERATION_BYTES, "big") + randbytes(len(rest) - GENERATION_BYTES)
-    return ClusterInfo(cluster_id, Configuration((me,), DATA_VERSION))
+    return ClusterInfo(cluster_id, Configuration((me,), data_version))
 
 
 def has_replaced(cluster_id: bytes, other: bytes) -> bool:
@@ -128,4 +139,4 @@ def inherited_state_records(applied: AppliedState) -> Iterator[tuple[bytes, byte
     """
     state = applied.overlay
     revision = applied.revisions.last if applied.revisions.is_counted else applied.index
-    return initial_state_records(iter_backup_records(state), revision)
+    return initial_state_records(iter_backup_records(state), revision, inherited_version(applied.revisions.version))

@@ -125,6 +125,7 @@ class BootstrapProtocol:
         new_cluster_id: returns 16 random bytes; the only source of randomness.
         single_node: decides when a single-node cluster may be bootstrapped; by default immediately.
         autopilot: follow the rules of ``PeerSurvey`` instead of those of *single_node*.
+        data_version: the newest data version with which the cluster may begin.
 
     Raises:
         CorruptRecord: *promise* is not a valid promise.
@@ -139,8 +140,10 @@ class BootstrapProtocol:
         new_cluster_id: Callable[[], bytes],
         single_node: SingleNodeBootstrap | None = None,
         autopilot: bool = False,
+        data_version: int = DATA_VERSION,
     ) -> None:
         self._me = member
+        self._data_version = data_version
         self._expect = expect
         self._single_node = single_node if expect == 1 and not autopilot else None
         self._survey = PeerSurvey(member.id) if autopilot else None
@@ -285,7 +288,7 @@ class BootstrapProtocol:
             initial_members = self._candidates(now)
             if initial_members and initial_members[0].id == self._me.id:
                 cluster_id = self._new_cluster_id()
-                version = min(DATA_VERSION, self._peers.data_version(initial_members))
+                version = min(self._data_version, self._peers.data_version(initial_members))
                 self._save_promise(
                     BootstrapProposal(
                         cluster_id=cluster_id, proposer=self._me.id, members=initial_members, data_version=version
@@ -528,7 +531,7 @@ class BootstrapProtocol:
             known=self._peers.recently_active(now) if self._may_yield(now) else (),
             pledged=None if promise is None else promise.cluster_id,
             proposer=None if promise is None else promise.proposer,
-            data_version=DATA_VERSION,
+            data_version=self._data_version,
             follows_peers=self._follows_peers or msgspec.UNSET,
         )
 

@@ -11,6 +11,7 @@ from typing import Final
 import attrs
 
 from huton._util.address import is_address
+from huton._util.version import Upgrade, earliest_upgrade
 from huton.core.raft.types import Member, NodeId
 from huton.core.raft.validation import NUMBER_BITS, is_implausible_jump
 from huton.core.wire import MEMBER_ADDRESSES_MAX, MemberAddress, decode_addresses
@@ -24,10 +25,11 @@ STARTS_MAX: Final = (1 << NUMBER_BITS) - 1
 
 @attrs.frozen
 class _StoredBook:
-    """``Addresses`` with a further field, which releases up to 0.6.0 ignore."""
+    """``Addresses`` with further fields, which releases up to 0.6.0 ignore."""
 
     located: tuple[MemberAddress, ...]
     file_id: str = ""
+    upgrade: Upgrade | None = None
 
 
 _STORED_BOOK_CODEC: Final = Codec[_StoredBook]("address list", {1: _StoredBook}, {})
@@ -46,9 +48,12 @@ class AddressBook:
     Attributes:
         changed: whether the book has changed since the caller last reset this flag.
         file_id: the ``Storage.file_id`` with which this member was last confirmed, or "". It is never gossiped.
+        upgrade: when a member of the cluster first ran this release. An older release drops this field when it
+            starts, so the next upgrade after a rollback has a time of its own.
     """
 
     changed: bool = False
+    upgrade: Upgrade | None = None
     _entries: dict[NodeId, MemberAddress] = attrs.Factory(dict)
     _self_reported: dict[NodeId, str] = attrs.Factory(dict)
     _me: NodeId | None = None
@@ -82,6 +87,12 @@ class AddressBook:
         starts = min(previous.starts + 1, STARTS_MAX)
         self._entries[me.id] = MemberAddress(me.id, me.address, starts)
         return starts, previous.address
+
+    def record_upgrade(self, upgrade: Upgrade | None) -> None:
+        """Keep *upgrade* if it is the earliest that this node knows of."""
+        earliest = earliest_upgrade(self.upgrade, upgrade)
+        self.changed = self.changed or earliest != self.upgrade
+        self.upgrade = earliest
 
     def members(self) -> tuple[Member, ...]:
         """Return all nodes in the book, with their last known addresses."""
@@ -158,7 +169,7 @@ class AddressBook:
 
     def encode(self) -> bytes:
         """Serialize the book for storage."""
-        return _STORED_BOOK_CODEC.encode(_StoredBook(self.gossip_entries(), self.file_id))
+        return _STORED_BOOK_CODEC.encode(_StoredBook(self.gossip_entries(), self.file_id, self.upgrade))
 
     @staticmethod
     def decode(record: bytes | None) -> AddressBook:
@@ -170,7 +181,8 @@ class AddressBook:
         if record is None:
             return AddressBook()
         try:
-            addresses, file_id = decode_addresses(record), _STORED_BOOK_CODEC.decode(record).file_id
+            addresses, stored = decode_addresses(record), _STORED_BOOK_CODEC.decode(record)
         except FrameError as error:
             raise CorruptRecord(f"the peer addresses in this data directory are corrupt: {error}") from None
-        return AddressBook(entries={entry.node: entry for entry in addresses.located}, file_id=file_id)
+        entries = {entry.node: entry for entry in addresses.located}
+        return AddressBook(entries=entries, file_id=stored.file_id, upgrade=earliest_upgrade(stored.upgrade))

@@ -73,6 +73,7 @@ class IdentityCheck:
             standing=self._callbacks.durable_state(),
             located=self._address_book.gossip_entries() if cluster_id is not None and knows_cluster else (),
             data_version=DATA_VERSION,
+            upgrade=self._address_book.upgrade if cluster_id is not None and knows_cluster else None,
             joins=self._callbacks.is_joining,
         )
 

@@ -9,6 +9,7 @@ from typing import Final
 import attrs
 
 from huton._util.address import is_address
+from huton._util.version import Upgrade
 from huton.core.peers.addresses import AddressBook
 from huton.core.peers.auth import HandshakeSide
 from huton.core.peers.connection import PeerConnection
@@ -330,12 +331,15 @@ class OutgoingConnections:
             link.hello = attrs.evolve(link.hello, cluster_id=hello.cluster_id)
             self.relay.on_link_changed()
         if hello.cluster_id is not None and hello.cluster_id == self._callbacks.cluster_id:
-            self.merge_addresses(now, hello.node, hello.located)
+            self.merge_addresses(now, hello.node, hello.located, hello.upgrade)
 
-    def merge_addresses(self, now: int, sender: NodeId, entries: Iterable[MemberAddress]) -> None:
-        """If *sender* is a known member, merge the address *entries* that it has gossiped into the address book."""
+    def merge_addresses(
+        self, now: int, sender: NodeId, entries: Iterable[MemberAddress], upgrade: Upgrade | None = None
+    ) -> None:
+        """If *sender* is a known member, merge the address *entries* and the *upgrade* that it has gossiped."""
         if not self._identity.trusted.record_gossip(sender, entries):
             return
+        self._address_book.record_upgrade(upgrade)
         if not self._callbacks.knows_leader:
             self._probe_unknown_members(now, entries)
         for outdated in self._address_book.merge(entries):

@@ -16,6 +16,7 @@ import attr
 from huton.core.raft.apply import apply_committed, handle_applied
 from huton.core.raft.cluster_clock import GAP_NS_MIN, ClusterClock
 from huton.core.raft.copies import unconfirmed_voters
+from huton.core.raft.data_version import handle_change
 from huton.core.raft.disk_full import defer, handle_disk_space_changed
 from huton.core.raft.effects import ConfigurationChanged, DropSnapshot, Effect, MessageRefused, RoleChanged
 from huton.core.raft.election import (
@@ -63,7 +64,6 @@ from huton.core.raft.follower_commit import announce_durable_index, commit_with_
 from huton.core.raft.leader_transfer import handle_transfer_leadership, reject_transfer
 from huton.core.raft.log import RaftLog
 from huton.core.raft.membership import (
-    handle_change_members,
     handle_removal_notice,
     has_caught_up,
     is_change_in_progress,
@@ -168,7 +168,7 @@ HANDLERS: Final[Mapping[type, tuple[Handler, Handler, Handler, Handler]]] = {
     Timeout:            (campaign,              campaign,              campaign,              tick_leader),
     Propose:            (reject_proposals,      reject_proposals,      reject_proposals,      handle_propose),
     ReadIndex:          (reject_reads,          reject_reads,          reject_reads,          read_index),
-    ChangeMembers:      (reject_change,         reject_change,         reject_change,         handle_change_members),
+    ChangeMembers:      (reject_change,         reject_change,         reject_change,         handle_change),
     TransferLeadership: (reject_transfer,       reject_transfer,       reject_transfer, handle_transfer_leadership),
     Persisted:          (persisted,             persisted,             persisted,             persisted),
     PersistFailed:      (halt,                  halt,                  halt,                  halt),
@@ -296,9 +296,9 @@ class Raft:
         """Whether time passes without a leader."""
         return self.state.counts_downtime
 
-    def offer_data_version(self, version: int) -> None:
-        """Report *version* as the newest that this member can read. It must not be below the cluster's version."""
-        self.state.config = attr.evolve(self.state.config, data_version=version)
+    def offer_data_version(self, version: int, due_version: int) -> None:
+        """Change these fields of the ``RaftConfig``. *version* must not be below the cluster's version."""
+        self.state.config = attr.evolve(self.state.config, data_version=version, due_version=due_version)
 
     @property
     def trusted_clock_offset(self) -> int | None:

@@ -95,6 +95,7 @@ class ChangeMembers:
             learner cannot be a VOTER yet.
         ban: whether an operator removes the members, so that they must not rejoin by themselves.
         decision: autopilot's reason for the change, to record in the configuration.
+        data_version: if not 0, raise the data version to this one, and change no member.
     """
 
     id: RequestId
@@ -102,6 +103,7 @@ class ChangeMembers:
     remove: tuple[NodeId, ...] = ()
     ban: bool = attrs.field(default=False, repr=False)
     decision: Decision | None = attrs.field(default=None, repr=False)
+    data_version: int = attrs.field(default=0, repr=False)
 
 
 @attrs.frozen

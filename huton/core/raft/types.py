@@ -342,6 +342,7 @@ class RaftConfig:
         log_bytes_kept_alone: if set, replaces ``log_bytes_kept`` while the cluster has one member.
         compact_entries: number of entries that one compaction drops.
         data_version: the newest data version that this node can read.
+        due_version: as the leader, it raises the data version up to this without a request. None sets no limit.
         absent_ns: how long a follower may be silent before the leader upgrades the cluster's data version (the format
             of log and state) without waiting for that follower.
         was_admitted: whether this node has joined or bootstrapped the cluster. If so, it accepts a removal notice even
@@ -364,6 +365,7 @@ class RaftConfig:
     log_bytes_kept_alone: int | None = None
     compact_entries: int = 512
     data_version: int = 1
+    due_version: int | None = None
     absent_ns: int = 600_000_000_000
     was_admitted: bool = False
     counts_downtime: bool = False

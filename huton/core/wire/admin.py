@@ -44,11 +44,13 @@ class AdminChangeMembers:
     Attributes:
         id: the request id, chosen by the sender and repeated in the reply.
         put, remove: the members to add or update, and those to remove; see the Raft core's ``ChangeMembers``.
+        data_version: if not 0, the data version to rise to. A leader older than huton 0.7 ignores it.
     """
 
     id: _Id
     put: Annotated[tuple[Member, ...], msgspec.Meta(max_length=MEMBER_ADDRESSES_MAX)] = ()
     remove: Annotated[tuple[ValidNodeId, ...], msgspec.Meta(max_length=MEMBER_ADDRESSES_MAX)] = ()
+    data_version: _Id = 0
 
 
 @attrs.frozen(kw_only=True)

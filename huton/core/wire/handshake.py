@@ -133,6 +133,7 @@ class Hello:
         standing: the sender's durable state, or None if the sender does not belong to a cluster yet.
         located: the member addresses that the sender knows. Sent only to members of its cluster.
         data_version: the newest data version that the sender can read.
+        upgrade: the earliest ``huton._util.version.Upgrade`` that the sender knows of. Older versions omit it.
         joins: whether the sender has no cluster and wants to join an existing one.
         nonce: fresh random bytes if the sender has the cluster secret and requests a ``Challenge``; otherwise None.
     """
@@ -147,6 +148,7 @@ class Hello:
     standing: DurableState | None = None
     located: Annotated[tuple[MemberAddress, ...], msgspec.Meta(max_length=MEMBER_ADDRESSES_MAX)] = ()
     data_version: DataVersion = 1
+    upgrade: tuple[_Count, _Count] | None = None
     joins: bool = False
     nonce: _Nonce | None = None
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from huton.core.kv.commands import COMMAND_SINCE, decode_command
 from huton.core.raft.configurations import decode_configuration
-from huton.core.raft.effects import Persist
+from huton.core.raft.effects import ChangeFinished, Persist
 from huton.core.raft.events import PeerRestarted, PeerUnreachable
 from huton.core.raft.messages import AppendEntriesReply
 from huton.core.raft.state import RaftState
@@ -22,7 +22,7 @@ from huton.sim.run_state import ObservedRaftState, RunState
 
 if TYPE_CHECKING:
     from huton.sim.base_world import BaseWorld
-    from huton.sim.model.member import SimMember
+    from huton.sim.model.member import RequestOutcome, SimMember
 
 
 ALL_COMMANDS_VERSION: Final = max(COMMAND_SINCE.values())
@@ -33,7 +33,11 @@ class DataVersionReadable(Check):
     """A leader appends only entries that all recently active members can read, and the data version never decreases.
 
     The data version is the version of the format in which the cluster writes its log entries and state. A member is
-    recently active until the leader has waited ``absent_ns`` for a reply from it, on the leader's own clock.
+    recently active until the leader has waited ``absent_ns`` for a reply from it, on the leader's own clock. A held
+    version rises only to one that was requested, and a request succeeds only once that is committed.
+
+    Attributes:
+        requested: the versions that ``raise_version`` faults have asked for.
     """
 
     name = "readable"
@@ -44,6 +48,7 @@ class DataVersionReadable(Check):
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
+        self.requested: Final[list[int]] = []
         # The new data version, by index and term of each entry that raised it.
         self._raised: dict[tuple[Index, Term], int] = {}
         # Per leader and follower, the reading of the leader's clock since which the leader has waited for a reply.
@@ -93,10 +98,19 @@ class DataVersionReadable(Check):
                 if new_version == version:
                     continue
                 self._check_followers(member, new_version)
+                if self.world.options.holds_version and new_version not in self.requested:
+                    raise self.violation(f"{member.name} raises the held data version to {new_version} unasked")
                 version = self._raised[Index(index), entry.term] = new_version
                 self.world.record_event("version_raised", member)
             elif entry.kind is EntryKind.COMMAND and version < ALL_COMMANDS_VERSION:
                 self._check_commands(member, entry.data, version)
+
+    def on_request_ended(self, member: SimMember, version: int, outcome: RequestOutcome) -> None:
+        """Check the *outcome* of a request to raise the data version to *version*."""
+        if isinstance(outcome, ChangeFinished) and outcome.reason is None and member.replica is not None:
+            state = member.replica.raft.state
+            if self._version_before(state, Index(state.commit_index + 1)) < version:
+                raise self.violation(f"{member.name} confirms data version {version}, which is not committed")
 
     def _check_commands(self, member: SimMember, data: bytes, version: int) -> None:
         if data[:1] == b"\3" and version < 2:

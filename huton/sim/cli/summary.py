@@ -36,6 +36,7 @@ FAULT_NOUNS: Final = {
     "address change": ("move",),
     "cloned node": ("copy",),
     "node upgrade": ("upgrade",),
+    "data version request": ("raise_version",),
     "leadership transfer request": ("hand_over",),
     "membership change request": ("reconfigure",),
     "disaster recovery test": ("recover", "restore"),

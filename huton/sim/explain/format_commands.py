@@ -295,6 +295,8 @@ def format_request(request: RecordedRequest) -> str:
 def _format_admin_request(request: ChangeMembers | TransferLeadership) -> str:
     if isinstance(request, TransferLeadership):
         return f"transfer leadership to {'any member' if request.to is None else format_name(request.to)}"
+    if request.data_version:
+        return f"raise the data version to {request.data_version}"
     changes = [f"{ROLE_CHANGE_VERBS.get(member.part, 'add')} {format_name(member.id)}" for member in request.put]
     return ", ".join([*changes, *(f"remove {format_name(id)}" for id in request.remove)]) or "change nothing"
 

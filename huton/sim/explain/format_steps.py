@@ -263,6 +263,7 @@ FAULT_TEMPLATES: Final[Mapping[str, str]] = {
     "heal": "all faults end",
     "bootstrap": "empty nodes form a second cluster",
     "discover": "empty nodes with autopilot form a second cluster",
+    "raise_version": "{who} is asked for a newer data version",
     "hand_over": "the leader is asked to transfer leadership to {who}",
     "reconfigure": "the leader is asked to change the role of {who}",
     "recover": "a second cluster is recovered from what a crash would leave on {who}'s disk",

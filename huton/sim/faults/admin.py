@@ -6,10 +6,12 @@ can be triggered by the event that opens the window. The leader may refuse the r
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from huton.core.raft.events import ChangeMembers, TransferLeadership
-from huton.core.raft.types import Member, MemberRole
+from huton.core.raft.types import DATA_VERSION, Member, MemberRole
+from huton.sim.checks.versions import DataVersionReadable
 from huton.sim.fault_kinds import Fault
 
 if TYPE_CHECKING:
@@ -34,6 +36,20 @@ def hand_over(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
     picks = member is leader and world.rng.chance(0.8, "hand over", fault.id)
     request = TransferLeadership(leader.new_request(lambda outcome: None), None if picks else world.ids[member.name])
     leader.receive(request, "operators")
+    return True
+
+
+def raise_version(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
+    """Ask *member* to raise the held data version to any of the later ones."""
+    check = world.checks.find(DataVersionReadable)
+    if check is None or member.replica is None or not world.options.holds_version:
+        return False
+    version = world.rng.between(
+        min(world.options.data_version + 1, DATA_VERSION), DATA_VERSION, "raise version", fault.id
+    )
+    check.requested.append(version)
+    id = member.new_request(partial(check.on_request_ended, member, version))
+    member.receive(ChangeMembers(id, data_version=version), "operators")
     return True
 
 

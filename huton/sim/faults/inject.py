@@ -14,7 +14,7 @@ import attrs
 
 from huton.core.raft.types import Index
 from huton.sim.fault_kinds import ALL_NODES, FOLLOWER, LEADER, NODE, OTHER, REST, Fault
-from huton.sim.faults.admin import hand_over, reconfigure
+from huton.sim.faults.admin import hand_over, raise_version, reconfigure
 from huton.sim.faults.bootstrap import run_bootstrap
 from huton.sim.faults.disaster_recovery import force_new_cluster, restore_from_backup
 from huton.sim.faults.divergence import plant_difference, verify
@@ -342,6 +342,7 @@ NODE_FAULT_HANDLERS: Final[Mapping[str, Callable[[BaseWorld, Fault, SimMember], 
     "old_copy": restart_from_old_copy,
     "cut_transfers": _cut_transfers,
     "echo": _echo,
+    "raise_version": raise_version,
     "hand_over": hand_over,
     "reconfigure": reconfigure,
 }

@@ -96,6 +96,7 @@ def make_replica(world: Environment[MemberT], member: MemberT, recovered: Recove
         log_bytes_kept=options.log_bytes_kept,
         compact_entries=options.compact_entries,
         data_version=member.build_version,
+        due_version=options.data_version if options.holds_version else None,
         absent_ns=options.absent_ns,
         counts_downtime=options.clocks.downtime,
         suspend_ns=4 * options.election_timeout_ns,

@@ -272,6 +272,9 @@ class SimBackend:
     async def wait_for_cluster(self) -> None:
         """Return immediately: a simulated member that serves clients is already part of a cluster."""
 
+    async def request_version(self, version: int) -> None:
+        """Do nothing: in the simulator, only an operator asks for a data version."""
+
     def status(self) -> NodeStatus:
         """Return a status with only the fields that the Redis server reads."""
         status, name = self.replica.status(), self.member.name

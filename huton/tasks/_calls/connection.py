@@ -168,10 +168,13 @@ class Connection:
     def store(self, transaction: object) -> RunStore:
         return RunStore(transaction, self.bucket, time.time(), add_change)
 
-    def uses_limiters(self, source: object, max_age: float = UPGRADE_CHECK_S) -> bool | None:
+    def uses_limiters(
+        self, source: object, max_age: float = UPGRADE_CHECK_S, *, is_needed: bool = False
+    ) -> bool | None:
         """Return ``may_use_limiters`` for a node or a transaction. This blocks, unless the answer is recent or true."""
-        if self._must_ask(source, max_age):
-            self._process().limiters = backend_of(source), may_use_limiters(source, self.bucket), time.monotonic()
+        if self._must_ask(source, max_age) or (is_needed and self._process().limiters[1] is False):
+            answer = may_use_limiters(source, self.bucket, is_needed=is_needed)
+            self._process().limiters = backend_of(source), answer, time.monotonic()
         return self._process().limiters[1]
 
     async def prepare_limiters(self, runtime: Runtime) -> bool | None:

@@ -180,7 +180,9 @@ def test_a_function_can_run_other_commands(monkeypatch: pytest.MonkeyPatch) -> N
             call.run((b"INCR", b"h"))
         return call.run(words[1:])
 
-    monkeypatch.setitem(TABLE, b"RUN", TableRow("scripting", script, -2, "", WRITE, (0, 0, 0), CALLS_SINCE, 0))
+    monkeypatch.setitem(
+        TABLE, b"RUN", TableRow("scripting", script, -2, "", WRITE, (0, 0, 0), CALLS_SINCE, CALLS_SINCE, 0)
+    )
     world, failing = CallHarness(), make_call("RUN", "HINCRBY", "h", "f", 1)
     [result] = world.apply(TransactionCommand((), (failing,), continue_on_error=True)).results
     assert result == FailureResult(NotAnInteger.CODE, "hash value is not an integer")

@@ -79,8 +79,11 @@ class NodeStatus:
         applied_index: the highest log index that the node has applied.
         cluster_id: 32 hexadecimal digits; None before bootstrap.
         members: all members, sorted by name; empty before bootstrap.
-        data_version: the cluster's data format version; 0 before bootstrap. It increases once all members support a
-            newer format. After that, older versions of huton cannot be members.
+        data_version: the cluster's data format version; 0 before bootstrap. It increases after an upgrade, and
+            older versions of huton then cannot be members.
+        oldest_release: the oldest release of huton that can open the data, such as "0.6.0"; None before bootstrap.
+        held_until: when the data version will rise unless a call needs that earlier, in seconds since 1970. None if it
+            is the newest, or the setting ``data_version`` decides.
     """
 
     name: str
@@ -92,6 +95,8 @@ class NodeStatus:
     cluster_id: str | None
     members: tuple[MemberStatus, ...]
     data_version: int = 0
+    oldest_release: str | None = None
+    held_until: float | None = None
 
     def failures_tolerated(self, reports: Mapping[str, MemberReport] | None = None) -> int:
         """Return how many more voters can fail before writes stop; negative if they have stopped.

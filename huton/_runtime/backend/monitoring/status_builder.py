@@ -25,6 +25,7 @@ from huton._runtime.node.interface import LocalNodeProtocol
 from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.logs.events import describe_decision
 from huton._util.log_limiter import WRONG_PASSWORD, WRONG_TOKEN, RateLimitedLog
+from huton._util.version import oldest_release
 from huton.core.kv.backup_schedule import read_schedule
 from huton.core.kv.coordination.locks import is_abandoned, scan_locks
 from huton.core.kv.coordination.semaphores import scan_semaphores
@@ -69,6 +70,7 @@ def build_status(local_node: LocalNodeProtocol) -> NodeStatus:
     status, closed = driver.replica.status(), local_node.guard.is_closed
     is_outvoted = driver.replica.comparison.is_outvoted  # The replica has stopped, whatever its role was.
     leader = None if closed or is_outvoted else status.leader
+    version, hold = status.configuration.version, local_node.version_hold
     return NodeStatus(
         name=name,
         role="closed" if closed else "follower" if is_outvoted else status.role.value,
@@ -78,7 +80,9 @@ def build_status(local_node: LocalNodeProtocol) -> NodeStatus:
         applied_index=status.applied,
         cluster_id=None if cluster_id is None else cluster_id.hex(),
         members=tuple(_member_status(local_node, member, leader) for member in status.configuration.members),
-        data_version=status.configuration.version,
+        data_version=version,
+        oldest_release=oldest_release(version),
+        held_until=None if hold is None else hold.held_until(version),
     )
 
 

@@ -32,7 +32,7 @@ from huton.core.kv.commands import Acquire, TransactionCommand, decode_command, 
 from huton.core.kv.limits import INTEGER_MAX, check_revision
 from huton.core.kv.queries import Query, ReadPoint, TransactionQuery, ValueQuery, encode_query
 from huton.core.replica import CommandSource
-from huton.errors import NoLeader, NotShared, Overloaded
+from huton.errors import InvalidRequest, NoLeader, NotShared, Overloaded
 
 R = TypeVar("R")
 
@@ -93,6 +93,11 @@ class RpcBackend:
 
     async def wait_for_cluster(self) -> None:
         self.data_version = int(await self.connection.client.query(b""))
+
+    async def request_version(self, version: int) -> None:
+        with suppress(InvalidRequest):  # An older node lacks the method, and raises the version without a request.
+            await self.connection.call("request_version", version)
+        await self.wait_for_cluster()
 
     def was_delayed_since(self, time: int) -> bool:
         kept_alive_at = self.connection.client.calls.kept_alive_at
@@ -282,6 +287,9 @@ class _LockWrites:
 
     def wait_for_cluster(self) -> Awaitable[object]:
         return self.backend.wait_for_cluster()
+
+    def request_version(self, version: int) -> Awaitable[object]:
+        return self.backend.request_version(version)
 
     def submit(self, command: CommandSource) -> Awaitable[bytes]:
         return self.backend.submit(command, HANDLES_MIN_VERSION)

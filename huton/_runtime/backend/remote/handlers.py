@@ -90,6 +90,7 @@ _message_poll_decoder: Final = msgspec.msgpack.Decoder(MessagePoll)
 _view_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Revision | None])
 _view_query_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, bytes])
 _backup_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle, Annotated[int, msgspec.Meta(ge=0)], bool])
+_version_decoder: Final = msgspec.msgpack.Decoder(tuple[int])
 _position_decoder: Final = msgspec.msgpack.Decoder(tuple[Revision, Revision])
 _bucket_decoder: Final = msgspec.msgpack.Decoder(tuple[BucketName])
 _handle_decoder: Final = msgspec.msgpack.Decoder(tuple[_Handle])
@@ -199,6 +200,7 @@ class RpcConnectionState:
             "backup": self._handle_backup_block,
             "leave": self._handle_close,
             "has_position": self._handle_position_check,
+            "request_version": self._handle_version_request,
         }
 
     async def close(self) -> None:
@@ -239,6 +241,10 @@ class RpcConnectionState:
         (bucket,) = _bucket_decoder.decode(arguments)
         self._permissions.check(rpc_rule("old_workers"), "looking for old workers", bucket)
         return msgspec.msgpack.encode(await has_old_workers(self._backend, bucket.decode(errors="replace")))
+
+    async def _handle_version_request(self, arguments: bytes) -> bytes:
+        await self._backend.request_version(*_version_decoder.decode(arguments))
+        return b""
 
     async def _handle_position_check(self, arguments: bytes) -> bytes:
         """Return false if the cluster has lost the entry that a ``ClientReply.position`` named.

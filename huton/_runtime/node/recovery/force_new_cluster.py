@@ -11,8 +11,14 @@ from huton._lmdb.directory import state_directory
 from huton._lmdb.quarantine import read_dispute, read_quarantine
 from huton._lmdb.salvage import SalvagedDirectory
 from huton._lmdb.storage import open_lmdb_storage
+from huton._runtime.node.version_hold import inherit_upgrade
 from huton._util.system import files
-from huton.core.bootstrap.force_new_cluster import apply_all_entries, inherited_state_records, next_cluster_info
+from huton.core.bootstrap.force_new_cluster import (
+    apply_all_entries,
+    inherited_state_records,
+    inherited_version,
+    next_cluster_info,
+)
 from huton.core.bootstrap.salvage import lost_session_records, repair_state
 from huton.core.kv.timeline import read_timeline
 from huton.core.peers import AddressBook
@@ -146,12 +152,15 @@ def _create_data_directory(
     )
     try:
         me = Member(storage.identity.node_id, local_member(salvaged).address)
-        cluster_info = next_cluster_info(salvaged.cluster_info, me, randbytes)
+        cluster_info = next_cluster_info(
+            salvaged.cluster_info, me, randbytes, inherited_version(applied.revisions.version)
+        )
         # The lost cluster may never have stored its history, which says what backups this one continues.
         lost = read_timeline(applied.overlay)
         storage.save_cluster_info(
             cluster_info, chain(inherited_state_records(applied), [lost.record()] if lost else [])
         )
+        inherit_upgrade(storage, me, AddressBook.decode(salvaged.peers).upgrade)
         return cluster_info
     finally:
         storage.close()

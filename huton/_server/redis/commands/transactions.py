@@ -22,6 +22,7 @@ from typing import Final, NoReturn
 from huton._runtime.backend.submit import (
     ReadWriteBackend,
     linearizable_state,
+    prefer_version,
     submit,
     submit_transaction,
     supports_transactions,
@@ -48,10 +49,11 @@ from huton._server.redis.command_spec import (
 from huton._server.redis.commands.pubsub import add_receiver_counts, count_before_exec
 from huton._server.redis.commands.strings import get_reply
 from huton._server.redis.resp import OK, Command, EncodedReply, ErrorReply, Reply
-from huton._server.redis.script_calls import SCRIPTS_SINCE, submit_script
+from huton._server.redis.script_calls import SCRIPTS_SINCE, request_script_version, submit_script
 from huton._server.redis.session import RedisSession
 from huton._server.redis.write_batching import WriteBatch, batch_writes, submit_one
 from huton._util.pacing import paced
+from huton._util.version import DATA_VERSION, HELD_VERSION_MIN
 from huton.core.kv.commands import (
     COMMAND_BYTES_MAX,
     KEYS_MAX,
@@ -169,10 +171,12 @@ async def exec_(session: RedisSession, _command: Command) -> Reply:
             return ErrorReply("EXECABORT Transaction discarded because of previous errors.")
         missing: str | None = "transactions"
         if await supports_transactions(session.backend):
+            await _request_version(session, queued)
             missing = await session.server.runner.run(partial(_missing_feature, session, queued))
         if missing is not None:
             return ErrorReply(
                 f"EXECABORT a cluster member runs an older version of huton without {missing}: upgrade it first"
+                + (", or raise the setting data_version" if session.backend.data_version >= HELD_VERSION_MIN else "")
             )
         conditions = await session.server.watches.conditions(session.watched.values())
     finally:
@@ -249,6 +253,16 @@ def _abort_reply(cause: ErrorReply) -> ErrorReply:
     """Return the reply to an EXEC that has written nothing. A specific code, such as OOM, is kept."""
     code, _, reason = cause.message.partition(" ")
     return ErrorReply(f"EXECABORT Transaction discarded because of: {reason}") if code == "ERR" else cause
+
+
+async def _request_version(session: RedisSession, queued: Sequence[tuple[object, Command]]) -> None:
+    """Ask for the data version that the *queued* commands need."""
+    if HELD_VERSION_MIN <= session.backend.data_version < DATA_VERSION:
+        names = {command[0].upper() for _, command in queued}
+        await prefer_version(session.backend, max([TABLE[name].revised for name in names & TABLE.keys()], default=0))
+        for _, command in queued:
+            if command[0].upper() in SCRIPT_COMMANDS:
+                await request_script_version(session, command)
 
 
 def _missing_feature(session: RedisSession, queued: Sequence[tuple[object, Command]]) -> str | None:
@@ -355,6 +369,9 @@ class _CommandRecorder:
 
     async def wait_for_cluster(self) -> None:
         """Return at once: EXEC only runs on a node that is in a cluster."""
+
+    async def request_version(self, version: int) -> None:
+        """Return at once: EXEC has asked for the version of all its commands."""
 
     def confirm_read(self) -> NoReturn:
         raise InvalidRequest("this command is not allowed in a transaction; it had no effect")

@@ -13,6 +13,7 @@ from huton._server.redis.script_calls import (
     SCRIPTS_SINCE,
     evaluate_script,
     make_script_call,
+    request_script_version,
     script_reply,
     submit_script,
 )
@@ -40,6 +41,7 @@ async def evaluate(session: RedisSession, command: Command) -> Reply:
 async def evaluate_read_only(session: RedisSession, command: Command) -> Reply:
     """Handle ``EVAL_RO`` and ``EVALSHA_RO``, which run on this node's own copy after a read barrier."""
     await require_version(session.backend, SCRIPTS_SINCE)
+    await request_script_version(session, command)
     await linearizable_state(session.backend)
     call, now = make_script_call(session, command), session.backend.cluster_time
     reply = await session.server.runner.read(

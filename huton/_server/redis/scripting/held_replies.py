@@ -64,6 +64,9 @@ class _HeldBackend:
     def wait_for_cluster(self) -> Awaitable[object]:
         return self._session.backend.wait_for_cluster()
 
+    def request_version(self, version: int) -> Awaitable[object]:
+        return self._session.backend.request_version(version)
+
     def submit(self, command: CommandSource) -> Awaitable[bytes]:
         session, held = self._session, RetriedCommand(command)
         outcome = CallbackFuture[bytes](lambda ended: call_when_done(session.backend.submit(held), ended))

@@ -57,6 +57,8 @@ class TableRow:
         flags: the Redis command flags. A command with "readonly" runs outside the log.
         keys: the (first, last, step) positions of the keys. A negative last counts from the end.
         since: the data version that introduced the command.
+        revised: the data version that last changed its results, or else *since*. A server asks for this version
+            first. If the cluster cannot have it, the command runs as before.
         cursor: the position of the cursor, for a command that replies as SCAN does; otherwise 0. The function's cursors
             are byte strings, which the Redis server replaces with numbers.
     """
@@ -68,6 +70,7 @@ class TableRow:
     flags: tuple[str, ...]
     keys: tuple[int, int, int]
     since: int
+    revised: int
     cursor: int
 
     @property
@@ -97,13 +100,14 @@ def command(  # noqa: PLR0917  # the columns of Redis' command table
     keys: tuple[int, int, int] = FIRST_KEY,
     *,
     since: int = CALLS_SINCE,
+    revised: int = 0,
     cursor: int = 0,
 ) -> Callable[[F], F]:
     """Return a decorator that adds a function to the table as the command *name*. See ``TableRow``."""
 
     def decorate(function: F) -> F:
         assert name not in TABLE, f"{name.decode()} is in the table twice"
-        TABLE[name] = TableRow(group, function, arity, summary, flags, keys, since, cursor)
+        TABLE[name] = TableRow(group, function, arity, summary, flags, keys, since, max(since, revised), cursor)
         return function
 
     return decorate

@@ -52,6 +52,9 @@ class RpcTransactionBackend:
     async def wait_for_cluster(self) -> None:
         self.data_version = int(await self._query(b""))
 
+    async def request_version(self, version: int) -> None:
+        """Do nothing: in the simulator, only an operator asks for a data version."""
+
     async def submit(self, command: CommandSource) -> bytes:
         data = self.command = command if isinstance(command, bytes) else command()
 

@@ -1,0 +1,134 @@
+"""Data goes from the last release to this one and back, with tasks and continuous backup, and no write is lost."""
+
+import json
+import shutil
+import subprocess
+import sys
+from random import SystemRandom
+
+import pytest
+
+import huton.sync
+from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
+from tests.cluster.load import Writer
+from tests.cluster.test_upgrade import check_logs, data_version, replace, start
+from tests.support.agents import make_agents, stop_on_exit
+from tests.support.releases import LAST_RELEASE, RELEASED, released_python
+from tests.support.waiting import DEADLINE_S, wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+
+NEW, VERSION = (sys.executable,), RELEASED[LAST_RELEASE]
+
+PROGRAM = f"""
+import json, sys, huton.sync
+from huton.tasks import Context, Tasks
+
+number, where = int(sys.argv[1]), json.loads(sys.argv[2])
+timeouts = dict(timeout={DEADLINE_S}, request_timeout={DEADLINE_S})
+node = huton.sync.connect(where, **timeouts) if isinstance(where, str) else huton.sync.open(**where, **timeouts)
+tasks = Tasks(node)
+
+@tasks.task(lease={DEADLINE_S}, limit=tasks.limit("api", total=1))
+def double(n: int) -> int:
+    return 2 * n
+
+@tasks.workflow(lease={DEADLINE_S})
+def order(context: Context, n: int) -> int:
+    return context.result(context.start("child", double, n)) + context.event("paid", int)
+
+with node:
+    assert node.bucket("b").increment("starts") == number + 1
+    order.using(key=str(number)).enqueue(number)
+    if number:
+        order.run(key=str(number - 1)).send("paid", 1)
+    tasks.work(burst=True)
+    assert [order.run(key=str(n)).result({DEADLINE_S}) for n in range(number)] == [2 * n + 1 for n in range(number)]
+    print(json.dumps([node.status().data_version, getattr(node.status(), "held_until", None)]))
+"""
+
+
+@pytest.fixture(scope="module")
+def old(tmp_path_factory):
+    return released_python(LAST_RELEASE, tmp_path_factory.mktemp("released"))
+
+
+@pytest.fixture
+def run(tmp_path):
+    """Run ``PROGRAM``, which finishes the workflow of its previous run. Return the end of the hold."""
+    (tmp_path / "backups").mkdir()
+    numbers = iter(range(100))
+
+    def run(python, address=None, **settings):
+        backups = {"backup_dir": "backups", "backup_log_interval": 0.1}
+        where = address or {"path": "data", "shared": False} | backups | settings
+        command = [*python, "-c", PROGRAM, str(next(numbers)), json.dumps(where)]
+        version, held_until = json.loads(subprocess.check_output(command, cwd=tmp_path))
+        assert version == VERSION
+        return held_until
+
+    return run
+
+
+def test_directory_goes_back(old, run, tmp_path):
+    run(old)
+    assert run(NEW) is not None
+    run(old)
+    shutil.rmtree(tmp_path / "data")
+    run(old, restore="backups")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("interval", [None, 0.1], ids=["scheduled", "continuous"])
+def test_program_without_a_disk_goes_back(old, run, tmp_path, interval):
+    """The period survives each restore. After a rollback, the next upgrade has a new one."""
+    ends = []
+    for python in (old, NEW, NEW, old, NEW):
+        ends.append(run(python, restore="backups", backup_log_interval=interval))
+        shutil.rmtree(tmp_path / "data")
+    assert ends[1] == ends[2] < ends[4]
+
+
+@pytest.mark.long
+def test_restored_and_recovered_directories_go_back(old, run, tmp_path):
+    run(old)
+    first_end = run(NEW)
+    shutil.rmtree(tmp_path / "data")
+    subprocess.run([*NEW, "-m", "huton", "restore", "backups", "--data-dir", "data"], cwd=tmp_path, check=True)
+    assert run(NEW) == first_end
+    force_new_cluster(*open_salvaged_directories([tmp_path / "data"], 1 << 30), 1 << 30, SystemRandom().randbytes)
+    assert run(NEW) == first_end
+    run(old)
+    assert run(NEW) > first_end
+
+
+@pytest.mark.long
+def test_cluster_goes_back_under_writes(old, run, tmp_path):
+    agents = make_agents(["a", "b", "c"], tmp_path)
+    backups = ("/usr/bin/env", f"HUTON_BACKUP_DIR={tmp_path / 'backups'}", "HUTON_BACKUP_LOG_INTERVAL=0.2")
+    writer = Writer(agents)
+    for agent in agents:
+        agent.command = (*backups, *old, "-m", "huton.demo")
+    with stop_on_exit(agents):
+        start(agents)
+        writer.start()
+        run(old, str(agents[0].peer))
+        for python in (NEW, old):
+            for agent in agents:
+                before = writer.written
+                replace(agent, (*backups, *python, "-m", "huton.demo"))
+                wait_until(lambda: writer.written > before + 20)  # noqa: B023  # called here
+                run(python, str(agent.peer))
+            assert {data_version(agent) for agent in agents} == {VERSION}
+            assert len({agent.client.status().get("held_until") for agent in agents}) == 1
+        writer.stop()
+        for agent in agents:
+            assert all(agent.client.get("load", b"%d" % number) for number in range(writer.written))
+        with huton.sync.connect(str(agents[0].peer), timeout=DEADLINE_S, request_timeout=DEADLINE_S) as node:
+            node.bucket("load").get("0")
+            wait_until(lambda: node.metrics().backups.log_lag == 0)
+    check_logs(agents)
+
+    run(old, restore="backups", backup_dir=None, backup_log_interval=None)
+    count = "import huton.sync; print(huton.sync.open('data', shared=False).bucket('load').count())"
+    assert int(subprocess.check_output([*old, "-c", count], cwd=tmp_path)) == writer.written
