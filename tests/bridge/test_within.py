@@ -1,0 +1,210 @@
+"""``Bucket.within``, and the plain reads that it replaces. ``tests/routes`` compares the results of both forms."""
+
+import logging
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import anyio
+import pytest
+
+import huton
+import huton.aio
+import huton.sync
+from huton._runtime.backend.remote.connection import RpcConnection
+from huton._runtime.rpc import blocking_client
+from huton.cli.agent_process import free_addresses
+from tests.support.waiting import DEADLINE_S
+
+pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+
+APIS = {"trio": huton, "asyncio": huton.aio}
+on_both_loops = pytest.mark.parametrize("backend", APIS)
+
+
+@pytest.fixture(scope="module")
+def address(tmp_path_factory):
+    """The address of a member that runs in huton's background thread."""
+    (bind,) = free_addresses(1)
+    with huton.sync.open(tmp_path_factory.mktemp("member") / "data", shared=False, bind=bind) as node:
+        node.wait_ready()
+        yield bind
+
+
+@pytest.fixture
+def run(address, backend, request):
+    """Call an async function with a client on *backend*, and a new bucket."""
+
+    async def main(function):
+        async with APIS[backend].connect(address, request_timeout=DEADLINE_S) as node:
+            await function(node, node.bucket(request.node.name, codec="json"))
+
+    return lambda function: anyio.run(main, function, backend=backend)
+
+
+@on_both_loops
+def test_concurrent_calls_take_turns(run):
+    async def main(node, bucket):
+        async with node.transaction() as transaction, anyio.create_task_group() as group:
+            for _ in range(10):
+                group.start_soon(bucket.within(transaction).increment, "n")
+        assert await bucket.get("n") == 10
+
+    run(main)
+
+
+@on_both_loops
+def test_plain_call_during_an_awaited_one_is_not_lost(run):
+    async def main(node, bucket):
+        async with node.transaction() as transaction:
+            joined = bucket.within(transaction)
+            plain = transaction.bucket(bucket.name)
+            awaited = getattr(transaction, "_inner", transaction)._awaited
+            query_at = awaited._query_at
+
+            async def interleave(*args):
+                awaited._query_at = query_at
+                plain.increment("n", 10)
+                return await query_at(*args)
+
+            awaited._query_at = interleave
+            assert await joined.delete("n", "m") == 1
+            assert await joined.increment("n") == 1
+
+            awaited._query_at = interleave
+            assert await joined.increment("o") == 1
+        assert [await bucket.get(key) for key in "no"] == [11, 1]
+
+    run(main)
+
+
+@on_both_loops
+def test_conflict_in_a_task_group_causes_a_retry(run):
+    async def main(node, bucket):
+        seen = []
+
+        async def read_both(transaction):
+            joined = bucket.within(transaction)
+            seen.append(await joined.get("a"))
+            if len(seen) == 1:
+                await bucket.set_many({"a": 1, "b": 1})
+            async with anyio.create_task_group() as group:
+                group.start_soon(joined.get, "b")
+
+        await node.transact(read_both)
+        assert seen == [None, 1]
+
+    run(main)
+
+
+@on_both_loops
+def test_append_reads_nothing(run):
+    async def main(node, bucket):
+        async with node.transaction() as transaction:
+            await bucket.within(transaction).as_deque("q").append(2)
+            await bucket.as_deque("q").append(1)
+        assert await bucket.as_deque("q").slice() == [1, 2]
+
+    run(main)
+
+
+@on_both_loops
+def test_unsupported_calls_are_refused(run, backend, address):
+    async def main(node, bucket):
+        async with node.transaction() as transaction, APIS[backend].connect(address) as other:
+            joined = bucket.within(transaction)
+            for call, message in [
+                (joined.watch, "watches"),
+                (joined.mirror, "mirrors"),
+                (joined.usage, "usage"),
+                (partial(joined.set_size_limit, 10**6), "size limits"),
+                (partial(joined.memoize, ttl=1), "memoize"),
+                (partial(joined.get_local, "k"), "local reads"),
+                (joined.scan_local, "local reads"),
+                (partial(joined.get, "k", min_revision=1), "min_revision"),
+                (partial(joined.set, "k", 1, holding=node.lock("l")), "holding: pass it to transact"),
+                (partial(joined.expire, "k", 1, when="no-ttl"), "when"),
+                (partial(joined.as_deque("q").pop, timeout=1), "a pop that waits"),
+                (partial(bucket.within, node), "expected a transaction"),
+                (partial(other.bucket("b").within, transaction), "another node"),
+            ]:
+                with pytest.raises(huton.InvalidRequest, match=message):
+                    await call()
+        for call in (partial(joined.set, "k", 1), partial(joined.get, "k"), partial(joined.set_many, {})):
+            with pytest.raises(huton.Closed):
+                await call()
+
+    run(main)
+
+
+@on_both_loops
+def test_slow_plain_read_in_a_loop_warns_once(run, address, monkeypatch, caplog):
+    def read(transaction):
+        return transaction.bucket("b").get("k"), transaction.bucket("b").get("l")
+
+    async def main(node, _):
+        await node.transact(read)
+
+    monkeypatch.setattr(blocking_client, "SLOW_READ_S", 0)
+    with caplog.at_level(logging.WARNING, "huton.node"):
+        with huton.sync.connect(address) as node:
+            node.transact(read)
+        assert "bucket.within" not in caplog.text
+        run(main)
+    assert caplog.text.count("bucket.within") == 1
+
+
+def test_thread_does_not_wait_for_the_read_of_another(address):
+    with huton.sync.connect(address, request_timeout=DEADLINE_S) as node, ThreadPoolExecutor(1) as pool:
+        node.bucket("threads").set("k", b"v")
+        with node._inner._backend.connection.blocking_client._lock:
+            future = pool.submit(node.transact, lambda transaction: transaction.bucket("threads").get("k"))
+            assert future.result(DEADLINE_S) == b"v"
+
+
+def test_small_collection_of_a_shared_node_is_read_directly(tmp_path, monkeypatch):
+    def read(transaction):
+        fields = transaction.bucket("b").as_dict("d")
+        fields["new"] = b"2"
+        return fields.get("old"), fields.get("new"), len(fields)
+
+    with huton.sync.open(tmp_path) as node:
+        node.bucket("b").as_dict("d").set("old", b"1")
+        monkeypatch.setattr(RpcConnection, "query_blocking", lambda *_: pytest.fail("the read asked the node"))
+        assert node.transact(read) == (b"1", b"2", 2)
+
+
+@pytest.mark.parametrize("has_other_member", [False, True])
+def test_plain_read_avoids_a_member_in_its_own_loop(tmp_path, monkeypatch, has_other_member):
+    own, other = free_addresses(2)
+    settings = {"shared": False, "peers": own, "expect": 2} if has_other_member else {"shared": False}
+    create_connection, dialed, is_done = blocking_client.socket.create_connection, [], threading.Event()
+
+    def dial(address, *args):
+        dialed.append(address[1])
+        return create_connection(address, *args)
+
+    def run_other_member():
+        with huton.sync.open(tmp_path / "other", name="other", bind=other, **settings):
+            is_done.wait()
+
+    async def main():
+        async with huton.open(tmp_path / "own", name="own", bind=own, **settings) as member:
+            await member.wait_ready()
+            async with huton.connect(own, request_timeout=DEADLINE_S) as client:
+                assert await client.transact(lambda each: client.bucket("b").within(each).increment("n")) == 1
+                monkeypatch.setattr(blocking_client.socket, "create_connection", dial)
+                if has_other_member:
+                    assert await client.transact(lambda each: each.bucket("b").increment("n")) == 2
+                else:
+                    with pytest.raises(huton.InvalidRequest, match="member runs"):
+                        await client.transact(lambda each: each.bucket("b").increment("n"))
+
+    with ThreadPoolExecutor(1) as pool:
+        try:
+            if has_other_member:
+                pool.submit(run_other_member)
+            anyio.run(main, backend="trio")
+        finally:
+            is_done.set()
+    assert own.port not in dialed
