@@ -16,7 +16,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 import huton
 import huton.sync
-from huton.config import Settings, check_client_key, make_directory_config, parse_address
+from huton.config import Settings, check_client_key, make_directory_config, parse_address, restores_on_start
 
 ADDRESS: Final = re.compile(r"[^/\s,]+:\d+")
 
@@ -80,10 +80,12 @@ class Location:
             ConfigError: a setting is invalid.
         """
         assert self.directory is not None
-        # Only this kind of config asks for the backup on SIGTERM.
-        is_restoring = "restore" in self.settings and "bind" in self.settings
-        if self.settings.get("autopilot") or "read_only" in self.settings or is_restoring:
+        if self.settings.get("autopilot") or "read_only" in self.settings:
             return make_directory_config(self.directory, self.settings)
+        if {"restore", "bind"} <= self.settings.keys():
+            config = make_directory_config(self.directory, self.settings)
+            if restores_on_start(config):
+                return config  # A plain ``Config`` gets no backup on SIGTERM. This node is its own quorum.
         settings: dict[str, Any] = {"name": "main", "shared": True, **self.settings}
         return huton.Config(data_dir=self.directory.absolute(), **settings)
 
