@@ -24,7 +24,8 @@ from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.thread_guard import check_trio
 from huton._runtime.node.directory_check import check_directory, find_wanted_peers, warn_of_running_alone
 from huton._runtime.rpc.client_config import ClientConfig, load_key_tls
-from huton._runtime.shared.config import describe_settings
+from huton._runtime.shared.config import check_cluster, check_name
+from huton._runtime.shared.deployments import ON_START
 from huton._util.durations import Seconds, to_seconds
 from huton._util.security.keys import hide_keys
 from huton._util.security.tls import warning_of_custom_contexts
@@ -43,7 +44,7 @@ from huton.config import (
     restores_on_start,
 )
 from huton.core.kv.limits import describe_value, to_builtin
-from huton.errors import ConfigError, RequestError, StorageError
+from huton.errors import ConfigError, RequestError, StorageError, StorageFull
 
 if TYPE_CHECKING:
     from huton._runtime.backend.remote.backend import RpcBackend
@@ -57,6 +58,9 @@ NOT_READY_WARNING_S: Final = 5.0
 
 AUTOPILOT_WARNING_S: Final = 55.0
 """How much longer it waits if the node has autopilot and already follows a leader."""
+
+FULL_CHECK_S: Final = 5.0
+"""How often it then asks the leader whether the member is full. If so twice in a row, it gives up."""
 
 
 @explains_misuse
@@ -122,19 +126,17 @@ async def _open_directory(config: DirectoryConfig, env: Env | None) -> AsyncIter
     is_real = simulated_process.get() is None
     if is_real:
         check_directory(config)
-    try:
-        async with open_node(config, env=env) as node:
-            await _wait_ready(node, config)
-            if is_real and find_wanted_peers(config):
-                with suppress(RequestError):
-                    if len((await node.metrics()).status.members) == 1:
-                        warn_of_running_alone(config)
-            yield node
-    finally:
-        if is_real and config.shared:
-            from huton._runtime.backend.remote.open import release_directory
-
-            await release_directory(config)
+    is_shared = is_real and config.shared
+    async with _open_shared_node(config, release=True) if is_shared else open_node(config, env=env) as node:
+        await _wait_ready(node, config)
+        if is_shared and config.cluster_id:  # A new node has just learned its cluster.
+            with suppress(RequestError):
+                check_cluster(config, (await node.metrics()).status.cluster_id)
+        if is_real and find_wanted_peers(config):
+            with suppress(RequestError):
+                if len((await node.metrics()).status.members) == 1:
+                    warn_of_running_alone(config)
+        yield node
 
 
 async def _wait_ready(node: Node, config: Config) -> None:
@@ -145,17 +147,30 @@ async def _wait_ready(node: Node, config: Config) -> None:
         with trio.move_on_after(AUTOPILOT_WARNING_S), suppress(RequestError):
             if (await node.metrics()).status.leader is not None:
                 return await node.wait_ready()
-    if simulated_process.get() is None:
-        if config.autopilot:
-            log.warning("%s: still forming or joining the cluster", config.data_dir)
-        else:
-            log.warning("%s: still waiting for a leader; is a majority of the members running?", config.data_dir)
-        if config.shared and (config.key_source is not None or config.autopilot or config.cluster_id):
-            # A shared node reports a wrong key or a silent peer in its own log, which the user may not know about.
-            with suppress(RequestError):
-                if reason := await cast("RpcBackend", node._backend).not_ready_reason():
-                    log.warning("%s: the node is waiting for %s", config.data_dir, reason)
-    return await node.wait_ready()
+    if simulated_process.get() is not None:
+        return await node.wait_ready()
+    if config.autopilot:
+        log.warning("%s: still forming or joining the cluster", config.data_dir)
+    else:
+        log.warning("%s: still waiting for a leader; is a majority of the members running?", config.data_dir)
+    if config.shared:
+        # The node logs its reason only later, and an agent logs it elsewhere.
+        with suppress(RequestError):
+            if reason := await cast("RpcBackend", node._backend).not_ready_reason():
+                log.warning("%s: still waiting for %s", config.data_dir, reason)
+    was_full = False
+    while True:
+        with trio.move_on_after(FULL_CHECK_S):
+            return await node.wait_ready()
+        is_full = False
+        with trio.move_on_after(NOT_READY_WARNING_S), suppress(RequestError, KeyError):
+            is_full = (await node._backend.report())[node.name].full
+        if is_full and was_full:
+            raise StorageFull(
+                f"{config.data_dir}: this member cannot catch up with its leader, because its disk or its quota is "
+                "full: free some space, or raise map_size_bytes"
+            )
+        was_full = is_full
 
 
 @asynccontextmanager
@@ -194,16 +209,8 @@ async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[
             yield Node(simulated)
         return
     if config.shared:
-        async with _without_sigpipe(), _open_shared_backend(config) as shared:
-            if shared.name != config.name and not (isinstance(config, DirectoryConfig) and config.adopts_name):
-                raise ConfigError(
-                    f"name: {config.data_dir} belongs to the node {shared.name!r}, not to {config.name!r}"
-                )
-            if not _is_read_only(config):
-                await _warn_on_different_settings(config, shared)
-            allow_pickling(shared, config)
-            with warning_of_custom_contexts(config.tls, config.data_dir):
-                yield Node(shared)
+        async with _open_shared_node(config, release=False) as node:
+            yield node
         return
     from huton._api.embedded import open_embedded
 
@@ -222,39 +229,47 @@ async def _without_sigpipe() -> AsyncIterator[None]:
         yield
 
 
-def _open_shared_backend(config: Config) -> AbstractAsyncContextManager[RpcBackend]:
-    """Connect to the shared data directory of *config* for the duration of a block."""
-    if _is_read_only(config):
-        from huton._runtime.backend.remote.read_only import open_read_only
+@asynccontextmanager
+async def _open_shared_node(config: Config, *, release: bool) -> AsyncIterator[Node]:
+    """Connect to the shared data directory of *config* for the duration of a block. See ``open_shared``."""
+    from huton._runtime.backend.remote.open import open_shared, release_directory
 
-        return open_read_only(config, Node)
-    from huton._runtime.backend.remote.open import open_shared
+    if not _is_read_only(config):
+        async with _without_sigpipe(), open_shared(config, release=release) as (backend, running):
+            if restores_on_start(config) and running.get("restore") != ON_START and running.get("is_unused") == "true":
+                await _refuse_skipped_restore(config)
+            allow_pickling(backend, config)
+            with warning_of_custom_contexts(config.tls, config.data_dir):
+                yield Node(backend)
+        return
+    from huton._runtime.backend.remote.read_only import open_read_only
 
-    return open_shared(config)
+    try:
+        async with _without_sigpipe(), open_read_only(config, Node) as backend:
+            check_name(config, backend.name)
+            allow_pickling(backend, config)
+            yield Node(backend)
+    finally:
+        if release:
+            await release_directory(config)
 
 
 def _is_read_only(config: Config) -> bool:
     return isinstance(config, DirectoryConfig) and config.read_only
 
 
-async def _warn_on_different_settings(config: Config, shared: RpcBackend) -> None:
-    """Log a warning for each setting in *config* that differs from the one that the running node uses.
+async def _refuse_skipped_restore(config: Config) -> None:
+    """Raise ``ConfigError`` unless the backup target is empty, so that a restore on start would have had no effect."""
+    from huton._runtime.backups.archive_store import open_target
 
-    *shared* is that node, which another process runs for all programs that share the data directory.
-    """
-    try:
-        node_settings = await shared.settings()
-    except RequestError:
-        return  # The node is an older version or is busy. The client is usable either way.
-    for name, value in describe_settings(config).items():
-        is_given = not isinstance(config, DirectoryConfig) or name in config.given
-        # A duration of 3 equals one of 3.0, which comes from a timedelta or from an agent's option.
-        if is_given and node_settings.get(name, value).removesuffix(".0") != value.removesuffix(".0"):
-            log.warning(
-                "%s: ignoring %s, because the shared node in %s was already started with %s; "
-                "the new value applies once no other program needs the old one",
-                *(name, value, config.data_dir, node_settings[name]),
-            )
+    store = open_target(config)
+    with suppress(OSError):
+        if not any(name.startswith("huton-") for name in await store.names()):
+            return
+    raise ConfigError(
+        f"restore: {store.url} is not restored, because another program has started the node in {config.data_dir} "
+        "without restore on start: close that program, or give it the same settings"
+    )
 
 
 # Remote clients: ``async with connect("h1:7420,h2:7420") as node``.

@@ -146,19 +146,24 @@ async def _connect(config: Config | ClientConfig, _env: Env) -> AsyncIterator[No
         return
     assert isinstance(config, DirectoryConfig), "a handle names addresses or a directory"
     check_directory(config)
-    if config.read_only:
-        from huton._runtime.backend.remote.read_only import open_read_only  # Imports the storage.
+    if not config.read_only:
+        async with open_shared(config, release=True) as (backend, _):
+            _check_cluster(config, backend)
+            yield Node(backend)
+        return
+    from huton._runtime.backend.remote.read_only import open_read_only  # Imports the storage.
 
-        opening = open_read_only(config, Node)
-    else:
-        opening = open_shared(config)
     try:
-        async with opening as backend:
-            if (found := backend.status().cluster_id) != config.cluster_id:
-                raise WrongCluster(f"expected cluster {config.cluster_id} in {config.data_dir}, got cluster {found}")
+        async with open_read_only(config, Node) as backend:
+            _check_cluster(config, backend)
             yield Node(backend)
     finally:
         await release_directory(config)
+
+
+def _check_cluster(config: Config, backend: RpcBackend) -> None:
+    if (found := backend.status().cluster_id) != config.cluster_id:
+        raise WrongCluster(f"expected cluster {config.cluster_id} in {config.data_dir}, got cluster {found}")
 
 
 def _make_config(handle: NodeHandle) -> Config | ClientConfig:

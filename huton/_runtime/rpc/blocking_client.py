@@ -15,7 +15,7 @@ from typing import Final
 import attrs
 import trio
 
-from huton._runtime.rpc.client_protocol import NOT_UPGRADED_MESSAGE
+from huton._runtime.rpc.client_protocol import NOT_UPGRADED_MESSAGE, TIMED_OUT_SHARE
 from huton._runtime.rpc.errors import decode_error
 from huton._runtime.rpc.handshake import ClientHandshake
 from huton._util.fork_safety import close_in_children
@@ -85,6 +85,7 @@ class BlockingClient:
         revision: the highest revision seen in any reply.
         when_busy: if set, runs a query that would have to wait for another thread's request. It takes the arguments of
             ``query``, and returns None if it cannot.
+        node_timeout_s: see ``PendingCalls.node_timeout_ns``.
     """
 
     def __init__(
@@ -96,7 +97,7 @@ class BlockingClient:
         *,
         identify: bool = False,
     ) -> None:
-        self.revision = 0
+        self.revision, self.node_timeout_s = 0, 0.0
         self.when_busy: Callable[[bytes, int | None, int], bytes | None] | None = None
         self._has_warned = False
         self._connect = connect
@@ -199,7 +200,10 @@ class BlockingClient:
                 if pinned and self._connection is None:
                     raise ViewExpired(VIEW_LOST_MESSAGE)
                 try:
+                    timed_out_at = steady_clock_s() + TIMED_OUT_SHARE * self.node_timeout_s
                     reply = self._request_once(make_request, min_version, deadline, pinned=pinned)
+                    if self.node_timeout_s and reply.error == "NoLeader" and steady_clock_s() >= timed_out_at:
+                        reply = None
                 except (OSError, FrameError) as failure:
                     # Disconnect, so that a late reply is not mistaken for the reply to a later request.
                     self._disconnect()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
@@ -21,13 +22,29 @@ from huton.core.wire import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
     ClientKeepAlive,
     ClientMessage,
+    ClientRefusal,
     ClientReply,
     ClientWelcome,
     NodeRequest,
     QueryRequest,
     decode_client_frame,
 )
-from huton.errors import FrameError, HutonError, NoLeader, ReadOnly
+from huton.errors import (
+    FrameError,
+    HutonError,
+    MemberRemoved,
+    NameTaken,
+    NoLeader,
+    OutdatedCopy,
+    ReadOnly,
+    SafetyViolation,
+    WrongCluster,
+)
+
+log: Final = logging.getLogger("huton.node")
+
+FATAL_ERRORS: Final = (MemberRemoved, NameTaken, OutdatedCopy, SafetyViolation, WrongCluster)
+"""The errors that no restart of a shared node cures. They end the block of each program."""
 
 RECEIVE_BYTES: Final = 1 << 18
 
@@ -72,6 +89,7 @@ class RpcClient(ABC):
         guard: rejects calls from outside the event loop that created the client.
         check_directory: raises ``DirectoryGone`` if the node's shared data directory is gone. Thread-safe.
         write_refusal: why this client may not write; empty if it may.
+        failure: the error that has ended this client after its first connection, if any.
     """
 
     def __init__(self, clock: Clock, timeout_s: float) -> None:
@@ -79,6 +97,7 @@ class RpcClient(ABC):
         self.guard: Final = ThreadGuard()
         self.check_directory: Callable[[], None] = lambda: None
         self.write_refusal = ""
+        self.failure: HutonError | None = None
         self.welcome: ClientWelcome
         self.timeout_s: Final = timeout_s
         self._clock = clock
@@ -90,7 +109,7 @@ class RpcClient(ABC):
         """Maintain a connection until cancelled. Report the task as started to trio once the first connection is open.
 
         Raises:
-            HutonError: the first connection could not be established.
+            HutonError: the first connection could not be established, or see ``failure``.
         """
         try:
             await self._stay_connected(task_status.started)
@@ -241,10 +260,18 @@ class SharedNodeClient(RpcClient):
         dial: opens a connection.
         clock, timeout_s: see ``RpcClient``.
         describe_target: returns a description of the node, for timeout messages.
+
+    Attributes:
+        fingerprint: returns this program's ``ClientRefusal.fingerprint``.
+        check_welcome: raises ``WrongCluster`` if this program must not use the node that has sent the message.
+        on_reconnected: is called for each connection after the first.
     """
 
     def __init__(self, dial: Dial, clock: Clock, timeout_s: float, describe_target: Callable[[], str]) -> None:
         super().__init__(clock, timeout_s)
+        self.fingerprint: Callable[[], str] = str
+        self.check_welcome: Callable[[ClientWelcome], None] = lambda _: None
+        self.on_reconnected: Callable[[], None] = lambda: None
         self._dial = dial
         self._describe_target = describe_target
         # The reason that the node gave for refusing the connection, if any.
@@ -259,6 +286,7 @@ class SharedNodeClient(RpcClient):
             while True:
                 await self._run_connection(stream, reader)
                 stream, reader = await self._reconnect()
+                self.on_reconnected()
 
     async def _expire_calls(self) -> NoReturn:
         while True:
@@ -269,17 +297,23 @@ class SharedNodeClient(RpcClient):
                 self._flush()
 
     async def _reconnect(self) -> tuple[trio.abc.Stream, FrameReader]:
-        """Reconnect to the node, and retry indefinitely if it refuses. Pending calls still time out in the meantime."""
-        while True:
+        """Reconnect to the node, and retry if it refuses. Pending calls still time out in the meantime."""
+        while self.failure is None:
             try:
                 return await self._connect()
             except DirectoryGone as error:
+                log.error("%s", error)
                 self._refusal = str(error)
                 self.calls.close()
                 await trio.sleep_forever()
+            except FATAL_ERRORS as error:
+                self.failure = error
             except HutonError as error:
+                if str(error) != self._refusal:
+                    log.error("cannot reconnect to the shared node, and will try again: %s", error)
                 self._refusal = str(error)
                 await trio.sleep(REFUSAL_RETRY_S)
+        raise self.failure
 
     async def _connect(self) -> tuple[trio.abc.Stream, FrameReader]:
         """Connect to the node's process, and wait until the node has finished starting.
@@ -293,7 +327,12 @@ class SharedNodeClient(RpcClient):
             try:
                 await stream.send_all(handshake.hello)
                 while handshake.welcome is None:
-                    handshake.receive(await self._receive_message(stream, reader))
+                    message = await self._receive_message(stream, reader)
+                    if isinstance(message, ClientRefusal) and message.fingerprint not in ("", self.fingerprint()):
+                        # That process exits soon, and this program can then start one with its own settings.
+                        raise trio.BrokenResourceError("the node has failed with another program's settings")
+                    handshake.receive(message)
+                self.check_welcome(handshake.welcome)
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 # A standby process is taking over, or a new one is about to start.
                 await trio.aclose_forcefully(stream)
@@ -330,7 +369,10 @@ class SharedNodeClient(RpcClient):
         self._flush()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(sender.run)
-            await self._receive_replies(stream, reader)
+            try:
+                await self._receive_replies(stream, reader)
+            except WrongCluster as error:
+                self.failure = error
             nursery.cancel_scope.cancel()
         # Not in a ``finally``: after a cancellation, ``run`` still needs the sender to end the session.
         self._sender = None
@@ -346,6 +388,7 @@ class SharedNodeClient(RpcClient):
                     if isinstance(message, ClientReply):
                         self.calls.handle_reply(now, message)
                     elif isinstance(message, ClientWelcome):
+                        self.check_welcome(message)  # A new node learns its cluster later.
                         self.welcome = message
                     elif isinstance(message, ClientKeepAlive):
                         self.calls.on_keep_alive(now)

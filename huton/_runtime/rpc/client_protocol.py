@@ -68,6 +68,9 @@ NOT_UPGRADED_MESSAGE: Final = (
     "the node runs an older version that does not support this call from another process: upgrade and restart it"
 )
 
+TIMED_OUT_SHARE: Final = 0.9
+"""An error that arrives after this share of the node's timeout is taken for that timeout."""
+
 Result = bytes | RequestError
 ResultCallback = Callable[[Result], object]
 
@@ -81,6 +84,7 @@ class _PendingWrite:
         session, sequence: identify the write; *session* is None until it is first sent.
         first_sent_at: when it was first sent.
         send_count: how many times it was sent.
+        retried_at, error: when and how it last timed out in the node; see ``PendingCalls.node_timeout_ns``.
     """
 
     command: bytes
@@ -91,6 +95,8 @@ class _PendingWrite:
     sequence: int = 0
     first_sent_at: int = 0
     send_count: int = 0
+    retried_at: int = 0
+    error: RequestError | None = None
 
 
 @attr.s(auto_attribs=True)
@@ -101,6 +107,8 @@ class _PendingRequest:
     callback: ResultCallback
     deadline: int
     min_version: int = 1
+    retried_at: int = 0
+    error: RequestError | None = None
 
     @property
     def resumes(self) -> bool:
@@ -140,6 +148,8 @@ class PendingCalls:
         version: the RPC version of the most recently connected node.
         rollbacks: how often the client has found that the cluster's data was rolled back.
         on_rollback: the functions to call at that moment, before the pending calls fail.
+        node_timeout_ns: the node's timeout if it is shorter than this client's, or 0. A call that times out in the node
+            is then tried again.
     """
 
     def __init__(self, timeout_ns: int, idle_ns: int = SESSION_IDLE_NS) -> None:
@@ -147,7 +157,7 @@ class PendingCalls:
         self.describe_target: Callable[[], str] = lambda: "no reply from any node"
         self.version = RPC_VERSION
         self.kept_alive_at: int | None = None
-        self.rollbacks = 0
+        self.rollbacks = self.node_timeout_ns = 0
         self.on_rollback: Final[list[Callable[[], object]]] = []
         # The latest ``ClientReply.position``, and the id of the pending request that checks it, or 0.
         self._position: tuple[int, int] | None = None
@@ -179,6 +189,11 @@ class PendingCalls:
     def session(self) -> ClientSession | None:
         """The session that new writes use, or None if there is none."""
         return self._session
+
+    @property
+    def has_written(self) -> bool:
+        """Whether any write has succeeded."""
+        return self._last_applied != (0, 0)
 
     def min_read_revision(self) -> int | None:
         """Return the minimum revision that a read must see to include every write that this client knows about.
@@ -270,12 +285,13 @@ class PendingCalls:
             if write.send_count:
                 write.callback(OutcomeUnknown(f"{self.describe_target()}; the write may have happened"))
             else:
-                write.callback(self._not_upgraded or NoLeader(f"{self.describe_target()}; nothing was written"))
+                error = self._not_upgraded or write.error
+                write.callback(error or NoLeader(f"{self.describe_target()}; nothing was written"))
         for id, request in list(self._requests.items()):
             if request.deadline > now:
                 break
             self.abort(id)
-            request.callback(NoLeader(self.describe_target()))
+            request.callback(request.error or NoLeader(self.describe_target()))
         if self._connected and not (self._is_resumed or self._check_id):
             self._check_position()
         self._send_new_writes(now)
@@ -479,9 +495,37 @@ class PendingCalls:
         if write is not None:
             self._finish_write(now, reply.id, write, decode_error(reply) or reply.data)
             return
-        request = self._requests.pop(reply.id, None)
-        if request is not None:
-            request.callback(decode_error(reply) or reply.data)
+        request = self._requests.get(reply.id)
+        if request is None:
+            return
+        error = decode_error(reply)
+        if isinstance(error, NoLeader) and self._may_retry(now, request, error):
+            self._send(request.message)
+        else:
+            del self._requests[reply.id]
+            request.callback(error or reply.data)
+
+    def _may_retry(self, now: int, call: _PendingWrite | _PendingRequest, error: RequestError) -> bool:
+        """Return whether *error* is only the node's shorter timeout, and record the next attempt if so."""
+        started_at = max(call.retried_at, call.deadline - self._timeout_ns)
+        if not self.node_timeout_ns or now - started_at < TIMED_OUT_SHARE * self.node_timeout_ns:
+            return False
+        call.retried_at, call.error = now, error
+        return True
+
+    def _wait_for_leader(self, now: int, id: int, write: _PendingWrite) -> None:
+        """Send the unapplied *write* again once a read has succeeded. Until then, a timeout has a certain outcome."""
+
+        def resume(result: Result) -> None:
+            if id not in self._writes:
+                return
+            if isinstance(result, bytes):
+                self._unsequenced.append(id)  # The next ``expire`` sends it.
+            else:
+                self.abort(id)
+                write.callback(result)
+
+        self.request(now, lambda request_id: QueryRequest(request_id, b""), resume)
 
     def _handle_session_reply(self, now: int, reply: ClientReply) -> None:
         assert self._session_request is not None
@@ -497,9 +541,15 @@ class PendingCalls:
         # These writes were never sent, so nothing was written.
         refused = [(id, self._writes[id]) for id in self._unsequenced if id in self._writes]
         self._unsequenced.clear()
+        error = NoLeader(str(error)) if isinstance(error, OutcomeUnknown) else error
+        timed_out = self.node_timeout_ns and now - requested_at >= TIMED_OUT_SHARE * self.node_timeout_ns
         for id, write in refused:
-            self.abort(id)
-            write.callback(NoLeader(str(error)) if isinstance(error, OutcomeUnknown) else error)
+            if timed_out and isinstance(error, NoLeader):
+                write.error = error
+                self._wait_for_leader(now, id, write)
+            else:
+                self.abort(id)
+                write.callback(error)
 
     def _finish_write(self, now: int, id: int, write: _PendingWrite, result: Result) -> None:
         session = write.session
@@ -512,6 +562,18 @@ class PendingCalls:
             write.session, write.send_count = None, 0
             self._unsequenced.append(id)
             self._send_new_writes(now)
+            return
+        if (
+            type(result) in (NoLeader, OutcomeUnknown)
+            and not isinstance(result, bytes)
+            and self._may_retry(now, write, result)
+        ):
+            if isinstance(result, NoLeader) and write.send_count == 1:
+                session.finish_write(write.sequence)
+                write.session, write.send_count = None, 0
+                self._wait_for_leader(now, id, write)
+            else:
+                self._send_write(id)
             return
         if isinstance(result, SessionOver):
             result = SessionExpired(f"the session has expired; {IN_DOUBT_MESSAGE}")

@@ -1,4 +1,4 @@
-"""Serialize a ``Config`` for the background process that runs the node of a shared data directory."""
+"""Serialize a ``Config`` for the process that runs a shared node, and compare a program's settings with the node's."""
 
 from __future__ import annotations
 
@@ -6,19 +6,27 @@ import hashlib
 import json
 import os
 import sys
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
 import attrs
 
-from huton._runtime.shared.deployments import Deployment
+from huton._runtime.shared.deployments import ON_START, Deployment
 from huton._util.security.tls import Tls, load_tls
-from huton._util.settings_table import SETTINGS, Kind
+from huton._util.settings_table import SETTINGS, Kind, settings_of_kind
+from huton._util.system.permissions import effective_user
 from huton._util.version import DATA_VERSION
-from huton.config import Address, Config, DirectoryConfig
-from huton.errors import ConfigError
+from huton.config import Address, Config, DirectoryConfig, restores_on_start
+from huton.errors import ConfigError, WrongCluster
 
 NO_PORT: Final = "no port"
+
+DOWNLOADED: Final = "downloaded"
+"""Describes the ``restore`` of a node that has fetched its backup, and now knows only the local copy."""
+
+STORAGE_VARIABLES: Final = ("AWS_", "AZURE_", "GOOGLE_")
+"""The prefixes of the environment variables that configure object storage."""
 
 
 def _identify_installation() -> str:
@@ -76,12 +84,93 @@ def describe_settings(config: Config) -> dict[str, str]:
     described = {}
     for name, value in _config_to_dict(config).items():
         if SETTINGS[name].kind in (Kind.SECRET, Kind.KEY) and value is not None:
-            described[name] = f"another one ({hashlib.sha256(f'{name}:{value}'.encode()).hexdigest()[:8]})"
+            described[name] = _hide(f"{name}:{value}")
         elif not SETTINGS[name].per_process:
             described[name] = json.dumps(value)
     if isinstance(config, DirectoryConfig) and not config.listens:
         described["bind"] = NO_PORT
     return described
+
+
+def _hide(secret: str) -> str:
+    return f"another one ({hashlib.sha256(secret.encode()).hexdigest()[:8]})"
+
+
+def describe_inherited(config: Config) -> dict[str, str]:
+    """Format what a node takes from the process that starts it, besides the result of ``describe_settings``."""
+    inherited = {"user": effective_user(), "request_timeout": str(float(config.request_timeout))}
+    if config.backup_url is not None:
+        variables = sorted(item for item in os.environ.items() if item[0].startswith(STORAGE_VARIABLES))
+        inherited["storage credentials"] = _hide(json.dumps(variables))
+    return inherited
+
+
+def describe_node(config: Config, restore: str, *, is_unused: bool) -> dict[str, str]:
+    """Format all that a running node reports for ``find_ignored``.
+
+    Args:
+        restore: see ``describe_restore``.
+        is_unused: whether a restore on start would replace the node's data, because it has never taken a write.
+    """
+    flags = {"take_over": json.dumps(config.take_over), "is_unused": json.dumps(is_unused)}
+    return describe_settings(config) | describe_inherited(config) | flags | {"restore": restore}
+
+
+def describe_restore(config: Config) -> str:
+    """Format the setting ``restore``."""
+    if isinstance(config.restore, Path) and config.restore.is_relative_to(config.data_dir.absolute()):
+        return DOWNLOADED
+    return ON_START if restores_on_start(config) else json.dumps(_config_to_dict(config)["restore"])
+
+
+def check_name(config: Config, found: str) -> None:
+    """Raise ``ConfigError`` if *config* names a node, and the running node has another name, *found*."""
+    if found != config.name and not (isinstance(config, DirectoryConfig) and config.adopts_name):
+        raise ConfigError(f"name: {config.data_dir} belongs to the node {found!r}, not to {config.name!r}")
+
+
+def check_cluster(config: Config, found: str | None) -> None:
+    """Raise ``WrongCluster`` if *config* pins a cluster, and the running node belongs to another one, *found*."""
+    if config.cluster_id and found and found != config.cluster_id:
+        raise WrongCluster(f"expected cluster {config.cluster_id} in {config.data_dir}, got cluster {found}")
+
+
+def find_ignored(config: Config, running: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning for each lasting setting of *config* that a node with the description *running* does not have."""
+    own = describe_settings(config) | describe_inherited(config)
+    given = {*(config.given if isinstance(config, DirectoryConfig) else own), "storage credentials"}
+    given -= {"request_timeout", "user"}  # Each client applies its own timeout.
+    if config.key_source is not None:  # It may come from the environment.
+        given.add("cluster_key" if config.cluster_key else "cluster_key_file")
+    if config.backup_dir or any(getattr(config, name) for name in settings_of_kind(Kind.FILE, Kind.TLS)):
+        given.add("user")  # The node opens these files.
+    if restores_on_start(config):
+        own["restore"] = ON_START
+        given.add("restore")
+    for name, value in own.items():
+        # A duration of 3 equals one of 3.0, which comes from a timedelta or from an agent's option.
+        if name in given and running.get(name, value).removesuffix(".0") != value.removesuffix(".0"):
+            yield (
+                f"{name}: ignoring {value}, because the shared node in {config.data_dir} was already started with "
+                f"{running[name]}; the new value applies once no other program needs the old one"
+            )
+
+
+def find_ignored_at_start(config: Config, running: Mapping[str, str]) -> Iterator[str]:
+    """Like ``find_ignored``, for the settings that act only while a node starts."""
+    reason = f"because the shared node in {config.data_dir} is already running"
+    restore = describe_restore(config)
+    if config.restore is not None and restore != ON_START and running.get("restore") not in (restore, DOWNLOADED):
+        yield f"restore: the backup {restore} is not restored, {reason}: use a new data directory"
+    if config.take_over and running.get("take_over") != "true":
+        yield f"take_over: ignoring true, {reason}: close the other programs first"
+
+
+def fingerprint(config: Config) -> str:
+    """Return a hash of all that can make the start of one program's node fail, and that of another's succeed."""
+    settings = _config_to_dict(config) | describe_inherited(config) | {"data_dir": INSTALLATION}
+    given = sorted(config.given) if isinstance(config, DirectoryConfig) else None
+    return hashlib.sha256(json.dumps([settings, given]).encode()).hexdigest()[:16]
 
 
 def describe_deployment(config: Config, installation: str) -> Deployment:
@@ -91,7 +180,11 @@ def describe_deployment(config: Config, installation: str) -> Deployment:
     given = config.given if isinstance(config, DirectoryConfig) else settings
     if isinstance(config, DirectoryConfig) and config.chooses_address:
         given = (*given, "bind")
-    return Deployment(installation, DATA_VERSION, settings, frozenset(settings).intersection(given))
+    names = frozenset(settings).intersection(given)
+    settings["restore"] = "null"
+    if restores_on_start(config):
+        settings["restore"], names = ON_START, names | {"restore"}
+    return Deployment(installation, DATA_VERSION, settings, names, describe_inherited(config))
 
 
 def decode_tls(paths: list[str]) -> Tls:

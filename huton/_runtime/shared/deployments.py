@@ -1,12 +1,13 @@
 """Decide whose code and settings the node of a shared data directory runs. This module does no I/O.
 
-A *deployment* is an installation of huton together with a node's settings. Every attached program has one, and so has
-the node. The node keeps its deployment while a program still has it, so overlapping workers cannot make it alternate.
+A *deployment* is an installation of huton together with a node's settings, its user and its storage credentials. Every
+attached program has one, and so has the node. The node keeps its deployment while a program still has it, so
+overlapping workers cannot make it alternate.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import attrs
@@ -20,6 +21,15 @@ RESTART_GRACE_S: Final = 8.0
 LIMITS: Final = ("max_value_bytes", "map_size_bytes", "view_age_max")
 """The settings for which a lower value could fail the calls of a program that relies on the default."""
 
+ON_START: Final = "on start"
+"""The value of the setting ``restore`` for restore on start. Any other restore happens once, and does not count."""
+
+
+def find_backup_target(settings: Mapping[str, str]) -> str | None:
+    """Return the directory or the URL of the backups in the result of ``describe_settings``, if any."""
+    values = [settings.get(name, "null") for name in ("backup_dir", "backup_url")]
+    return next((value for value in values if value != "null"), None)
+
 
 @attrs.frozen
 class Deployment:
@@ -30,16 +40,36 @@ class Deployment:
         data_version: the newest data version that this code can read.
         settings: see ``describe_settings``.
         given: the names of the settings that the program passed itself.
+        inherited: see ``describe_inherited``. Programs before huton 0.7 do not state it.
     """
 
     installation: str
     data_version: int
     settings: dict[str, str]
     given: frozenset[str] = attrs.field(eq=False)
+    inherited: dict[str, str] = attrs.field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
         for name in LIMITS:
             float(self.settings.get(name, 0))  # An invalid offer must fail while it is decoded.
+
+    @property
+    def restores_on_start(self) -> bool:
+        """Whether the node's disk may not outlast it."""
+        return self.settings.get("restore") == ON_START
+
+    @property
+    def backup_target(self) -> str | None:
+        """See ``find_backup_target``."""
+        return find_backup_target(self.settings)
+
+    def matches(self, other: Deployment) -> bool:
+        """Return whether both are the same in all that both state.
+
+        After an upgrade in place, an old program starts the new code, which knows more settings than the program.
+        """
+        is_alike = all(other.inherited.get(name, value) == value for name, value in self.inherited.items())
+        return is_alike and self.installation == other.installation and not self.differences(other)
 
     def extends(self, other: Deployment) -> bool:
         """Return whether this deployment only adds settings to *other*, so that it can serve the programs of both."""
@@ -61,13 +91,16 @@ class DeploymentChoice:
 
     Attributes:
         failed: the deployments that could not open the node. Each is tried again only after all its programs have left.
+        obstacle: why the node cannot move, although no program has had its deployment for a while; or "".
     """
 
     def __init__(self, running: Deployment) -> None:
         self.failed: list[Deployment] = []
+        self.obstacle = ""
         self._running = running
         self._best: Deployment | None = None
         self._best_since = 0.0
+        self._blocked_since: float | None = None
 
     def update(
         self, now: float, programs: Sequence[Deployment], data_version: int, *, has_legacy_programs: bool
@@ -82,9 +115,21 @@ class DeploymentChoice:
         running = self._running
         self.failed = [deployment for deployment in self.failed if deployment in programs]
         candidates = [one for one in reversed(programs) if one.data_version >= data_version]
-        if has_legacy_programs or running in programs:
-            users = [running, *(one for one in programs if one == running)]
-            candidates = [one for one in candidates if all(map(one.extends, users))]
+        obstacle = "the remaining programs are too old for its data"
+        if candidates and running.restores_on_start:
+            candidates = [one for one in candidates if one.backup_target is not None]
+            obstacle = (
+                "the remaining programs would end the backups of its restore on start: close them all to end those"
+            )
+        users = list(filter(running.matches, programs))
+        if has_legacy_programs or users:
+            candidates = [one for one in candidates if all(map(one.extends, [running, *users]))]
+        if candidates or users or has_legacy_programs or not programs:
+            self._blocked_since = None
+        elif self._blocked_since is None:
+            self._blocked_since = now
+        is_blocked = self._blocked_since is not None and now - self._blocked_since >= RESTART_GRACE_S
+        self.obstacle = obstacle if is_blocked else ""
         # An application passes more settings than a shell beside it. A tie does not restart the waiting time.
         best = max(candidates, key=lambda one: (len(one.given), one.data_version, one == self._best), default=None)
         if best != self._best:

@@ -2,12 +2,12 @@
 
     DIR/shared.socket   the socket of the owner: the process that runs the node
     DIR/shared.release  the socket on which a client that has closed asks the owner to exit if no client is left
-    DIR/shared.stopping with restore on start, the socket to which a program connects when it gets SIGTERM
+    DIR/shared.stopping with restore on start, the socket on which a stopping program asks for a backup
     DIR/shared.handover the socket through which the node moves to other code or settings: see ``handover``
     DIR/shared.new      locked by a successor, the process that takes over in a handover, while it starts
     DIR/shared.owner    locked while the owner is alive; contains its process id
     DIR/shared.next     locked by the standby: the process that will be the next owner
-    DIR/shared.log      the owners' log
+    DIR/shared.log      the owners' log, whose older records are in shared.log.1: see ``node_log``
     DIR/shared.agent    marks the directory as owned by an agent, even while that agent restarts
     DIR/shared.hung     the longer timeout for hangs, after a hang that no standby has taken over from
 
@@ -35,7 +35,8 @@ from typing import Final
 import attrs
 
 from huton._lmdb.permissions import SHARED_MARKER_FILE, inherit_access
-from huton._runtime.shared.config import INSTALLATION, encode_settings
+from huton._runtime.shared.config import INSTALLATION, encode_settings, fingerprint
+from huton._runtime.shared.node_log import find_reader, rotate_if_full
 from huton._util.system import local_sockets
 from huton._util.system.child_reaper import reap_launched, reap_peer
 from huton._util.system.files import open_file, pwrite
@@ -63,8 +64,8 @@ HTTP_PREFACE: Final = bytes.fromhex(
 )
 """The bytes with which a client of a node's Unix socket selects HTTP: a ``ClientHello`` frame for RPC version 8080."""
 
-LOG_BYTES_MAX: Final = 1 << 20
-"""If the node processes' log file is larger than this, it is truncated when the next node process is launched."""
+FINGERPRINT_VARIABLE: Final = "_HUTON_FINGERPRINT"
+"""Gives a node process the ``fingerprint`` of the program whose settings it has. A standby inherits it."""
 
 LAUNCHES_MAX: Final = 5
 """A client gives up after launching this many node processes without connecting to any of them."""
@@ -155,6 +156,7 @@ class SharedDirectory:
                     f"the node process for {self.path} keeps exiting at startup: see {LOG_FILE} in that directory"
                 )
             self._launches += 1
+            find_reader(self.path / LOG_FILE).has_launched = True
             reap_launched(self.launch(config, lock_fd, Role.FIRST))
         finally:
             os.close(lock_fd)
@@ -181,6 +183,9 @@ class SharedDirectory:
             lock_fd: the file lock that allows only one standby or successor at a time. The new process inherits it.
             heartbeats: for a standby, the pipe with this process's heartbeats, and the silence that counts as a hang.
         """
+        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
+        if role is not Role.STANDBY:
+            environment[FINGERPRINT_VARIABLE] = fingerprint(config)
         # The operator's take_over applies only to the first start.
         config = attrs.evolve(config, data_dir=self.path, take_over=config.take_over and role is Role.FIRST)
         settings = encode_settings(config, handle_of(lock_fd))
@@ -195,9 +200,7 @@ class SharedDirectory:
             handles.append(handle_of(heartbeats[0]))
             arguments += [str(handles[1]), str(os.getpid()), str(heartbeats[1])]
         path = self.path / LOG_FILE
-        with suppress(OSError):
-            if path.stat().st_size > LOG_BYTES_MAX:
-                os.truncate(path, 0)
+        rotate_if_full(path)
         try:
             log = open_log(path)
             _share_file(path)
@@ -214,7 +217,7 @@ class SharedDirectory:
                     stderr=log,
                     handles=handles,
                     cwd="/",
-                    env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
+                    env=environment,
                 )
         except OSError as error:
             raise StorageError(f"cannot start a node process for {self.path}: {error}") from error

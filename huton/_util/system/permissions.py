@@ -14,6 +14,11 @@ from pathlib import Path
 from huton.errors import StorageError
 
 
+def effective_user() -> str:
+    """Return the id of the user whose rights this process has, or "" on Windows."""
+    return "" if sys.platform == "win32" else str(os.geteuid())
+
+
 def is_write_protected(path: Path) -> bool:
     """Return whether this process can enter the directory *path*, but its permissions or its mount forbid writes."""
     has_access = partial(os.access, path, effective_ids=os.access in os.supports_effective_ids)

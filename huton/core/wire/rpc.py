@@ -120,10 +120,12 @@ class ClientRefusal:
     Attributes:
         error: the name of the exception to raise in the client.
         message: the exception's message.
+        fingerprint: if a shared node has failed to start, identifies the programs whose settings it had.
     """
 
     error: _Text
     message: str
+    fingerprint: _Text = ""
 
 
 @attrs.frozen

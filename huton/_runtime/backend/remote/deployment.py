@@ -1,4 +1,7 @@
-"""A program's side of the handover of a shared node; see ``huton._runtime.shared.handover``."""
+"""How a program gets its settings from a shared node, or learns that it has not.
+
+``huton._runtime.shared.handover`` describes the messages.
+"""
 
 from __future__ import annotations
 
@@ -10,18 +13,62 @@ import trio
 
 from huton._runtime.backend.remote.backend import RpcBackend
 from huton._runtime.node.system import stream_from_socket
-from huton._runtime.shared.config import describe_deployment
-from huton._runtime.shared.deployments import SETTLE_S
+from huton._runtime.shared.config import describe_deployment, find_ignored
+from huton._runtime.shared.deployments import ON_START, SETTLE_S
 from huton._runtime.shared.directory import HANDOVER_FILE, Role, SharedDirectory
 from huton._runtime.shared.handover import MessageReader, Notice, Offer, encode_message
 from huton._runtime.shared.legacy import REPLACEABLE_RPC_VERSION, find_legacy_group, inherit_settings
-from huton.config import Config
-from huton.errors import HutonError, RequestError
+from huton.config import Config, DirectoryConfig
+from huton.errors import HutonError, NoLeader, RequestError
 
 log: Final = logging.getLogger("huton.node")
 
 RECONNECT_DELAY_S: Final = 0.25
 """The delay between attempts to reach the owner. It is far below ``SETTLE_S``, so a new owner hears of all programs."""
+
+
+class SettingsCheck:
+    """Compares *config* with the settings of each node process to which *backend* connects.
+
+    Attributes:
+        running: the latest result of ``describe_node``. An older node reports less, or nothing.
+    """
+
+    def __init__(self, backend: RpcBackend, config: Config) -> None:
+        self.running: dict[str, str] = {}
+        self._backend, self._connection = backend, backend.connection
+        self._config = config
+        self._told: list[str] = []
+
+    async def run(self) -> None:
+        """Ask the node for its settings, and log a warning for each of this program's that has ceased to apply."""
+        config, connection = self._config, self._connection
+        try:
+            previous, self.running = self.running, await self._backend.settings()
+        except NoLeader:
+            self._backend.start_soon(self._run_later)
+            return
+        except RequestError:
+            return  # The node is an older version.
+        if previous.get("restore") == ON_START != self.running.get("restore"):
+            log.warning("the shared node in %s no longer has restore on start", config.data_dir)
+        timeout_s = float(self.running.get("request_timeout", config.request_timeout))
+        connection.blocking_client.node_timeout_s = timeout_s = timeout_s if timeout_s < config.request_timeout else 0
+        connection.client.calls.node_timeout_ns = round(timeout_s * 1e9)
+        if not (isinstance(config, DirectoryConfig) and config.is_from_handle):
+            told, self._told = self._told, list(find_ignored(config, self.running))
+            for warning in self._told:
+                if warning not in told:
+                    log.warning("%s", warning)
+
+    async def _run_later(self) -> None:
+        await trio.sleep(RECONNECT_DELAY_S)
+        await self.rerun()
+
+    async def rerun(self) -> None:
+        """Like ``run``, for a background task. Calls report an unusable directory themselves."""
+        with suppress(HutonError, trio.ClosedResourceError):
+            await self.run()
 
 
 async def offer_deployment(backend: RpcBackend, config: Config, directory: SharedDirectory) -> None:
@@ -43,12 +90,15 @@ async def offer_deployment(backend: RpcBackend, config: Config, directory: Share
 
 
 async def _follow_owner(stream: trio.abc.Stream, config: Config, directory: SharedDirectory) -> None:
-    await stream.send_all(encode_message(Offer(describe_deployment(config, directory.installation))))
+    offered = describe_deployment(config, directory.installation)
+    await stream.send_all(encode_message(Offer(offered)))
     reader = MessageReader(stream)
     while (notice := await reader.receive(Notice)) is not None:
         if notice.error:
             _log_failure(directory, notice.error)
             continue
+        if describe_deployment(config, directory.installation) != offered:
+            return  # The program has changed its user or its credentials, and must make a new offer.
         try:
             directory.launch_successor(config, Role.SUCCESSOR)
         except (HutonError, OSError) as error:

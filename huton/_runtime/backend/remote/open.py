@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, closing, suppress
+from functools import partial
 from socket import socket  # noqa: TID251  # used only as a type
 from typing import Final, NoReturn
 
@@ -13,7 +14,7 @@ import trio
 from huton._lmdb.markers import DirectoryIdentity
 from huton._runtime.backend.remote.backend import RpcBackend
 from huton._runtime.backend.remote.connection import RpcConnection
-from huton._runtime.backend.remote.deployment import offer_deployment
+from huton._runtime.backend.remote.deployment import SettingsCheck, offer_deployment
 from huton._runtime.eventloop.thread_guard import DirectoryGone, check_trio
 from huton._runtime.node.system import stream_from_socket, system_clock, system_network
 from huton._runtime.rpc.blocking_client import BlockingClient
@@ -22,7 +23,17 @@ from huton._runtime.rpc.client_protocol import ROLLED_BACK_MESSAGE
 from huton._runtime.rpc.endpoints import ClientConfig, make_clients
 from huton._runtime.rpc.mapped_reader import MappedReader
 from huton._runtime.rpc.thread_writes import ThreadWriter
-from huton._runtime.shared.directory import AGENT_FILE, LOG_FILE, RELEASE_FILE, SharedDirectory
+from huton._runtime.shared.config import check_cluster, check_name, find_ignored_at_start, fingerprint
+from huton._runtime.shared.deployments import ON_START, find_backup_target
+from huton._runtime.shared.directory import (
+    AGENT_FILE,
+    LOG_FILE,
+    RELEASE_FILE,
+    SOCKET_FILE,
+    STOPPING_FILE,
+    SharedDirectory,
+)
+from huton._runtime.shared.node_log import LogReader, following
 from huton._util.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton._util.system.permissions import is_write_protected
 from huton.config import Config, DirectoryConfig, restores_on_start
@@ -39,19 +50,51 @@ LISTEN_TIMEOUT_S: Final = 60.0
 RELEASE_TIMEOUT_S: Final = 4.0
 """How long the last client waits for the node's process to exit. The process then finishes closing by itself."""
 
-REPLACED_FILES_POLL_S: Final = 2.0
-"""How long an idle client may keep the disk space of a file that the node has replaced."""
+FLUSH_RETRY_S: Final = 0.05
+
+FILES_POLL_S: Final = 2.0
+"""How often a client repeats the node's new warnings, and frees the disk space of files that the node has replaced."""
 
 
 @asynccontextmanager
-async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
+async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator[tuple[RpcBackend, dict[str, str]]]:
     """Connect to the node that owns the data directory of *config*, and start its process if necessary.
+
+    Provide the backend and ``SettingsCheck.running``. With *release*, call ``release_directory`` after the block.
 
     Raises:
         HutonError: see ``open_node``.
     """
-    directory, clock = SharedDirectory(config.data_dir), system_clock()
-    identity = DirectoryIdentity(directory.path)
+    directory = SharedDirectory(config.data_dir)
+    is_from_handle = isinstance(config, DirectoryConfig) and config.is_from_handle
+    settings: SettingsCheck | None = None
+    with following(directory.path / LOG_FILE) as reader:
+        try:
+            async with _connect_shared(config, directory, reader) as (client, backend):
+                check_name(config, backend.name)
+                settings = SettingsCheck(backend, config)
+                client.on_reconnected = partial(backend.start_soon, settings.rerun)
+                await settings.run()
+                if not reader.has_launched:
+                    for warning in find_ignored_at_start(config, settings.running):
+                        log.warning("%s", warning)
+                # An unpickled node knows only some of its sender's settings, and a reader could not start a node.
+                if not is_from_handle and not client.write_refusal:
+                    backend.start_soon(offer_deployment, backend, config, directory)
+                yield backend, settings.running
+        finally:
+            running = {} if settings is None else settings.running
+            # A pool's worker leaves the backup to the program that has sent it the node.
+            has_written = settings is not None and client.calls.has_written and not is_from_handle
+            flush = restores_on_start(config) or (has_written and running.get("restore") == ON_START)
+            await _leave(config, directory, running, release=release, flush=flush and settings is not None)
+
+
+@asynccontextmanager
+async def _connect_shared(
+    config: Config, directory: SharedDirectory, reader: LogReader
+) -> AsyncIterator[tuple[SharedNodeClient, RpcBackend]]:
+    identity, clock = DirectoryIdentity(directory.path), system_clock()
     mapped_reader = MappedReader(directory.path, lambda: identity.describe_loss() is None)
 
     def check_directory() -> None:
@@ -84,16 +127,15 @@ async def open_shared(config: Config) -> AsyncIterator[RpcBackend]:
 
     client = SharedNodeClient(dial, clock, config.request_timeout, directory.describe_owner)
     blocking_client = BlockingClient(connect, config.request_timeout, directory.describe_owner)
-    client.check_directory = check_directory
+    client.check_directory, client.fingerprint = check_directory, partial(fingerprint, config)
+    client.check_welcome = lambda welcome: check_cluster(config, welcome.cluster_id)
     if is_write_protected(directory.path):  # A read-only mount does not keep a program from using the socket.
         client.write_refusal = f"this program has no write access to {directory.path}"
     with closing(identity):
-        async with run_backend(client, blocking_client, mapped_reader) as backend:
+        async with run_backend(client, blocking_client, mapped_reader, reader.repeat) as backend:
             identity.remember(keep_open=True)
-            # An unpickled node knows only some of its sender's settings, and a reader could not start a node.
-            if not (isinstance(config, DirectoryConfig) and config.is_from_handle) and not client.write_refusal:
-                backend.start_soon(offer_deployment, backend, config, directory)
-            yield backend
+            reader.repeat()
+            yield client, backend
 
 
 async def release_directory(config: Config) -> None:
@@ -104,21 +146,48 @@ async def release_directory(config: Config) -> None:
     Raises:
         StorageError: *config* has restore on start, and the final backup failed.
     """
-    seconds = RELEASE_TIMEOUT_S + (FINAL_BACKUP_TIMEOUT_S if config.backup_dir or config.backup_url else 0)
-    reply = b""
+    await _leave(config, SharedDirectory(config.data_dir), {}, release=True, flush=False)
+
+
+async def _leave(
+    config: Config, directory: SharedDirectory, running: Mapping[str, str], *, release: bool, flush: bool
+) -> None:
+    """Release the directory. With *flush*, make a node that has restore on start and continues back up its writes."""
+    has_backups = config.backup_dir or config.backup_url or find_backup_target(running)
+    seconds, failure, reason = RELEASE_TIMEOUT_S + (FINAL_BACKUP_TIMEOUT_S if has_backups else 0), "", ""
     with trio.move_on_after(seconds, shield=True) as waiting, suppress(HutonError, OSError):
-        connection = SharedDirectory(config.data_dir).connect(RELEASE_FILE)
-        if connection is not None:
-            with trio.socket.from_stdlib_socket(connection) as request:
-                while part := await request.recv(1024):
-                    reply += part
-    failure = reply.decode(errors="replace")
-    if waiting.cancelled_caught and restores_on_start(config) and not failure:
-        failure = f"the final backup has not finished within {seconds:g} seconds: see {config.data_dir / LOG_FILE}"
-    if failure:
+        if release:
+            failure = await _request(directory, RELEASE_FILE)  # The node has logged this failure.
+        if flush and not failure and not directory.is_agent_owned:
+            reason = await _flush(directory, expects_socket=restores_on_start(config))
+    if waiting.cancelled_caught and (restores_on_start(config) or running.get("restore") == ON_START):
+        reason = f"it has not finished within {seconds:g} seconds: see {directory.path / LOG_FILE}"
+    if reason:
+        failure = f"the final backup failed, so the last writes may be only in the data directory: {reason}"
         log.error("%s", failure)  # At the interpreter's exit, no caller receives the error.
-        if restores_on_start(config):
-            raise StorageError(failure)
+    if failure and restores_on_start(config):
+        raise StorageError(failure)
+
+
+async def _flush(directory: SharedDirectory, *, expects_socket: bool) -> str:
+    """Return the reason for a failure, or "". The socket remains in a handover or a crash, but not after an exit."""
+    while (directory.path / STOPPING_FILE).exists():
+        if reply := await _request(directory, STOPPING_FILE):
+            return reply.strip()
+        await trio.sleep(FLUSH_RETRY_S)
+    if expects_socket and (directory.path / SOCKET_FILE).exists():
+        log.warning("%s has no final backup, because its node continues without restore on start", directory.path)
+    return ""
+
+
+async def _request(directory: SharedDirectory, name: str) -> str:
+    """Connect to the socket *name*, and return what arrives until the end of a line or of the connection."""
+    reply = b""
+    if (connection := directory.connect(name)) is not None:
+        with trio.socket.from_stdlib_socket(connection) as request, suppress(OSError):
+            while not reply.endswith(b"\n") and (part := await request.recv(1024)):
+                reply += part
+    return reply.decode(errors="replace")
 
 
 @asynccontextmanager
@@ -134,10 +203,11 @@ async def open_cluster(cluster: ClientConfig) -> AsyncIterator[RpcBackend]:
         yield backend
 
 
-async def _release_replaced_files(mapped_reader: MappedReader) -> NoReturn:
+async def _poll_files(mapped_reader: MappedReader, repeat_log: Callable[[], None]) -> NoReturn:
     while True:
-        await trio.sleep(REPLACED_FILES_POLL_S)
+        await trio.sleep(FILES_POLL_S)
         mapped_reader.release_replaced()
+        repeat_log()
 
 
 def _warn_of_rollback() -> None:
@@ -146,16 +216,19 @@ def _warn_of_rollback() -> None:
 
 @asynccontextmanager
 async def run_backend(
-    client: RpcClient, blocking_client: BlockingClient, mapped_reader: MappedReader | None
+    client: RpcClient,
+    blocking_client: BlockingClient,
+    mapped_reader: MappedReader | None,
+    repeat_log: Callable[[], None] = lambda: None,
 ) -> AsyncIterator[RpcBackend]:
     """Keep the async and the blocking RPC client connected during the block, then release this process's locks."""
     errors: list[BaseException] = []
     try:
         async with trio.open_nursery() as nursery:
             try:
-                await nursery.start(client.run)
                 if mapped_reader is not None:
-                    nursery.start_soon(_release_replaced_files, mapped_reader)
+                    nursery.start_soon(_poll_files, mapped_reader, repeat_log)
+                await nursery.start(client.run)
                 thread_writer = ThreadWriter(client, blocking_client.open_link, nursery, system_clock())
                 connection = RpcConnection(client, blocking_client, nursery, mapped_reader, thread_writer)
                 client.calls.on_rollback.extend((_warn_of_rollback, connection.held_leases.revoke_all))
@@ -172,6 +245,8 @@ async def run_backend(
                     mapped_reader.close()
                 blocking_client.close()
     except BaseExceptionGroup as group:
+        if client.failure is not None:
+            raise client.failure from None
         # Unwrap the error of the block or of the startup from the nursery's exception group.
         if group.split(trio.Cancelled)[1] is None or not errors:
             raise
