@@ -84,6 +84,11 @@ async def open_embedded(
             storage = await env.offload.run_sync(partial(discard_if_unused, config, env, storage))
         _check_bootstrap_config(config, storage)
         check_cluster_id(config, storage)
+        start_check = None
+        if config.backup_dir or config.backup_url:
+            from huton._runtime.backups.outdated import check_at_start
+
+            storage, start_check = await check_at_start(config, env, storage)
         if not isinstance(config, DirectoryConfig) and _is_alone(storage):  # ``open`` warns in each of its programs.
             warn_of_running_alone(config)
         keys = await env.offload.run_sync(partial(load_cluster_keys, config)) if config.key_source else None
@@ -118,10 +123,10 @@ async def open_embedded(
             is_on_disk = identity.remember(keep_open=False)
             local_node.check_directory = partial(_check_directory, local_node.guard, identity)
             backups = None
-            if config.backup_dir or config.backup_url:
+            if start_check is not None:
                 from huton._runtime.backups.service import NodeBackups
 
-                backups = NodeBackups(backend, config, origin)
+                backups = NodeBackups(backend, config, origin, start_check)
             prepare(local_node)
             async with (
                 _compacting_afterwards(local_node),

@@ -67,7 +67,7 @@ def draw_history(seed, length=10):
     """Return a setup and its steps. Each step has a seed of its own, so that others can be removed."""
     random = Random(seed)
     setup = Setup(
-        storage=random.choice(["directory", "directory", "s3", "s3", "basic-s3"]),
+        storage=random.choice(["directory", "directory", "s3", "odd-s3", "basic-s3"]),
         log_interval=random.choice([1, 1, 1, None]),
         interval=random.choice([DAY_S, 4]),
         origin=random.choice(["empty", "empty", "empty", "fleet", *SAMPLES]),
@@ -112,6 +112,7 @@ class Deployment:
         moments: times at which the state was safe, each with that state.
         gaps: the start and end of each period whose writes only a full backup has, because their segments failed.
         retired: former machines that have no write that the backups lack.
+        crashed, copies: former machines that may have such writes, and copies of stopped machines' disks.
         exempt, protected: the objects that retention need not delete, and those that it must not.
     """
 
@@ -133,7 +134,7 @@ class Deployment:
         }
         self.machine, self.states, self.key_count = Machine(self.world), [State()], 0
         self.deadlines, self.highest, self.moments, self.retired, self.gaps = {}, {}, [], [], []
-        self.exempt, self.protected = set(), set()
+        self.exempt, self.protected, self.crashed, self.copies = set(), set(), [], []
         self.has_had_failures = False
 
     async def begin(self):
@@ -219,6 +220,7 @@ class Deployment:
     async def start(self):
         if self.machine.node is None:
             await self.machine.start(**self.settings)
+            await self.expect(self.machine, self.states, "a start has the safe writes")
         return self.machine.node
 
     async def start_another(self):
@@ -300,6 +302,8 @@ class Deployment:
     @step(4)
     async def crash(self):
         await self.kill()
+        if self.machine.has_started:
+            self.crashed.append(self.machine)
         await self.lose_disk()
 
     @step(2)
@@ -410,14 +414,6 @@ class Deployment:
         assert failure is None, f"an idle predecessor stops without an error: {failure}"
 
     @step(1)
-    async def reopen_retired_disk(self):
-        if self.retired:
-            machine = self.random.choice(self.retired)
-            await machine.start(**self.settings)
-            await self.wait()
-            await machine.stop()
-
-    @step(1)
     async def open_without_settings(self):
         """A script reads a new directory, or writes to the current one, before the application starts."""
         await self.start()
@@ -442,9 +438,10 @@ class Deployment:
             nursery.start_soon(try_start)
             nursery.start_soon(try_start)
         assert started, "one of two simultaneous restores succeeds"
-        assert len(started) == 1 or self.setup.storage != "s3", "one of two simultaneous restores fails"
+        assert len(started) == 1 or self.setup.storage not in ("s3", "odd-s3"), "one of two simultaneous restores fails"
         self.machine = self.random.choice(started)
         for other in started:
+            await self.expect(other, self.states, "a start has the safe writes")
             if other is not self.machine:
                 await other.stop()
 
@@ -472,6 +469,75 @@ class Deployment:
             raise AssertionError("a conflict blocks the start")
         assert await self.restore_and_verify() is None, "a conflict blocks a restore"
         await self.roll_back(may_crash=False)
+
+    # ------------------------------------------------------------------ old disks
+
+    async def start_old_disk(self, machine, *, may_refuse):
+        """Return whether the node has started. It must then have the safe writes."""
+        try:
+            await machine.start(**self.settings)
+        except huton.ConfigError as error:
+            if not (may_refuse and "is outdated" in str(error)):
+                raise
+            return False
+        await self.expect(machine, self.states, "an old disk serves no stale data")
+        return True
+
+    async def start_retired_disk(self, machine):
+        # huton 0.5 did not record which of its commands were writes.
+        return await self.start_old_disk(machine, may_refuse=not machine.has_started)
+
+    async def continue_on(self, machine):
+        self.machine = machine
+        if self.has_had_failures:  # The disk may be current only because its successors' writes were lost.
+            self.highest = {}
+        await self.write()
+
+    @step(1)
+    async def reopen_retired_disk(self):
+        if self.retired and await self.start_retired_disk(machine := self.random.choice(self.retired)):
+            await self.wait()
+            await machine.stop()
+
+    @step(2)
+    async def return_to_retired_disk(self):
+        await self.random.choice([self.replace, self.stop])()
+        await self.random.choice([self.write, self.take_numbers, self.start])()
+        await self.stop()
+        if self.retired and await self.start_retired_disk(machine := self.retired.pop(self.pick(self.retired))):
+            await self.continue_on(machine)
+
+    @step(1)
+    async def return_to_crashed_disk(self):
+        await self.write()
+        await self.crash()
+        await self.write()
+        await self.stop()
+        if await self.start_old_disk(machine := self.crashed.pop(self.pick(self.crashed)), may_refuse=True):
+            await self.continue_on(machine)
+
+    @step(1)
+    async def copy_disk(self):
+        await self.start()
+        await self.stop()
+        shutil.copytree(self.machine.disk, (copy := Machine(self.world)).disk)
+        self.copies.append((copy, self.world.time()))
+
+    @step(3)
+    async def start_from_copy(self):
+        if not self.copies or self.random.random() < 0.5:
+            await self.copy_disk()
+        await self.random.choice([self.write, self.take_numbers, self.start])()
+        await self.stop()
+        copy, copied_at = self.random.choice(self.copies)
+        shutil.copytree(copy.disk, (machine := Machine(self.world)).disk)
+        # Once the retention has deleted the copy's last backup, nothing shows that its writes were continued.
+        may_be_pruned = self.setup.interval < DAY_S or not self.setup.log_interval or self.gaps
+        if await self.start_old_disk(machine, may_refuse=may_be_pruned or self.world.time() - copied_at > DAY_S):
+            await self.continue_on(machine)
+
+    def pick(self, items):
+        return self.random.randrange(len(items))
 
     # ------------------------------------------------------------------ fleets
 

@@ -91,7 +91,11 @@ def test_a_forgotten_directory_is_no_conflict_until_it_takes_a_write(monkeypatch
             await machines[-1].stop()
             await trio.sleep(100)
         old = machines[1]
+        with pytest.raises(huton.ConfigError, match="is outdated"):
+            await old.start(**deployment.settings)
+        old.requests_left = 0
         await old.start(**deployment.settings)
+        old.repair()
         await trio.sleep(5)
 
         new = await deployment.start_another()

@@ -10,6 +10,7 @@ import trio
 
 import huton
 from huton.core.archive import plan
+from huton.core.archive.prefix import ClusterArchive
 from tests.lifecycle.model import SAMPLES, WITHOUT_TIMELINES, Setup, State, check_history, draw_history, read_state
 from tests.lifecycle.world import Machine
 
@@ -35,23 +36,28 @@ def test_random_history_keeps_each_promise(seed):
         "recover write replace",
         "write_on_two_instances replace",
         "start_twice_at_once write replace",
+        "write start_from_copy:1 start_from_copy:2 return_to_crashed_disk return_to_retired_disk replace",
     ],
 )
 def test_history_keeps_each_promise(steps, log_interval):
     check_history(Setup(log_interval=log_interval, interval=4), steps)
 
 
-def test_a_moment_between_the_last_segment_and_a_final_backup_is_refused():
+def test_a_moment_between_the_last_segment_and_a_final_backup_is_refused(monkeypatch):
     """Nothing records when the backup's writes were made, so a restore could silently lack some."""
 
-    @Setup(storage="basic-s3", seed=3187).run
+    async def refuse(*_):
+        raise PermissionError
+
+    @Setup().run
     async def _(deployment):
-        await deployment.take(
-            "overlap_with_idle_predecessor:80 crash_and_keep_disk:19 overlap_with_reader:49 fail_storage:90 "
-            "fail_storage:70 wait_for_backup:7 restore_moment:91"
-        )
-        start, end = deployment.gaps[-1]
-        assert "The last good time is" in (await deployment.restore("", "--at", f"{(start + end) / 2:.3f}"))[1]
+        await deployment.take("write wait wait_for_backup")
+        monkeypatch.setattr(ClusterArchive, "upload", refuse)
+        await deployment.write()
+        await trio.sleep(4)
+        await deployment.stop()
+        moment = f"{deployment.world.time() - 2:.3f}"
+        assert "The last good time is" in (await deployment.restore("", "--at", moment))[1]
 
 
 def test_a_successors_unshipped_writes_do_not_hide_an_earlier_moment():
@@ -61,15 +67,12 @@ def test_a_successors_unshipped_writes_do_not_hide_an_earlier_moment():
     )
 
 
-def test_a_replaced_disk_of_an_older_release_counts_as_written():
-    """It does not record whether an application or huton itself has taken its revisions since the last backup."""
-
+def test_a_replaced_disk_of_an_older_release_is_restored():
     @Setup(origin="0.5.0", seed=1).run
     async def _(deployment):
-        deployment.retired.append(deployment.machine)
-        await deployment.take("replace write stop reopen_retired_disk:48")
-        with pytest.raises(huton.ConfigError, match="backups of 2 clusters"):
-            await deployment.start_another()
+        old = deployment.machine
+        await deployment.take("replace write stop")
+        assert await deployment.start_old_disk(old, may_refuse=False)
 
 
 def test_write_of_a_stopping_node_fails_unless_it_is_shipped():

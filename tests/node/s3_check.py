@@ -26,6 +26,7 @@ import trio
 
 import huton
 from huton._runtime import object_store
+from huton._runtime.backups import outdated
 from huton._runtime.backups import scheduler as backup_scheduler
 from huton._runtime.backups.restore_source import OWNER
 from huton._runtime.backups.target import StoredBackups
@@ -88,6 +89,7 @@ def s3(endpoint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterat
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(object_store, "REQUEST_TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr(backup_scheduler, "FINAL_BACKUP_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(outdated, "RESPONSE_WAIT_S", DEADLINE_S)
     with FaultyProxy(endpoint) as proxy:
         yield Prefix(endpoint, proxy)
 
@@ -192,7 +194,7 @@ def test_retention_deletes_only_this_clusters_backups(s3: Prefix) -> None:
         wait_for_error(db, "403")
 
         assert others <= s3.names()
-        assert len({name for name in s3.names() - others if not name.endswith(".history")}) == 2
+        assert len({name for name in s3.names() - others if not name.startswith("huton-timelines/")}) == 2
 
 
 def test_unrecorded_upload_is_found_unless_it_is_damaged(s3: Prefix) -> None:

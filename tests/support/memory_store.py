@@ -8,7 +8,7 @@ from typing import ClassVar
 
 import pytest
 
-from huton._runtime.backups import archive_store, restore_source
+from huton._runtime.backups import archive_store, outdated, restore_source
 from huton._runtime.backups import directory as backup_directory
 from huton._runtime.backups import scheduler as backup_scheduler
 from huton._runtime.node import restore
@@ -66,3 +66,5 @@ def use_memory_store(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(restore, "require_obstore", lambda: None)
     monkeypatch.setattr(backup_scheduler, "FINAL_BACKUP_TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr(backup_directory, "STALL_S", DEADLINE_S)
+    for name in ("RESPONSE_WAIT_S", "SURVEY_WAIT_S"):
+        monkeypatch.setattr(outdated, name, DEADLINE_S)

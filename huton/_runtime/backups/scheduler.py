@@ -81,11 +81,18 @@ class BackupScheduler:
 
     Args:
         restored: the cluster's first revision, if the cluster was restored from the latest backup in *target*.
+        describe_conflict: returns why a stored final backup still counts as a failure, or None.
     """
 
     def __init__(
-        self, backend: InProcessBackend, target: BackupTarget, interval_ns: int, restored: int | None = None
+        self,
+        backend: InProcessBackend,
+        target: BackupTarget,
+        interval_ns: int,
+        restored: int | None = None,
+        describe_conflict: Callable[[], str | None] = lambda: None,
     ) -> None:
+        self._describe_conflict = describe_conflict
         self._backend = backend
         self._clock = backend.clock
         self._target = target
@@ -167,7 +174,8 @@ class BackupScheduler:
                         await self._write_final()
             except Exception as error:
                 return self._describe(error)
-            return None
+            conflict = self._describe_conflict()
+            return conflict and self._at_target(conflict)
         return f"it took longer than {FINAL_BACKUP_TIMEOUT_S:g} seconds"
 
     async def prune_overdue(self) -> None:

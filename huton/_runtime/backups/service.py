@@ -5,13 +5,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
-from functools import partial
 from typing import Final
 
 import trio
 
 from huton._runtime.backend.local import LocalBackend
 from huton._runtime.backups.archive_host import NodeShipperHost
+from huton._runtime.backups.outdated import IS_COPY, CopyGuard, StartCheck
 from huton._runtime.backups.scheduler import BackupScheduler
 from huton._runtime.backups.target import StoredBackups
 from huton._runtime.backups.timeline import OwnTimeline
@@ -45,8 +45,11 @@ STOPPING_POLL_S: Final = 0.01
 class NodeBackups:
     """The backups that *config* asks for. No failure of a backup ends the node. Create this before the node starts."""
 
-    def __init__(self, backend: LocalBackend, config: Config, origin: Origin | None) -> None:
+    def __init__(self, backend: LocalBackend, config: Config, origin: Origin | None, start: StartCheck) -> None:
         self._backend = backend
+        self._guard = CopyGuard(backend, config, start)
+        self._is_reachable = start.is_reachable
+        backend.on_backup = self._on_backup
         self._config = config
         target = parse_object_url(config.backup_url) if config.backup_url else config.backup_dir
         is_latest = origin is not None and origin.latest_of == str(target)
@@ -60,11 +63,14 @@ class NodeBackups:
             backend.core.prepare_for_kill = self.prepare_for_kill
         self._timeline: OwnTimeline | None = None
         if config.backup_url or config.backup_log_interval is not None or is_latest or self._restores_on_start:
-            self._timeline = OwnTimeline(backend, config, origin, is_latest=is_latest)
+            self._timeline = OwnTimeline(backend, config, self._guard, origin, is_latest=is_latest)
             if origin is not None or self._restores_on_start:
                 backend.core.version_hold.minimum = TIMELINES_SINCE
-            # The operator may store a manual backup under the prefix, where only the history explains it.
-            backend.on_backup = partial(backend.start_soon, self._use_archive, ClusterArchive.ensure_history)
+
+    def _on_backup(self) -> None:
+        self._guard.note_manual_backup()
+        # The operator may store a manual backup under the prefix, where only the history explains it.
+        self._backend.start_soon(self._use_archive, ClusterArchive.ensure_history)
 
     async def prepare_to_serve(self, *, needs_base: bool) -> None:
         """Do what should precede the first request after a restore. A failure is left to the backups to report."""
@@ -74,7 +80,7 @@ class NodeBackups:
                 await self._backend.wait_ready()
                 if core.shipper is not None:
                     await core.shipper.shorten_replay()
-        elif self._timeline is not None:
+        elif self._timeline is not None and self._is_reachable:
             is_new = False
             with trio.move_on_after(CLAIM_WAIT_S), suppress(OSError, HutonError):
                 is_new = await self._timeline.reserve_numbers()
@@ -193,10 +199,16 @@ class NodeBackups:
         if self._scheduler is None:
             cluster_id = self._backend.status().cluster_id or ""
             archive = None if self._timeline is None else self._timeline.archive(cluster_id)
-            target = StoredBackups(self._config, cluster_id, archive)
+            target = StoredBackups(self._config, cluster_id, archive, self._guard)
             interval_ns = round(self._config.backup_interval * 1e9)
-            self._scheduler = BackupScheduler(self._backend, target, interval_ns, self._restored)
+            self._scheduler = BackupScheduler(self._backend, target, interval_ns, self._restored, self._describe_copy)
         return self._scheduler
+
+    def _describe_copy(self) -> str | None:
+        """Return why a restore may lack this member's stored writes, if a copy of its directory is the cause."""
+        shipper = self._backend.core.shipper
+        is_hidden = shipper is not None and shipper.has_uploaded and shipper.has_found_copy
+        return self._guard.describe_conflict() or (IS_COPY if is_hidden else None)
 
     async def _begin_timeline(self) -> None:
         if self._timeline is not None:

@@ -11,6 +11,7 @@ import trio
 from huton._runtime.backend.local import LocalBackend
 from huton._runtime.backend.submit import submit
 from huton._runtime.backups.archive_store import open_target
+from huton._runtime.backups.outdated import CopyGuard
 from huton._runtime.backups.restore_source import claim
 from huton._runtime.node.driver import ReplicaDriver
 from huton._runtime.node.restore import Origin
@@ -34,8 +35,11 @@ class OwnTimeline:
         is_latest: whether that was the latest state in the target.
     """
 
-    def __init__(self, backend: LocalBackend, config: Config, origin: Origin | None, *, is_latest: bool) -> None:
+    def __init__(
+        self, backend: LocalBackend, config: Config, guard: CopyGuard, origin: Origin | None, *, is_latest: bool
+    ) -> None:
         self._backend = backend
+        self._guard = guard
         self._origin = origin if origin is not None and origin.epoch_ns is None else None
         self._is_latest = is_latest
         self._restores_on_start = restores_on_start(config)
@@ -50,9 +54,13 @@ class OwnTimeline:
 
     def archive(self, cluster_id: str) -> ClusterArchive:
         self._archive = self._archive or ClusterArchive(
-            self._store, cluster_id, self._retention, self.get_history, self._has_only_old_writes
+            self._store, cluster_id, self._retention, self._get_own_history, self._has_only_old_writes
         )
         return self._archive
+
+    async def _get_own_history(self) -> History | None:
+        await self._guard.require_original()
+        return await self.get_history()
 
     def _has_only_old_writes(self) -> bool:
         return self._backend.last_write == self._old_write
@@ -103,6 +111,7 @@ class OwnTimeline:
         return command if command is not None and command.cluster_id == self._backend.core.cluster_id else None
 
     async def _begin(self) -> None:
+        await self._guard.require_original()
         backend, origin, cluster_id = self._backend, self._origin, self._backend.status().cluster_id or ""
         survey = await survey_prefix(self._store)
         floor, restored, counts_as_write = backend.replica.revision, None, True

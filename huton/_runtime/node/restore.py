@@ -102,15 +102,18 @@ def save_origin(data_dir: Path, origin: Origin | None) -> None:
     Raises:
         StorageError: the disk failed.
     """
-    content = b"" if origin is None else msgspec.json.encode(origin)
     try:
-        with open(data_dir / ORIGIN_FILE, "wb", opener=open_file) as file:
-            file.write(content)
-            file.flush()
-            sync_file(file.fileno())
-        sync_directory(data_dir)
+        write_durably(data_dir / ORIGIN_FILE, b"" if origin is None else msgspec.json.encode(origin))
     except OSError as error:
         raise StorageError(f"{data_dir / ORIGIN_FILE}: {error.strerror or error}") from error
+
+
+def write_durably(path: Path, content: bytes) -> None:
+    with open(path, "wb", opener=open_file) as file:
+        file.write(content)
+        file.flush()
+        sync_file(file.fileno())
+    sync_directory(path.parent)
 
 
 def read_origin(data_dir: Path) -> Origin | None:

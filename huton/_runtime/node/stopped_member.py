@@ -80,6 +80,14 @@ def is_unused(storage: Storage) -> bool:
     return False
 
 
+def replay_sole_member(storage: Storage) -> AppliedState | None:
+    """Return the state at the end of the log, or None unless *storage* belongs to a sole member. Blocks."""
+    log = storage.recover()
+    configuration = log.configurations[-1][1] if log.configurations else log.snapshot.configuration
+    is_alone = [member.id for member in configuration.members] == [storage.identity.node_id]
+    return _ReplayedStorage(storage).applied if is_alone else None
+
+
 class _ReplayedStorage:
     """What ``recover_replica`` would read from *storage* after a checkpoint at the end of the log."""
 

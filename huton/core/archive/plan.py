@@ -19,7 +19,7 @@ from huton._util.version import DATA_VERSION, Upgrade
 from huton.core.archive.catalog import BASE, BASES, PENDING, SEGMENT, SEGMENTS, Archived, Catalog, format_time
 from huton.core.archive.history import Fork, History, Timeline, history_path
 from huton.core.archive.lineage import Lineage, only_choice, select_backup
-from huton.core.archive.survey import Source, Survey
+from huton.core.archive.survey import TRIPWIRE_CLUSTER, Source, Survey
 
 TIMELINES_REMEMBERED: int = 100
 """A history also has this many timelines without objects. For earlier ones, see ``is_forgotten``."""
@@ -181,7 +181,8 @@ def _history(survey: Survey, timeline: Timeline, rivals: list[Source]) -> Histor
     others = tuple([each for name, each in survey.timelines.items() if name in kept and name in survey.described])
     clusters = {*survey.last_writes(), *survey.old_archive_clusters(), *[each.cluster for each in others]}
     clusters -= {each.cluster for each in rivals}
-    return History(timeline, others, {key: last for key, last in _known_writes(survey).items() if key in clusters})
+    seen = {key: last for key, last in _known_writes(survey).items() if key in clusters}
+    return History(timeline, others, seen | {TRIPWIRE_CLUSTER: 0})
 
 
 # ---------------------------------------------------------------------- restores

@@ -14,6 +14,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
+from itertools import pairwise
 from typing import Final, NamedTuple, Protocol, TypeVar
 
 import attrs
@@ -223,6 +224,11 @@ class Shipper:
     def has_uploaded(self) -> bool:
         return bool(self._uploaded)
 
+    @property
+    def has_found_copy(self) -> bool:
+        """Whether the last attempt failed because another copy of the data directory has used the archive."""
+        return self._foreign is not None and isinstance(self._errors.get(SEGMENT), FileExistsError)
+
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
@@ -257,8 +263,8 @@ class Shipper:
     async def flush(self) -> bool:
         """Make ``run`` ship at once until ``end_flush``. Return whether the writes so far became restorable."""
         self._errors.clear()
-        if self.has_base:
-            await self._try(SEGMENT, self._list)
+        if self.has_base and not await self._try(SEGMENT, self._list) and self.has_found_copy:
+            return False  # Another copy's segments may hide those that were shipped.
         self._note_writes()
         index = self._marks[-1].last if self._marks else -1
         self._is_flushing, self._retry_at, self._base_retry_at = True, self._host.now(), self._host.now()
@@ -421,6 +427,9 @@ class Shipper:
         tail = max([*catalog.bases, *catalog.segments], default=None)
         if tail is not None:
             await self._check_history(tail)
+            for older, newer in pairwise(catalog.segments if not self._raft.other_voters else []):
+                if newer.first <= older.last:  # Two copies may have shipped at once.
+                    await self._check_history(older)
             if self._base is None and tail.last + 1 >= self._raft.status().first_index:
                 self._position = None  # Another member has begun the archive first, perhaps at an earlier entry.
         self._adopt(catalog)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import pairwise
 from typing import Final
@@ -20,13 +21,18 @@ from huton.core.archive.catalog import (
     correct_times,
     parse_archived,
 )
-from huton.core.archive.history import TIMELINE_OBJECT, History, Timeline
+from huton.core.archive.history import TIMELINE_OBJECT, TIMELINES, History, Timeline
 from huton.core.archive.lineage import Lineage, ListedBackup, archive_position, list_backups
 
 BASES_PARSED: Final = 3
 
 REVISION_MAX: Final = 10**16
 """huton did not write a name with a higher revision."""
+
+POSITION: Final = re.compile(TIMELINES + r"([0-9]{20}-[0-9a-f]{32})\.([0-9]+)-([0-9]+)-([0-9]+)-([0-9]+)\.position")
+
+TRIPWIRE_CLUSTER: Final = "ffffffff"
+"""huton 0.5 cannot see timelines. It refuses to restore from a prefix that has the archive of this unreal cluster."""
 
 
 @attrs.frozen(order=True)
@@ -53,6 +59,23 @@ class Source(ListedBackup):
         return cls(listed.revision, is_archive, timeline, listed.written_s, listed.cluster, listed.name)
 
 
+@attrs.frozen
+class Position:
+    """An empty object that gives the index and the cluster time of a log *entry* by which a backup was complete."""
+
+    timeline: str
+    written_s: int
+    revision: int
+    entry: tuple[int, int]
+
+    @property
+    def path(self) -> str:
+        return f"{TIMELINES}{self.timeline}.{self.written_s}-{self.revision}-{self.entry[0]}-{self.entry[1]}.position"
+
+    def describes(self, backup: Source) -> bool:
+        return (self.revision, self.written_s, self.timeline) == (backup.revision, backup.written_s, backup.timeline)
+
+
 class Survey:
     """The *names* directly under a prefix, and the *sizes* of the objects in its folder of timelines, by path.
 
@@ -70,6 +93,7 @@ class Survey:
         objects: the objects in each timeline's own folder.
         unparsed: the paths of the other segments, by the folder of their timeline.
         backups: the scheduled backups, highest revision first.
+        positions: where sole members wrote them.
         ends: the best source of each timeline that has one, in the order of the timelines.
         old_archives: the archives without a timeline, by cluster.
     """
@@ -84,6 +108,7 @@ class Survey:
         self.objects: Final[dict[str, list[Archived]]] = {}
         self.old_archives: Final[dict[str, Catalog]] = {}
         self.unparsed: Final[dict[str, list[str]]] = {}
+        self.positions: Final[list[Position]] = []
         self.paths = paths = sorted(sizes)
         bases = [path for path in paths if path.endswith(BASE)]
         recent = bases[-BASES_PARSED].replace(BASES, SEGMENTS) if is_brief and len(bases) >= BASES_PARSED else ""
@@ -99,6 +124,9 @@ class Survey:
     def _add_object(self, path: str, size: int) -> None:
         match = TIMELINE_OBJECT.match(path)
         if match is None:
+            if position := POSITION.fullmatch(path):
+                written_s, revision, index, stamp = map(int, position.groups()[1:])
+                self.positions.append(Position(position[1], written_s, revision, (index, stamp)))
             return
         name, rest = match["timeline"], path[match.end() :]
         if match["kind"] + rest == "claim":
@@ -183,7 +211,8 @@ class Survey:
 
     def old_archive_clusters(self) -> list[str]:
         """Return the clusters that have an archive's folder directly under the prefix."""
-        return [match[1] for name in self.names if name.endswith("/") and (match := ARCHIVE_NAME.fullmatch(name[:-1]))]
+        matches = [ARCHIVE_NAME.fullmatch(name[:-1]) for name in self.names if name.endswith("/")]
+        return [match[1] for match in matches if match and match[1] != TRIPWIRE_CLUSTER]
 
     def old_names(self, time_ms: int | None = None) -> list[str]:
         """Return the names for ``Lineage``, as of the moment *time_ms* if that is given."""

@@ -108,13 +108,13 @@ async def test_prune_deletes_only_old_backups_of_this_cluster(path: Path) -> Non
     assert {older.name, newest.name} < set(names(path))
 
 
-async def test_prune_keeps_the_backup_that_was_just_written(path: Path) -> None:
+async def test_prune_keeps_the_new_backup_and_those_with_higher_revisions(path: Path) -> None:
     """A data directory from an old disk image has lower revisions than the existing backups."""
     directory = open_directory(path, backup_keep=1, backup_interval=1)
-    await save(directory, 9)
+    other = await save(directory, 9)
     await directory.prune(newest := await save(directory, 1, 1))
 
-    assert names(path) == [newest.name]
+    assert names(path) == [other.name, newest.name]
 
 
 async def test_find_returns_only_an_intact_backup_of_the_period(path: Path) -> None:

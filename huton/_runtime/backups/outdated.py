@@ -1,0 +1,283 @@
+"""Keep an outdated data directory from serving old data, and from harming the backups that have continued without it.
+
+``huton.core.archive.standing`` makes the comparison.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import attrs
+import trio
+
+from huton._lmdb.directory import PREVIOUS_DIRECTORY
+from huton._runtime.backend.local import LocalBackend
+from huton._runtime.backups.archive_store import Store, open_target
+from huton._runtime.eventloop.env import Env
+from huton._runtime.node.recovery.rejoin import set_data_aside
+from huton._runtime.node.recovery.startup import verify_state
+from huton._runtime.node.restore import write_durably
+from huton._runtime.node.stopped_member import replay_sole_member
+from huton.config import Config, restores_on_start
+from huton.core.archive.history import History, decode_history
+from huton.core.archive.plan import choices
+from huton.core.archive.prefix import survey_prefix
+from huton.core.archive.standing import LocalData, Standing, find_standing
+from huton.core.archive.survey import Survey
+from huton.core.kv.timeline import read_timeline
+from huton.core.raft.types import Entry, Index
+from huton.core.replica.revisions import Revisions
+from huton.core.statemachine import StateReader
+from huton.core.storage.interface import Storage
+from huton.errors import ConfigError, CorruptRecord, FormatTooNew
+
+log: Final = logging.getLogger("huton.backup")
+
+RESPONSE_WAIT_S: float = 1.5
+"""How long a start waits for the first response of the storage."""
+
+SURVEY_WAIT_S: float = 20.0
+"""How long it then waits for the listing of a large prefix."""
+
+ALIAS_FILE: Final = "diverged"
+
+IS_COPY: Final = (
+    "the backups have writes that this node lacks, so its data directory is a copy or is outdated. "
+    "Restore them, or move them away to keep this node's data"
+)
+
+ReadEntry = Callable[[Index], Awaitable[tuple[Entry, ...]]]
+
+
+@attrs.frozen
+class StartCheck:
+    """What a start has found out before its node runs.
+
+    Attributes:
+        unconfirmed: the ``LocalData.highest`` of a sole member that is outdated, or could not be compared.
+    """
+
+    is_reachable: bool = True
+    unconfirmed: int | None = None
+
+
+async def check_at_start(config: Config, env: Env, storage: Storage) -> tuple[Storage, StartCheck]:
+    """Compare a sole member with its backups. Return *storage*, or an empty one if a restore must replace it.
+
+    Raises:
+        ConfigError: the node has restore on start, and its directory is outdated but cannot be replaced.
+        StorageError: the disk failed.
+    """
+    local, store = await _read_stopped(config, env, storage), open_target(config)
+    # An explicit restore is about to wait for the storage. A restore on start reports its failures itself.
+    if local is None and (storage.cluster_info is not None or config.restore is None or restores_on_start(config)):
+        return storage, StartCheck()
+    try:
+        with trio.fail_after(RESPONSE_WAIT_S):
+            await store.names()
+        if local is None:
+            return storage, StartCheck()
+        with trio.fail_after(SURVEY_WAIT_S):
+            survey, standing = await _compare(store, local)
+    except (OSError, FormatTooNew, trio.TooSlowError) as error:
+        reason = getattr(error, "strerror", None) or str(error) or "the storage did not respond in time"
+        log.warning("cannot check whether %s is older than its backups in %s: %s", config.data_dir, store.url, reason)
+        return storage, StartCheck(is_reachable=False, unconfirmed=None if local is None else local.highest)
+    if not standing.is_outdated:
+        return storage, StartCheck()
+    outdated = f"{config.data_dir} is outdated, because the backups in {store.url} have writes that it lacks"
+    if not restores_on_start(config):
+        log.warning("%s. The node serves the old data: restore the backups unless you want that", outdated)
+        return storage, StartCheck(unconfirmed=local.highest)
+    if obstacle := _find_obstacle(config, survey, standing):
+        raise ConfigError(
+            f"restore: {outdated}, and {obstacle}. To continue from the backups, start with an empty data directory. "
+            "To keep the directory's data instead, start it with a new place for its backups"
+        )
+    log.warning("%s. They are restored, and the old files move to %s", outdated, config.data_dir / PREVIOUS_DIRECTORY)
+    replace = partial(set_data_aside, env, config.data_dir, storage, env.random.randbytes(16), rejoins=False)
+    return await env.offload.run_sync(replace), StartCheck()
+
+
+def _find_obstacle(config: Config, survey: Survey, standing: Standing) -> str | None:
+    """Return why a restore cannot replace an outdated directory, or None."""
+    if not standing.is_backed_up:
+        return "it may have writes that they lack"
+    if len(found := choices(survey)) > 1:
+        return f"they belong to {len(found)} clusters, of which you must restore one by name"
+    return None if config.cluster_id is None else "cluster_id forbids the new cluster that a restore creates"
+
+
+async def _compare(store: Store, local: LocalData) -> tuple[Survey, Standing]:
+    survey = await survey_prefix(store, local.history)
+    standing = await find_standing(survey, local)
+    if standing.is_copy and not standing.is_backed_up and survey.unparsed:
+        standing = await find_standing(await survey_prefix(store, local.history, whole=True), local)
+    return survey, standing
+
+
+async def _read_stopped(config: Config, env: Env, storage: Storage) -> LocalData | None:
+    """Return what *storage* has, or None unless it belongs to an intact sole member."""
+
+    async def read_entry(index: Index) -> tuple[Entry, ...]:
+        return await env.offload.run_sync(partial(storage.read_log, index, index, 1))
+
+    if storage.cluster_info is not None:
+        with suppress(CorruptRecord):  # The node reports that when it starts.
+            await verify_state(env, storage)
+            if applied := await env.offload.run_sync(partial(replay_sole_member, storage)):
+                has_entry = partial(_has_entry, read_entry, lambda: storage.log_bounds.last_index)
+                cluster_id = storage.cluster_info.cluster_id.hex()
+                local = _local_data(cluster_id, applied.overlay, applied.revisions, has_entry)
+                return attrs.evolve(local, has_diverged=bool(await _read_alias(config, env, cluster_id)))
+    return None
+
+
+def _local_data(
+    cluster_id: str, state: StateReader, revisions: Revisions, has_entry: Callable[[int, int], Awaitable[bool]]
+) -> LocalData:
+    command = read_timeline(state)
+    history: History | None = None
+    if command is not None and command.cluster_id.hex() == cluster_id:
+        history = decode_history(command.history)
+    highest = revisions.last if history is None else revisions.last_write
+    return LocalData(cluster_id, history, revisions.last_write, highest, has_entry)
+
+
+async def _has_entry(read_entry: ReadEntry, last_index: Callable[[], int], index: int, stamp: int) -> bool:
+    if index > last_index():
+        return False
+    with suppress(LookupError, CorruptRecord):
+        return (await read_entry(Index(index)))[0].stamp == stamp
+    return True  # The log is compacted, so the member has run on for long.
+
+
+async def _assume_entry(_index: int, _stamp: int) -> bool:
+    return True
+
+
+async def _read_alias(config: Config, env: Env, cluster_id: str) -> str:
+    with suppress(OSError):
+        content = await env.offload.run_sync((config.data_dir / ALIAS_FILE).read_bytes)
+        owner, _, alias = content.decode("ascii", "replace").partition(" ")
+        return alias if owner == cluster_id else ""
+    return ""
+
+
+class CopyGuard:
+    """Keeps the running member of *backend* away from the backups of another copy of its directory.
+
+    Both have one cluster id, so their backups would hide and expire each other. The member that comes second ships no
+    log, and names its full backups with a new id. A restore then sees two clusters, and the operator chooses.
+
+    Attributes:
+        alias: that id, or "".
+    """
+
+    def __init__(self, backend: LocalBackend, config: Config, start: StartCheck) -> None:
+        self.alias = ""
+        self._backend = backend
+        self._config = config
+        self._store = open_target(config)
+        self._is_checked = start.unconfirmed is None
+        self._standing = Standing()
+        # New writes soon exceed the other copy's revisions, so the first comparison uses those from the start.
+        self._highest_at_start = start.unconfirmed
+        self._checking = trio.Lock()
+
+    @property
+    def is_copy(self) -> bool:
+        return self._standing.is_copy
+
+    @property
+    def may_be_copy(self) -> bool:
+        return self.is_copy or not self._is_checked
+
+    @property
+    def is_alone(self) -> bool:
+        return [member.name for member in self._backend.status().members] == [self._backend.name]
+
+    def note_manual_backup(self) -> None:
+        """Accept this member's later revisions, because the operator may store that backup beside the others."""
+        if not self.is_copy:
+            self._highest_at_start = None
+
+    def describe_conflict(self) -> str | None:
+        """Return why a restore would not choose this member's backups, or None."""
+        if not self.alias:
+            return None
+        return (
+            "another copy of this data directory has backups here, so a restore cannot choose. This node's backups "
+            f"are named huton-{self.alias}-*. Restore one backup by name, or give this node a new place for its backups"
+        )
+
+    async def require_original(self) -> None:
+        """Raise ``OSError`` unless the member may use the archive of its cluster id."""
+        if self.may_be_copy:
+            await self._refresh()
+        if self.is_copy:
+            raise OSError(errno.EEXIST, IS_COPY)
+
+    async def prepare_backup(self) -> bool:
+        """Choose the name for a full backup. Return False if the other copy's backups have all of this one's writes.
+
+        Raises:
+            OSError, HutonError: the storage, the disk or the cluster failed.
+        """
+        survey, local = await self._refresh()
+        if not self.is_copy or self._standing.is_backed_up:
+            return not self.is_copy
+        # This directory may have been copied again.
+        if not self.alias or survey.last_writes().get(self.alias, -1) > local.highest:
+            env = self._backend.core.env
+            alias = env.random.randbytes(4).hex()
+            content = f"{local.cluster_id} {alias}".encode()
+            await env.offload.run_sync(partial(write_durably, self._config.data_dir / ALIAS_FILE, content))
+            self.alias = alias
+        self._highest_at_start = None
+        return True
+
+    async def last_entry(self) -> tuple[int, int] | None:
+        """Return the index and the cluster time of a sole member's last applied entry, if its log still has it."""
+        driver = self._backend.core.driver
+        if driver is not None and self.is_alone:
+            index = driver.replica.raft.applied
+            with suppress(LookupError, CorruptRecord):
+                return index, (await driver.disk.read_entry(Index(index)))[0].stamp
+        return None
+
+    async def _refresh(self) -> tuple[Survey, LocalData]:
+        async with self._checking:
+            core = self._backend.core
+            driver = await core.wait_for_driver()
+            if not self._is_checked and driver.replica.revision < (self._highest_at_start or 0):
+                await driver.confirm_read()  # The member is still applying its log.
+            cluster_id = self._backend.status().cluster_id or ""
+            alias = await _read_alias(self._config, core.env, cluster_id)
+            survey = await survey_prefix(self._store, self._read_running(cluster_id, alias).history)
+            standing = await find_standing(survey, local := self._read_running(cluster_id, alias))
+            if standing.is_copy and not self.is_alone:
+                await driver.confirm_read()  # The member may only lag behind its leader.
+                standing = await find_standing(survey, local := self._read_running(cluster_id, alias))
+            if standing.is_outdated and not self._is_checked:
+                log.warning(
+                    "this node's data is outdated: the backups in %s have writes that it lacks", self._store.url
+                )
+            self._standing, self._is_checked, self.alias = standing, True, alias if standing.is_copy else ""
+            if not standing.is_copy:
+                self._highest_at_start = None
+            return survey, local
+
+    def _read_running(self, cluster_id: str, alias: str) -> LocalData:
+        driver = self._backend.core.driver
+        assert driver is not None, "the caller has waited for the driver"
+        replica = driver.replica
+        has_entry = partial(_has_entry, driver.disk.read_entry, lambda: replica.raft.log.last_index)
+        local = _local_data(cluster_id, replica.state, replica.revisions, has_entry if self.is_alone else _assume_entry)
+        highest = local.highest if self._highest_at_start is None else self._highest_at_start
+        return attrs.evolve(local, highest=highest, has_diverged=bool(alias))

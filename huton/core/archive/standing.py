@@ -1,0 +1,116 @@
+"""Compare a data directory with the backups under its prefix.
+
+Copies of a directory have the same cluster id, and issue the same revisions for different writes. Only their logs tell
+them apart, because each entry has its own cluster time. The names of bases and segments identify an entry, and a
+``Position`` does so for a scheduled backup. Without one, only a revision that is too high reveals another copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+import attrs
+
+from huton.core.archive.catalog import BASE
+from huton.core.archive.history import History
+from huton.core.archive.plan import conflicts
+from huton.core.archive.survey import Survey
+
+
+@attrs.frozen
+class LocalData:
+    """What the data directory of the cluster *cluster_id* has.
+
+    Attributes:
+        history: that of the cluster's timeline, if it has one.
+        last_write: see ``Revisions.last_write``.
+        highest: the highest revision that a backup of this directory can have.
+        has_entry: takes an index and a cluster time. It returns False if the log has another entry, or ends earlier.
+        has_diverged: whether an earlier comparison has found that both it and a copy took writes.
+    """
+
+    cluster_id: str
+    history: History | None
+    last_write: int
+    highest: int
+    has_entry: Callable[[int, int], Awaitable[bool]]
+    has_diverged: bool = False
+
+
+@attrs.frozen
+class Standing:
+    """How a directory relates to its prefix. A *conflict* with an unrelated cluster does not count here.
+
+    Attributes:
+        is_outdated: whether the backups have continued without the directory.
+        is_copy: whether a copy of the directory has continued them, under the same cluster id.
+        is_backed_up: whether the backups provably have all writes of the outdated directory.
+    """
+
+    is_outdated: bool = False
+    is_copy: bool = False
+    is_backed_up: bool = False
+
+
+async def find_standing(survey: Survey, local: LocalData) -> Standing:
+    """Compare *local* with *survey*, which includes its history. A brief survey may miss that it is backed up."""
+    timeline, cluster = None if local.history is None else local.history.timeline, local.cluster_id[:8]
+    if local.has_diverged and cluster in survey.last_writes():
+        return Standing(is_outdated=True, is_copy=True)
+    writer = next((name for name in reversed(survey.ends) if survey.has_write(name)), "")
+    is_idle = timeline is not None and not timeline.counts_as_write and local.last_write <= timeline.floor
+    stored = max(survey.last_writes().get(cluster, -1), survey.seen_by(writer).get(cluster, -1))
+    is_copy, shared = await _compare_own_objects(survey, local)
+    if is_copy:
+        return Standing(is_outdated=True, is_copy=True, is_backed_up=is_idle or min(shared, stored) >= local.last_write)
+    if _is_superseded(survey, local, writer):
+        return Standing(is_outdated=True, is_backed_up=is_idle or stored >= local.last_write)
+    return Standing()
+
+
+async def _compare_own_objects(survey: Survey, local: LocalData) -> tuple[bool, int]:
+    """Return whether a copy has stored something that *local* lacks, and the last revision that both have stored."""
+    own = {name for name, each in survey.timelines.items() if each.cluster_id == local.cluster_id}
+    objects = sorted([each for name in own for each in survey.objects.get(name, [])], reverse=True)
+    last_base = next((each.last for each in objects if each.kind == BASE), 0)
+    # Segments may overlap, so a foreign one also hides those that end after its first entry.
+    shared, foreign_from = -1, None
+    for each in objects:
+        if not await local.has_entry(each.last, each.stamp):
+            foreign_from = min(each.first or each.last, foreign_from or each.last)
+            shared = -1
+        elif foreign_from is None or each.last < foreign_from:
+            shared = max(shared, each.revision)
+            if each.last <= last_base:
+                break
+    foreign_revision = -1
+    for backup in survey.backups:
+        if backup.cluster == local.cluster_id[:8] and (not backup.timeline or backup.timeline in own):
+            positions = [each for each in survey.positions if each.describes(backup)]
+            if backup.revision <= local.highest and all([await local.has_entry(*each.entry) for each in positions]):
+                shared = max(shared, backup.revision)
+                break
+            foreign_revision = max(foreign_revision, backup.revision)
+    if local.history is not None and not local.history.timeline.counts_as_write:
+        shared = max(shared, local.history.timeline.floor)
+    return foreign_from is not None or foreign_revision > shared, shared
+
+
+def _is_superseded(survey: Survey, local: LocalData, writer: str) -> bool:
+    """Return whether a related cluster has stored later writes. *writer* is the last timeline with a stored write."""
+    cluster, last = local.cluster_id[:8], survey.timelines.get(writer)
+    if last is not None and last.cluster_id == local.cluster_id:
+        return False
+    if local.history is not None:
+        timeline = local.history.timeline
+        if last is None or (last.cluster == cluster and last.name > timeline.name):
+            return last is not None  # ``huton recover`` has replaced this cluster.
+        is_related = cluster in survey.seen_by(writer) or last.line == timeline.line or not timeline.counts_as_write
+        return is_related and bool(conflicts(survey, timeline))
+    # A recovered cluster has the lost one's name, and supersedes its backups.
+    if any(each.cluster == cluster and each.cluster_id != local.cluster_id for each in survey.timelines.values()):
+        return False
+    lineage = survey.lineage()
+    successors = [lineage.first[each.cluster] for each in lineage.heads() if each.cluster != cluster]
+    is_continued = cluster in lineage.last and any(lineage.continues(new, lineage.last[cluster]) for new in successors)
+    return is_continued or cluster in survey.seen_by(writer)

@@ -1,0 +1,192 @@
+"""What a node does when the backups have continued without its data directory."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+import trio
+
+import huton
+from tests.lifecycle.model import KEEP, Setup, read_state
+from tests.lifecycle.world import Machine
+
+pytestmark = pytest.mark.slow
+
+with_and_without_log = pytest.mark.parametrize("log_interval", [1, None])
+
+
+def copy_of(machine):
+    shutil.copytree(machine.disk, (copy := Machine(machine.world)).disk)
+    return copy
+
+
+async def put(machine, *keys):
+    for key in keys:
+        await machine.node.bucket("keys").set(key, b"")
+
+
+async def run_job(machine, settings, *keys):
+    """Start, write *keys* and stop. Return the error of the stop."""
+    await machine.start(**settings)
+    await put(machine, *keys)
+    return await machine.stop()
+
+
+async def choices(deployment):
+    """Return the keys of each history among which a restore refuses to choose."""
+    _, error = await deployment.restore()
+    names = error.rpartition(": ")[2].strip().split(", ")
+    return {(await deployment.restore(name))[1].keys for name in names}
+
+
+@with_and_without_log
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_an_outdated_directory_is_restored_and_its_files_stay(is_copy, log_interval):
+    @Setup(log_interval=log_interval).run
+    async def _(deployment):
+        await run_job(old := Machine(deployment.world), deployment.settings, "a")
+        await run_job(copy_of(old) if is_copy else Machine(deployment.world), deployment.settings, "b")
+        await old.start(**deployment.settings)
+        assert (await read_state(old.node)).keys == {"a", "b"}
+
+        old.disk /= "former"
+        await old.stop()
+        await old.start()
+        assert (await read_state(old.node)).keys == {"a"}
+
+
+@with_and_without_log
+@pytest.mark.parametrize("other_keys", ["x", "xy", "xyz"])
+def test_a_directory_with_lost_writes_is_refused_whatever_revision_its_copy_has_reached(other_keys, log_interval):
+    @Setup(log_interval=log_interval).run
+    async def _(deployment):
+        await run_job(original := Machine(deployment.world), deployment.settings, "a")
+        copy = copy_of(original)
+        await original.start(**deployment.settings)
+        await put(original, "b", "c")
+        await original.kill()
+        assert await run_job(copy, deployment.settings, *other_keys) is None
+
+        with pytest.raises(huton.ConfigError, match="may have writes that they lack"):
+            await original.start(**deployment.settings)
+        await original.start()
+        assert (await read_state(original.node)).keys == {"a", "b", "c"}
+
+
+@pytest.mark.parametrize(("storage", "log_interval"), [("directory", None), ("s3", None), ("s3", 1)])
+def test_a_copy_without_restore_on_start_backs_up_as_another_history(storage, log_interval, caplog):
+    @Setup(storage=storage, log_interval=log_interval, interval=4).run
+    async def _(deployment):
+        settings = deployment.settings | {"restore": None}
+        await run_job(original := Machine(deployment.world), settings, "a")
+        copy = copy_of(original)
+        await run_job(original, settings, "b")
+        stored = deployment.world.objects().keys()
+
+        await run_job(copy, settings)
+        assert "The node serves the old data" in caplog.text
+        assert deployment.world.objects().keys() == stored, "an idle copy causes no conflict"
+        for _ in range(KEEP + 2):
+            await copy.start(**settings)
+            await put(copy, *"xyz")
+            await trio.sleep(5)
+            assert "a restore cannot choose" in (await copy.backup_status()).error
+            await copy.stop()
+
+        assert stored <= deployment.world.objects().keys()
+        assert len(deployment.world.objects().keys() - stored) <= 2 * KEEP
+        assert await choices(deployment) == {frozenset("ab"), frozenset("axyz")}
+
+
+@with_and_without_log
+def test_unreachable_storage_delays_a_start_briefly_and_is_checked_before_the_first_upload(log_interval, caplog):
+    async def hang(_):
+        await trio.sleep(30)
+        raise TimeoutError
+
+    @Setup(log_interval=log_interval).run
+    async def _(deployment):
+        await run_job(image := Machine(deployment.world), {}, "a")
+        await run_job(copy_of(image), deployment.settings, "b")
+        copy, started_at = copy_of(image), trio.current_time()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("huton._runtime.object_store.ObjectStore.names", hang)
+            await copy.start(**deployment.settings)
+            assert trio.current_time() - started_at < 2
+            assert "cannot check whether" in caplog.text
+            await put(copy, *"xyz")
+            await copy.kill()
+        with pytest.raises(huton.ConfigError, match="is outdated"):
+            await copy.start(**deployment.settings)
+
+        copy.requests_left = 0
+        await copy.start(**deployment.settings)
+        copy.repair()
+        assert "a restore cannot choose" in str(await copy.stop())
+        assert await choices(deployment) == {frozenset("ab"), frozenset("axyz")}
+
+
+@with_and_without_log
+def test_copies_that_run_at_once_do_not_both_report_a_final_backup(log_interval):
+    @Setup(log_interval=log_interval).run
+    async def _(deployment):
+        await run_job(original := Machine(deployment.world), deployment.settings, "a")
+        pair = {"b": original, "x": copy_of(original)}
+        for machine in pair.values():
+            await machine.start(**deployment.settings)
+        for key, machine in pair.items():
+            await put(machine, key)
+            await trio.sleep(2)
+
+        failures = {key: await machine.stop() for key, machine in pair.items()}
+        assert any(failures.values())
+        assert "Choose one" in (await deployment.restore())[1]
+
+
+@with_and_without_log
+def test_a_copy_of_a_restored_directory_does_not_repeat_the_rollback(log_interval):
+    @Setup(log_interval=log_interval).run
+    async def _(deployment):
+        await run_job(Machine(deployment.world), deployment.settings, "a")
+        restored, _ = await deployment.restore()
+        copy = copy_of(restored)
+        await run_job(restored, deployment.settings, "b")
+
+        with pytest.raises(huton.ConfigError, match="is outdated"):
+            await copy.start(**deployment.settings)
+
+
+def test_a_fleet_that_was_rolled_back_keeps_the_later_backups():
+    @Setup(log_interval=None, interval=4).run
+    async def _(deployment):
+        async def run_fleet(machines, keys, seconds):
+            async with trio.open_nursery() as nursery:
+                for machine in machines:
+                    nursery.start_soon(deployment.start_member, machine)
+            await put(machines[0], *keys)
+            await trio.sleep(seconds)
+            for machine in machines:
+                await machine.kill()
+
+        fleet = await deployment.bootstrap_fleet()
+        await put(fleet[0], "a")
+        await trio.sleep(5)
+        for machine in fleet:
+            await machine.kill()
+        copies = [copy_of(machine) for machine in fleet]
+        await run_fleet(fleet, "bcdefghijk", 9)
+        stored = deployment.world.objects().keys()
+        for copy, machine in zip(copies, fleet, strict=True):
+            copy.address = machine.address
+        await run_fleet(copies, "x", 30)
+
+        assert stored <= deployment.world.objects().keys()
+        assert await choices(deployment) == {frozenset("abcdefghijk"), frozenset("ax")}
+
+
+def test_a_server_that_matches_only_unquoted_etags_and_lists_in_any_order_is_tolerated():
+    @Setup(storage="odd-s3").run
+    async def _(deployment):
+        await deployment.take("write wait:5 " * 12 + "replace start_twice_at_once restore_moment")
+        assert len(deployment.world.objects()) > 12
