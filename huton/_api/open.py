@@ -79,10 +79,10 @@ async def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> As
     In those two modules, opening a closed directory without settings starts no process until a call needs one. Until
     then, ``get`` reads the directory's files.
 
-    A shared node starts with the settings of the program that opens it first. A later program with another ``name``
-    gets ``ConfigError``, and ``request_timeout`` applies to each program separately. Other differences are logged, and
-    take effect when the node follows a deployment. A directory cannot be open with ``shared=True`` and ``shared=False``
-    at the same time.
+    A shared node starts with the settings of the program that opens it first, and its warnings and errors reach the
+    ``logging`` of all programs. ``name``, ``cluster_id`` and ``request_timeout`` apply to each program separately.
+    Other differences are logged, and take effect when the node follows a deployment. A directory cannot be open with
+    ``shared=True`` and ``shared=False`` at the same time.
 
     The last program's ``close`` returns when the background process has exited, so you can then copy the directory. If
     that program is killed, the process exits 5 seconds later.
@@ -106,8 +106,10 @@ async def open(path: str | os.PathLike[str], **settings: Unpack[Settings]) -> As
 
     Raises:
         ConfigError: a setting is invalid; or the directory contains other files but no database; or its node has
-            other members and ``bind`` is missing.
+            other members and ``bind`` is missing; or another program has made the node skip its restore on start.
         StorageError: the data directory cannot be used.
+        StorageFull: the node is a member of a larger cluster, and has no space to catch up.
+        RemoteError: the cluster rejects the node, now or during the block; see ``open_node``.
         WrongThread: trio is not running in this thread; the message names the function to use instead.
     """
     check_trio("huton.open")

@@ -5,20 +5,16 @@ from __future__ import annotations
 import socket  # noqa: TID251  # runs outside the node
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from math import inf
 from typing import Final
 
 import attrs
 import trio
 
 from huton._runtime.node.system import accept_with_retry
-from huton._runtime.shared.deployments import Deployment, DeploymentChoice
+from huton._runtime.shared.deployments import Deployment
 from huton._runtime.shared.directory import HANDOVER_FILE, LOG_FILE, SharedDirectory
 from huton._runtime.shared.handover import MessageReader, Notice, Offer, encode_message
 from huton._util.system.lock_files import receive_locks, send_locks
-
-ASK_INTERVAL_S: Final = 15.0
-"""How long the owner waits for a successor before it asks the programs again."""
 
 SEND_TIMEOUT_S: Final = 0.1
 """A program that has stopped reading misses its notice after this time."""
@@ -47,18 +43,13 @@ class Successor:
 
 
 class AttachedPrograms:
-    """The deployments of the programs that use this process's node, which has the deployment *running*.
+    """The connections on which programs state their deployments, which this class keeps in *programs*."""
 
-    Attributes:
-        wanted: the deployment that should take over, if any.
-    """
-
-    def __init__(self, running: Deployment, on_successor: Callable[[Successor], Awaitable[None]]) -> None:
-        self.wanted: Deployment | None = None
-        self._choice = DeploymentChoice(running)
+    def __init__(
+        self, programs: dict[trio.SocketStream, Deployment], on_successor: Callable[[Successor], Awaitable[None]]
+    ) -> None:
         self._on_successor = on_successor
-        self._programs: dict[trio.SocketStream, Deployment] = {}
-        self._asked_at = -inf
+        self._programs = programs
         self._sending = trio.Lock()
 
     async def serve(self, listening: trio.socket.SocketType) -> None:
@@ -80,23 +71,8 @@ class AttachedPrograms:
             await reader.receive(Offer)  # Returns when the program leaves.
             del self._programs[stream]
 
-    async def update(self, now: float, data_version: int, *, has_legacy_programs: bool) -> None:
-        """Choose the deployment, and ask its programs for a successor. See ``DeploymentChoice.update``."""
-        programs = list(self._programs.values())
-        self.wanted = self._choice.update(now, programs, data_version, has_legacy_programs=has_legacy_programs)
-        if self.wanted is None:
-            self._asked_at = -inf
-        elif now - self._asked_at >= ASK_INTERVAL_S:
-            self._asked_at = now
-            await self._notify(self.wanted, Notice())
-
-    async def reject(self, deployment: Deployment, error: str) -> None:
-        """Stop choosing *deployment*, and tell its programs why."""
-        self.wanted = None
-        self._choice.failed.append(deployment)
-        await self._notify(deployment, Notice(error))
-
-    async def _notify(self, deployment: Deployment, notice: Notice) -> None:
+    async def notify(self, deployment: Deployment, notice: Notice) -> None:
+        """Send *notice* to the programs that have *deployment*."""
         async with self._sending:
             for stream in [stream for stream, offered in self._programs.items() if offered == deployment]:
                 with trio.move_on_after(SEND_TIMEOUT_S), suppress(trio.BrokenResourceError, trio.ClosedResourceError):

@@ -3,7 +3,7 @@
 The first client that needs the node starts this process. If another process is already running the node, this process
 waits to take over. It exits a few seconds after its last client disconnects. The last client can also ask it to exit at
 once, and a client created by ``huton.open`` does so when it closes. It also exits after a handover to other code
-or settings (``huton._runtime.shared.handover``), and when its directory is gone.
+or settings (``huton._runtime.shared.handover``), and when its directory is gone. ``Lifecycle`` makes these decisions.
 
 After SIGTERM, the process keeps running until no client is left, and then exits at once. A service manager may signal
 all processes at the same time, and the clients need the node until they have exited.
@@ -32,8 +32,8 @@ from huton._runtime.node.driver import wait_for_tick
 from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.system import accept_with_retry, stream_from_socket, system_env
 from huton._runtime.shared.config import decode_settings, describe_deployment
-from huton._runtime.shared.deployments import DataVersionHold
 from huton._runtime.shared.directory import (
+    FINGERPRINT_VARIABLE,
     HANDOVER_FILE,
     LOG_FILE,
     RELEASE_FILE,
@@ -42,17 +42,18 @@ from huton._runtime.shared.directory import (
     Role,
     SharedDirectory,
 )
+from huton._runtime.shared.handover import Notice
 from huton._runtime.shared.legacy import find_legacy_group
+from huton._runtime.shared.lifecycle import AskForSuccessor, Departure, Exit, Lifecycle, Phase, Tell
+from huton._runtime.shared.node_log import START_LOGGER, LogWriter
 from huton._server.process_tuning import exit_at_once, tune_interpreter
 from huton._server.shared.handover import AttachedPrograms, Predecessor, Successor, wait_for_handover
 from huton._server.shared.watchdog import Heartbeat, Watchdog, load_timeout
-from huton._util.log_format import EscapingFormatter
 from huton._util.system.files import remove_file
 from huton._util.system.local_sockets import Listener, count_hung_up, for_trio
 from huton._util.system.processes import ForkedProcess, can_fork_safely, descriptor_of, fork, kill_group
 from huton._util.system.signals import exit_after
 from huton.config import Config, restores_on_start
-from huton.core.raft.types import DATA_VERSION
 from huton.core.wire.rpc import ClientKeepAlive, ClientRefusal, encode_client_frame
 from huton.errors import (
     AddressUnavailable,
@@ -65,9 +66,7 @@ from huton.errors import (
 )
 
 log = logging.getLogger("huton.owner")
-
-IDLE_TIMEOUT_S: Final = 5.0
-"""How long the process keeps running without a connected client."""
+start_log = logging.getLogger(START_LOGGER)
 
 KEEP_ALIVE_INTERVAL_S: Final = 1.0
 """How often clients get a keep-alive while the node is opening."""
@@ -105,9 +104,7 @@ def main() -> None:
     if sys.argv[3:]:  # An owner of an earlier release sends no heartbeats.
         pipe, pid, timeout_s = sys.argv[3:6]
         watchdog = Watchdog(directory.path, descriptor_of(int(pipe)), int(pid), float(timeout_s), is_needed=True)
-    handler = logging.StreamHandler()
-    handler.setFormatter(EscapingFormatter("%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s"))
-    logging.basicConfig(handlers=[handler], level=logging.INFO)
+    logging.basicConfig(handlers=[LogWriter(directory.path / LOG_FILE)], level=logging.INFO)
     logging.getLogger("huton").setLevel(logging.WARNING)
     log.setLevel(logging.INFO)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -145,20 +142,18 @@ class _SharedNodeProcess:
         self._releases: list[socket.socket] = []
         self._predecessor: Predecessor | None = None
         self._successor: Successor | None = None
-        self._programs = AttachedPrograms(self._deployment, self._start_handover)
-        # The clients of an earlier owner need time to reconnect and show their versions.
-        self._hold = DataVersionHold(is_held=role is not Role.FIRST)
+        self._lifecycle = Lifecycle[trio.socket.SocketType, trio.SocketStream](
+            self._deployment, is_first=role is Role.FIRST
+        )
+        self._programs = AttachedPrograms(self._lifecycle.programs, self._start_handover)
         self._local_node: LocalNode | None = None
         self._node: Node | None = None
         # Set once the node has opened or has failed to open.
         self._startup_done = trio.Event()
-        self._startup_error: HutonError | None = None
-        # Each client with its ``ClientHello.data_version``, if it has sent one.
-        self._clients: dict[trio.socket.SocketType, int | None] = {}
+        self._has_opened = False
+        self._refusal: ClientRefusal | None = None
         self._accepting = trio.CancelScope()
         self._running = trio.CancelScope()
-        self._idle_since = 0.0
-        self._shutdown_requested = False
         self._shutdown = trio.Event()
 
     def take_directory(self, lock: int) -> bool:
@@ -233,11 +228,13 @@ class _SharedNodeProcess:
                 await self._report_failure(error)
             finally:
                 self._stop_standby()
+                if self._successor is None:
+                    # Few tools can copy a directory that contains a socket. Until now, closing programs needed two.
+                    self._remove_sockets(*SOCKETS, STOPPING_FILE)
                 nursery.cancel_scope.cancel()
         log.info("stopped")
 
     def _start_serving(self, nursery: trio.Nursery) -> None:
-        self._idle_since = trio.current_time()
         handovers, releases, clients = map(for_trio, self._sockets)
         nursery.start_soon(self._programs.serve, handovers)
         nursery.start_soon(self._accept_releases, releases)
@@ -245,6 +242,8 @@ class _SharedNodeProcess:
         nursery.start_soon(self._monitor)
         if restores_on_start(self._config):
             nursery.start_soon(self._accept_stopping, for_trio(self._directory.listen(STOPPING_FILE)))
+        else:
+            self._remove_sockets(STOPPING_FILE)
 
     async def _run_node(self, nursery: trio.Nursery) -> None:
         """Open the node, and close it for a shutdown or a handover."""
@@ -258,7 +257,8 @@ class _SharedNodeProcess:
                     log.info("%s opened %s", node, config.data_dir)
                     retry_until = trio.current_time()
                     self._replace_predecessor(nursery)
-                    self._node = node
+                    self._node, self._has_opened = node, True
+                    self._lifecycle.opened()
                     self._startup_done.set()
                     await self._shutdown.wait()
                     # The standby stays until the node is closed, because closing can hang too.
@@ -268,8 +268,6 @@ class _SharedNodeProcess:
                         self._unlock_standby()
                         if self._local_node is not None:
                             await wait_until_settled(self._local_node)
-                    elif self._local_node is not None:
-                        self._local_node.is_handing_over = True
             except Exception as error:
                 if isinstance(error, AddressUnavailable) and self._node is not None:
                     # As after a crash, the standby takes over and the clients reconnect. It chooses the new address.
@@ -300,8 +298,9 @@ class _SharedNodeProcess:
 
     async def _report_failure(self, error: Exception) -> None:
         """Tell the predecessor or the clients why the node did not open, or has stopped."""
+        self._lifecycle.failed()
         if isinstance(error, HutonError):
-            log.error("%s: %s", type(error).__name__, error)
+            (log if self._has_opened else start_log).error("%s: %s", type(error).__name__, error)
         else:
             # Without a refusal, a client that is opening the directory would start new processes forever.
             log.error("the node failed", exc_info=error)
@@ -310,7 +309,8 @@ class _SharedNodeProcess:
             self._predecessor.report(f"{type(error).__name__}: {error}")
         else:
             self._check_directory()
-            self._node, self._startup_error = None, error
+            fingerprint = "" if self._has_opened else os.environ.get(FINGERPRINT_VARIABLE, "")
+            self._node, self._refusal = None, ClientRefusal(stable_name(error), str(error), fingerprint)
             self._startup_done.set()
             await trio.sleep(REFUSAL_PERIOD_S)
 
@@ -324,18 +324,16 @@ class _SharedNodeProcess:
     async def _serve(self, connection: trio.socket.SocketType) -> None:
         """Serve one client. An error on its connection ends only that connection."""
         stream = stream_from_socket(connection)
-        self._clients[connection] = None
+        self._lifecycle.attach(connection)
         try:
-            self._clients[connection] = await peek_data_version(connection)
+            self._lifecycle.attach(connection, await peek_data_version(connection))
             self._update_hold()
             while not self._startup_done.is_set():
                 await stream.send_all(encode_client_frame(ClientKeepAlive(os.getpid())))
                 with trio.move_on_after(KEEP_ALIVE_INTERVAL_S):
                     await self._startup_done.wait()
-            if self._startup_error is not None:
-                await stream.send_all(
-                    encode_client_frame(ClientRefusal(stable_name(self._startup_error), str(self._startup_error)))
-                )
+            if self._refusal is not None:
+                await stream.send_all(encode_client_frame(self._refusal))
             elif self._node is not None:
                 self._check_directory()  # The client may have opened the directory at its new path.
                 await serve_shared_stream(self._node, connection, stream)
@@ -346,34 +344,37 @@ class _SharedNodeProcess:
         except* Exception:
             log.exception("a client connection failed")
         finally:
-            del self._clients[connection]
-            self._idle_since = trio.current_time()
+            self._lifecycle.leave(trio.current_time(), connection)
             with suppress(trio.BrokenResourceError):
                 await trio.aclose_forcefully(stream)
 
     # ------------------------------------------------------------------ deployments
 
     def _update_hold(self) -> None:
-        versions = [version for version in self._clients.values() if version is not None]
         # Without the standby's lock, the standby is one that another program has started.
-        has_older = min(versions, default=DATA_VERSION) < DATA_VERSION or self._standby_lock is None
-        self._hold.update(trio.current_time(), has_older=has_older, has_current=bool(versions))
+        is_held = self._lifecycle.holds_data_version(
+            trio.current_time(), has_foreign_standby=self._standby_lock is None
+        )
         if self._local_node is not None:
-            self._local_node.version_hold.pin(self._hold.is_held)
+            self._local_node.version_hold.pin(is_held)
 
     async def _start_handover(self, successor: Successor) -> None:
         """Disconnect the clients and close the node, if *successor* is still wanted."""
         with trio.move_on_after(VIEWS_TIMEOUT_S):
             while self._local_node is not None and self._local_node.has_read_snapshots:  # noqa: ASYNC110  # there is no event
                 await trio.sleep(DRAIN_POLL_S)
-        is_serving = self._node is not None and not self._shutdown.is_set()
-        if not is_serving or self._standby_lock is None or successor.deployment != self._programs.wanted:
+        if self._standby_lock is None or self._local_node is None:
+            return
+        if (handover := self._lifecycle.successor_ready(successor.deployment)) is None:
             return
         changed = ", ".join(sorted(successor.deployment.differences(self._deployment))) or "none"
         log.info("handing over to %s; changed settings: %s", successor.deployment.installation, changed)
+        if handover.warning:
+            log.warning("%s", handover.warning)
+        self._local_node.is_handing_over = not handover.needs_final_backup
         self._successor, self._node, self._startup_done = successor, None, trio.Event()
         # A closing node fails its pending calls. A client that gets no reply sends them again instead.
-        for connection in self._clients:
+        for connection in self._lifecycle.clients:
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
         self._shutdown.set()
@@ -386,9 +387,9 @@ class _SharedNodeProcess:
         error = await successor.hand_over((self._owner_lock, self._standby_lock))
         if not error:
             return True
-        log.error("keeping the previous code and settings: %s", error)
-        await self._programs.reject(successor.deployment, error)
+        start_log.error("keeping the previous code and settings: %s", error)
         self._successor, self._shutdown = None, trio.Event()
+        await self._programs.notify(self._lifecycle.successor_failed(), Notice(error))
         # If the successor got as far as replacing the sockets, clients cannot reach this process and must start one.
         return self._directory.owner_pid() != os.getpid()
 
@@ -405,8 +406,9 @@ class _SharedNodeProcess:
 
     async def _monitor(self) -> None:
         """Follow the clients: keep a standby and the right deployment for them, and shut down once they have left."""
+        lifecycle = self._lifecycle
         while True:
-            if self._local_node is not None and self._clients and not self._shutdown_requested:
+            if self._local_node is not None and lifecycle.clients and not lifecycle.is_terminating:
                 await wait_for_tick(self._local_node.env.clock, self._local_node.driver)
             else:
                 await trio.sleep(TICK_NS / 1e9)
@@ -415,39 +417,39 @@ class _SharedNodeProcess:
                 if self._local_node is None:
                     self._running.cancel()  # The node may wait forever for an address.
                 continue
-            if self._clients:
-                if self._node is not None:
-                    self._ensure_standby()
-            elif self._shutdown_requested or trio.current_time() - self._idle_since >= IDLE_TIMEOUT_S:
-                self._shutdown.set()
+            if lifecycle.clients and lifecycle.phase is Phase.SERVING:
+                self._ensure_standby()
             self._update_hold()
-            if (
-                self._node is not None
-                and self._local_node is not None
-                and (driver := self._local_node.driver) is not None
-            ):
-                data_version = driver.replica.raft.log.configurations.newest.version
-                await self._programs.update(
-                    trio.current_time(), data_version, has_legacy_programs=0 in self._clients.values()
-                )
+            driver = None if self._local_node is None else self._local_node.driver
+            data_version = None if driver is None else driver.replica.raft.log.configurations.newest.version
+            match lifecycle.tick(trio.current_time(), data_version):
+                case AskForSuccessor(deployment):
+                    await self._programs.notify(deployment, Notice())
+                case Tell(warning):
+                    log.warning("%s: %s", self._directory.path, warning)
+                case Exit():
+                    self._shutdown.set()
 
     async def _accept_releases(self, listening: trio.socket.SocketType) -> None:
         """Start the shutdown when a client asks for it, unless another client is still connected."""
         while True:
             with await accept_with_retry(listening) as request:
                 with trio.move_on_after(DRAIN_TIMEOUT_S):
-                    while self._clients and not self._has_live_client():  # noqa: ASYNC110  # no event says "hung up"
+                    while self._lifecycle.clients and not self._has_live_client():  # noqa: ASYNC110  # no event says "hung up"
                         await trio.sleep(DRAIN_POLL_S)
                 self._check_directory()
-                if self._has_live_client() or self._successor is not None:
-                    continue
-                # The client waits for the end of this connection, which now comes when this process exits.
-                self._releases.append(socket.socket(fileno=request.detach()))
-                self._shutdown.set()
-                # Few tools can copy a directory that contains a socket.
-                for name in (*reversed(SOCKETS), STOPPING_FILE):
-                    with suppress(OSError):
-                        remove_file(self._directory.path / name)
+                # A client that must flush sees that from the socket for this purpose, which then remains.
+                if self._lifecycle.release(has_live_client=self._has_live_client()) is Departure.EXIT:
+                    # The client waits for the end of this connection, which now comes when this process exits.
+                    self._releases.append(socket.socket(fileno=request.detach()))
+                    self._shutdown.set()
+                    self._remove_sockets(SOCKET_FILE, HANDOVER_FILE)
+
+    def _remove_sockets(self, *names: str) -> None:
+        if self._directory.owner_pid() == os.getpid():
+            for name in names:
+                with suppress(OSError):
+                    remove_file(self._directory.path / name)
 
     def _report_final_backup(self) -> None:
         if self._local_node is not None and (failure := self._local_node.final_backup_error):
@@ -478,7 +480,7 @@ class _SharedNodeProcess:
 
     def _has_live_client(self) -> bool:
         """Return whether any client is still connected. A closed connection never counts, even with unread data."""
-        descriptors = [connection.fileno() for connection in self._clients if connection.fileno() >= 0]
+        descriptors = [connection.fileno() for connection in self._lifecycle.clients if connection.fileno() >= 0]
         return count_hung_up(descriptors) < len(descriptors)
 
     def _has_standby(self) -> bool:
@@ -530,7 +532,7 @@ class _SharedNodeProcess:
     async def _handle_signals(self) -> None:
         with trio.open_signal_receiver(signal.SIGTERM) as signals:
             async for _ in signals:
-                self._shutdown_requested = True
+                self._lifecycle.is_terminating = True
 
 
 def _is_transient(error: Exception) -> bool:

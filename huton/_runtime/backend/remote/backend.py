@@ -32,14 +32,15 @@ from huton.core.kv.commands import Acquire, TransactionCommand, decode_command, 
 from huton.core.kv.limits import INTEGER_MAX, check_revision
 from huton.core.kv.queries import Query, ReadPoint, TransactionQuery, ValueQuery, encode_query
 from huton.core.replica import CommandSource
-from huton.errors import InvalidRequest, NoLeader, NotShared, Overloaded
+from huton.errors import InvalidRequest, NoLeader, NotShared, Overloaded, RequestError
 
 R = TypeVar("R")
 
 NOT_READY_REASON_SINCE: Final = 10
 """From this data version on, every node answers the call ``not_ready_reason``."""
 
-READY_RETRY_S: Final = 0.1
+READY_RETRY_S_MIN: Final = 0.001
+READY_RETRY_S_MAX: Final = 0.1
 
 
 class RpcBackend:
@@ -226,15 +227,27 @@ class RpcBackend:
     # ------------------------------------------------------------------ the node itself
 
     async def wait_ready(self) -> None:
-        while True:
-            with suppress(NoLeader, Overloaded):
-                await self.wait_for_cluster()
-                # A shared node is this machine's member, so its programs also wait for autopilot.
-                if self.connection.mapped_reader is None or self.data_version < NOT_READY_REASON_SINCE:
-                    return
-                if await self.not_ready_reason() is None:
-                    return
-            await trio.sleep(READY_RETRY_S)
+        is_shared, reason, delay_s = self.connection.mapped_reader is not None, None, READY_RETRY_S_MIN
+        try:
+            while True:
+                if is_shared:
+                    try:  # This comes first, because a node without a cluster answers nothing while a read waits.
+                        reason = await self.not_ready_reason()
+                    except RequestError:  # An older node does not know the call.
+                        reason = None
+                if reason is None:
+                    with suppress(NoLeader, Overloaded):
+                        await self.wait_for_cluster()
+                        # A shared node is this machine's member, so its programs also wait for autopilot.
+                        if not is_shared or self.data_version < NOT_READY_REASON_SINCE:
+                            return
+                        if await self.not_ready_reason() is None:
+                            return
+                await trio.sleep(delay_s := min(1.5 * delay_s, READY_RETRY_S_MAX))
+        except trio.Cancelled as cancelled:
+            if is_shared:
+                cancelled.add_note(f"still waiting for {reason or 'the leader to reply'}")
+            raise
 
     async def not_ready_reason(self) -> str | None:
         """Return what a shared node is waiting for, or None if it is ready."""
@@ -245,7 +258,7 @@ class RpcBackend:
         return msgspec.msgpack.decode(self.connection.checked_blocking_client().call_node("status"), type=NodeStatus)
 
     async def settings(self) -> dict[str, str]:
-        """Return the node's settings, as formatted by ``describe_settings``."""
+        """Return the node's settings, as formatted by ``describe_node``."""
         return msgspec.msgpack.decode(await self.connection.call("settings"), type=dict[str, str])
 
     async def metrics(self) -> Metrics:

@@ -40,7 +40,8 @@ from huton._runtime.node.read_snapshots import ReadSnapshot
 from huton._runtime.node.system import accept_with_retry, stream_from_socket
 from huton._runtime.node.transport.handshake_policy import rpc_clients_max
 from huton._runtime.rpc.server import Reply, authenticate_client, serve_connection
-from huton._runtime.shared.config import describe_settings
+from huton._runtime.shared.config import describe_node, describe_restore
+from huton._runtime.shared.deployments import ON_START
 from huton._runtime.shared.directory import SharedDirectory, inspection_socket_location
 from huton._util.fork_safety import close_in_children
 from huton._util.log_limiter import RateLimitedLog
@@ -50,6 +51,7 @@ from huton.core.access.policy import FULL_ACCESS, Permissions, Role, rpc_rule
 from huton.core.kv.field_types import BucketName, Keys, LockName, LockToken, RangeBound, Revision
 from huton.core.kv.queries import ReadContext, decode_query
 from huton.core.kv.queues.fields import QueueName
+from huton.core.kv.timeline import read_timeline
 from huton.core.peers.eviction import EVICTION_WARNING_KIND, PendingConnections
 from huton.core.raft.types import Index
 from huton.core.wire import Frame, FrameReader
@@ -434,7 +436,7 @@ async def serve_rpc_client(
         if method == "metrics":
             return msgspec.msgpack.encode(restrict_metrics(await admin.metrics(), permissions))
         if method in ("settings", "not_ready_reason"):
-            report = describe_settings(node.config) if method == "settings" else node.not_ready_reason()
+            report = _describe(node) if method == "settings" else node.not_ready_reason()
             return msgspec.msgpack.encode(report)
         if method in state.handlers:
             return await state.handlers[method](arguments)
@@ -458,6 +460,15 @@ async def serve_rpc_client(
     finally:
         with trio.CancelScope(shield=True):
             await state.close()
+
+
+def _describe(node: LocalNode) -> dict[str, str]:
+    is_unused = node.driver is None
+    if node.driver is not None and not (replica := node.driver.replica).revisions.last_write:
+        is_unused = len(replica.status().configuration.members) == 1 and read_timeline(replica.state) is None
+    # In this config, a restore on start names its download.
+    restore = describe_restore(node.config) if node.prepare_for_kill is None else ON_START
+    return describe_node(node.config, restore, is_unused=is_unused)
 
 
 def _build_welcome(node: LocalNode, admin: NodeAdmin) -> ClientWelcome:
