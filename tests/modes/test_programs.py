@@ -1,0 +1,100 @@
+"""What one program of a shared directory does reaches another only as far as it should."""
+
+from __future__ import annotations
+
+import os
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+import huton
+from huton._runtime.shared.directory import LOG_FILE, SharedDirectory
+from huton.config import make_directory_config
+from tests.modes.cases import PATIENT, address
+from tests.modes.test_parity import other_program
+from tests.rpc.test_shared import owner_pid
+from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def test_program_does_not_get_the_error_of_other_settings(caplog):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        settings = {"bind": f"127.0.0.1:{taken.getsockname()[1]}", "request_timeout": 1}
+        SharedDirectory(Path("data")).ensure_process(make_directory_config("data", settings))
+        with huton.sync.open("data", **PATIENT) as node:
+            assert node.bucket("b").increment("n") == 1
+
+    assert "ConfigError" in Path("data", LOG_FILE).read_text()
+    assert "ConfigError" not in caplog.text
+
+
+def test_timeout_of_open_says_what_the_node_waits_for():
+    settings = {"name": "b", "bind": address(), "join": address()}
+    with huton.sync.open_node(huton.Config(data_dir="data", shared=True, **settings, **PATIENT)) as node:
+
+        def reason():
+            with pytest.raises(TimeoutError) as raised:
+                node.wait_ready(timeout=0.5)
+            return str(raised.value)
+
+        wait_until(lambda: settings["join"] in reason())
+
+
+def test_calls_outlast_the_shorter_timeout_of_the_first_program():
+    first = {"name": "a", "bind": address()}
+    second = {"name": "b", "bind": address(), "join": first["bind"], "shared": False, **PATIENT}
+    with other_program("a", request_timeout=0.5, **first), huton.sync.open("a", **first, **PATIENT) as node:
+        bucket = node.bucket("b")
+        with huton.sync.open("b", **second):
+            wait_until(lambda: all(member.role == "voter" for member in node.members()))
+            bucket.increment("n")
+        with ThreadPoolExecutor() as pool:
+            calls = [pool.submit(bucket.increment, "n")]
+            wait_until(lambda: node.status().leader is None)
+            calls += [
+                pool.submit(bucket.increment, "n"),
+                pool.submit(bucket.get, "n"),
+                pool.submit(node.view().__enter__),
+            ]
+            sleep_at_least(2)
+            with huton.sync.open("b", **second):
+                assert sorted([call.result() for call in calls][:2]) == [2, 3]
+
+
+def test_node_follows_a_new_storage_key(monkeypatch, caplog):
+    """The storage is a port on which nothing listens."""
+    pytest.importorskip("obstore")
+    monkeypatch.setattr("huton._runtime.backend.remote.open.FINAL_BACKUP_TIMEOUT_S", 0)
+    settings = {"backup_url": f"s3://bucket/shop?endpoint=http://{address()}&region=test"}
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "new")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+    with (
+        other_program("data", os.environ | {"AWS_ACCESS_KEY_ID": "old"}, **settings) as old,
+        huton.sync.open("data", **settings, **PATIENT),
+    ):
+        first = owner_pid(Path("data"))
+        assert "storage credentials: ignoring" in caplog.text
+        old.communicate(timeout=DEADLINE_S)
+        wait_until(lambda: owner_pid(Path("data")) != first)
+
+
+def test_omitted_backup_target_ends_with_a_final_backup_and_a_warning(caplog):
+    Path("backups").mkdir()
+    with other_program("data", backup_dir="backups") as old, huton.sync.open("data", **PATIENT) as node:
+        wait_until(lambda: node.metrics().backups.file)
+        node.bucket("b").set("k", b"last")
+        first = owner_pid(Path("data"))
+        old.communicate(timeout=DEADLINE_S)
+        wait_until(lambda: owner_pid(Path("data")) != first)
+
+    assert "the node moves to a program without a backup target" in caplog.text
+    with huton.sync.open("restored", restore="backups", shared=False, **PATIENT) as restored:
+        assert restored.bucket("b").get("k") == b"last"
