@@ -26,7 +26,7 @@ def test_each_section_of_the_guarantees_is_checked():
     titles = re.findall(r"^## (.+)", (ROOT / "docs/guide/guarantees.md").read_text(encoding="utf-8"), re.MULTILINE)
     sections = {title.lower().replace(" ", "-") for title in titles} - {"what-is-not-guaranteed"}
 
-    assert sections == {key.partition("#")[2] for row in ROWS.values() for key in row if "#" in key}
+    assert sections == {key.partition("#")[2] for row in TABLE.values() for key in row if "#" in key}
 
 
 def test_the_other_tests_exist():
