@@ -106,7 +106,9 @@ async def test_hashes_through_client_libraries(tmp_path: Path, monkeypatch: pyte
                 assert client.info()["commit_index"] == before
 
                 for name in (b"HSET", b"HLEN"):
-                    monkeypatch.setitem(TABLE, name, attrs.evolve(TABLE[name], since=DATA_VERSION + 1))
+                    monkeypatch.setitem(
+                        TABLE, name, attrs.evolve(TABLE[name], since=DATA_VERSION + 1, revised=DATA_VERSION + 1)
+                    )
                 monkeypatch.setattr("huton._server.redis.pipeline.DATA_VERSION", DATA_VERSION + 1)
                 mixed = client.pipeline(transaction=False).set("a", 1).hset("g", "f", 1).set("a", 1)
                 earlier, refusal, later = mixed.execute(raise_on_error=False)
