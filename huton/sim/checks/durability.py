@@ -23,6 +23,7 @@ from huton.core.storage.layout import (
     encode_base,
     encode_hard_state,
 )
+from huton.core.storage.memory import MemoryLog
 from huton.core.wire import ForwardReads, PeerMessage, ReadAnswers
 from huton.sim.base_check import Check
 from huton.sim.reference_quorum import is_quorum
@@ -351,6 +352,13 @@ class CommitDurable(Check):
     name = "commit-durable"
     source = "Raft paper §5.3; rule R6"
 
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        self._replaced_logs: list[tuple[NodeId, MemoryLog]] = []
+
+    def on_disk_rollback(self, member: SimMember, hard_state: HardState) -> None:
+        self._replaced_logs.append((member.storage.identity.node_id, member.storage.image().log))
+
     def on_commit(self, member: SimMember, state: RaftState, previous_commit: Index) -> None:
         if state.commit_index > len(self.run_state.committed_terms):
             # This member is the first to commit the entry. By Log Matching, checking the last entry also covers the
@@ -375,14 +383,15 @@ class CommitDurable(Check):
     def _check(
         self, name: str, index: Index, term: Term | None, configurations: Sequence[Configuration], action: str
     ) -> None:
-        # Disks that were lost in the meantime still count: the simulator limits its faults so that enough copies
-        # remain.
+        # Disks that were lost or replaced in the meantime still count: the simulator limits its faults so that enough
+        # copies remain.
         storages = [other.storage for other in self.world.members.values()]
         holding = [
             storage.identity.node_id
             for storage in storages
             if term is not None and storage.has_durable_entry(index, term)
         ]
+        holding += [id for id, log in self._replaced_logs if index < log.base.index or log.term_at(index) == term]
         if not any(is_quorum(configuration, holding) for configuration in configurations):
             raise self.violation(
                 f"{name} {action} entry {index} of term {term}, which is on disk only at {holding}: not a quorum"
