@@ -537,5 +537,6 @@ class _SharedNodeProcess:
 
 def _is_transient(error: Exception) -> bool:
     """Return whether *error* may mean that an exiting process still holds the directory's lock or the port."""
-    port_is_taken = isinstance(error, ConfigError) and isinstance(error.__cause__, OSError)
+    cause = error.__cause__ if isinstance(error, ConfigError) else None
+    port_is_taken = isinstance(cause, OSError) and not isinstance(cause, FileNotFoundError)
     return port_is_taken or isinstance(error, DirectoryLocked)
