@@ -45,6 +45,7 @@ from huton._api.transaction_bucket import TransactionBucket
 from huton._api.transactions import Transaction
 from huton._api.views import View
 from huton._api.watch import Watch
+from huton._api.within import AwaitedTransaction, BucketWithin
 from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.rpc.client_config import ClientConfig
 from huton.config import NO_ADDRESS, Config, DirectoryConfig
@@ -81,6 +82,8 @@ REFUSALS: Final[dict[type, tuple[str, str]]] = {
     Subscription: ("a subscription", "send the node, and call node.subscribe() in the other process"),
     Transaction: ("a transaction", "send the node, and call node.transact() in the other process"),
     TransactionBucket: ("a transaction's bucket", "send the node, and call node.transact() in the other process"),
+    BucketWithin: ("a transaction's bucket", "send the node, and call node.transact() in the other process"),
+    AwaitedTransaction: ("a part of a transaction", "send the node, and call node.transact() in the other process"),
     TransactionAccess: ("a transaction's collection", "send the node, and call node.transact() in the other process"),
     TransactionQueue: ("a transaction's queue", "send the node, and call node.transact() in the other process"),
     View: ("a view", "send the values that you read, or send the node and call node.view() in the other process"),
@@ -211,6 +214,8 @@ _unpickle.__module__ = "huton"
 
 def _node(runtime: str, backend: Any, loop: object) -> Any:
     """Return a node of the public module *runtime*. Buckets and other handles keep only its *backend* and *loop*."""
+    if isinstance(backend, AwaitedTransaction):
+        _refuse(backend)
     return Node(backend) if runtime == "huton" else import_module(runtime).Node(Node(backend), loop)
 
 
@@ -260,7 +265,7 @@ def _reduce_collection(method: str, collection: Any) -> _Call:
     elif isinstance(access.run, partial):  # asyncio uses the trio classes, and binds ``run`` to the node's loop.
         node = _node("huton.aio", access.backend, access.run.args[0])
     else:
-        node = Node(access.backend)
+        node = _node("huton", access.backend, None)
     arguments = {"ttl": _seconds(target.ttl_ns)} | ({"maxlen": target.maxlen} if method == "as_deque" else {})
     return methodcaller(method, target.key, **arguments), (_bucket(node, target.bucket, collection._coder),)
 
