@@ -1,6 +1,7 @@
 """``Bucket.within``, and the plain reads that it replaces. ``tests/routes`` compares the results of both forms."""
 
 import logging
+import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -14,6 +15,8 @@ import huton.sync
 from huton._runtime.backend.remote.connection import RpcConnection
 from huton._runtime.rpc import blocking_client
 from huton.cli.agent_process import free_addresses
+from huton.tasks import Tasks
+from huton.tasks._calls import connection
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -37,7 +40,7 @@ def run(address, backend, request):
 
     async def main(function):
         async with APIS[backend].connect(address, request_timeout=DEADLINE_S) as node:
-            await function(node, node.bucket(request.node.name, codec="json"))
+            await function(node, node.bucket(request.node.name[-64:], codec="json"))
 
     return lambda function: anyio.run(main, function, backend=backend)
 
@@ -130,11 +133,55 @@ def test_unsupported_calls_are_refused(run, backend, address):
             ]:
                 with pytest.raises(huton.InvalidRequest, match=message):
                     await call()
+            for handle in (joined, joined.as_dict("d")):
+                with pytest.raises(TypeError, match="transact"):
+                    pickle.dumps(handle)
         for call in (partial(joined.set, "k", 1), partial(joined.get, "k"), partial(joined.set_many, {})):
             with pytest.raises(huton.Closed):
                 await call()
 
     run(main)
+
+
+@on_both_loops
+@pytest.mark.parametrize("has_legacy_limiter", [False, True])
+def test_concurrent_enqueues_in_a_transaction_see_each_other(run, address, monkeypatch, has_legacy_limiter):
+    monkeypatch.setattr(connection, "may_use_limiters", lambda *_, **__: not has_legacy_limiter)
+
+    async def main(node, bucket):
+        with huton.sync.connect(address) as own_node:
+            tasks, calls = Tasks(own_node, bucket=f"tasks{len(await node.buckets())}"), []
+            task = tasks.task(name="task", limit=1)(lambda text: calls.append(text))
+            async with node.transaction() as transaction:
+                async with anyio.create_task_group() as group:
+                    for _ in range(3):
+                        group.start_soon(task.using(key="a", transaction=transaction).aenqueue, "once")
+                for text in ("replaced", "latest"):
+                    await task.using(key="b", debounce=0, transaction=transaction).aenqueue(text)
+                with anyio.CancelScope() as scope:
+                    scope.cancel()
+                    await task.using(key="c", transaction=transaction).aenqueue("cancelled")
+                assert await tasks.aruns() == []
+            assert len(await tasks.aruns()) == 2
+            if not has_legacy_limiter:
+                await tasks.awork(burst=True)
+                assert sorted(calls) == ["latest", "once"]
+
+    run(main)
+
+
+def test_transact_step_stays_in_the_asyncio_loop(address):
+    with huton.sync.connect(address) as node:
+        tasks = Tasks(node, bucket="steps")
+
+        @tasks.workflow(name="flow")
+        async def flow(context) -> bool:
+            thread = threading.get_ident()
+            return await context.transact("step", lambda _: threading.get_ident() == thread)
+
+        run = flow.enqueue()
+        anyio.run(partial(tasks.awork, burst=True))
+        assert run.result(DEADLINE_S) is True
 
 
 @on_both_loops

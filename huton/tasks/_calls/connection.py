@@ -11,13 +11,17 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache, partial
+from math import inf
 from pathlib import Path
 from typing import Any, Final, TypeAlias, TypeVar
+from weakref import WeakKeyDictionary
 
 import attrs
 
 import huton
+import huton.aio
 import huton.sync
+from huton._api.bridge.drafts import Draft, change_in
 from huton._api.bridge.limiters import add_change, backend_of, get_holders, may_use_limiters
 from huton._api.bridge.speculation import (
     KEYS_MAX,
@@ -32,7 +36,7 @@ from huton._api.bridge.speculation import (
 from huton._runtime.runs.limiters import HolderInfo, Limiter, as_waiting
 from huton._runtime.runs.records import State, keys_of, step_key
 from huton._runtime.runs.store import RunStore
-from huton.tasks._calls.runtimes import ASYNCIO, Runtime
+from huton.tasks._calls.runtimes import ASYNCIO, TRIO, Runtime
 
 __all__ = [
     "RETRY_INTERVAL_S",
@@ -94,8 +98,8 @@ class _Process:
     node: huton.sync.Node | None = None
     locks: dict[int, threading.Lock] = attrs.Factory(dict)
     last_enqueue: tuple[float, float] = (0, 0)  # The clock's reading, and the result of ``enqueue_time``.
-    # A backend, its ``may_use_limiters``, and the time of that.
-    limiters: tuple[object, bool | None, float] = None, None, 0
+    # For each backend, its ``may_use_limiters``, and the time of that.
+    limiters: WeakKeyDictionary[object, tuple[bool | None, float]] = attrs.Factory(WeakKeyDictionary)
 
 
 @attrs.define
@@ -155,7 +159,9 @@ class Connection:
             process.node = before
 
     async def node_for(self, runtime: Runtime) -> Any:  # Any: see ``Runtime.adapt``
-        return runtime.adapt(self._process().node or await runtime.offload(self.node))
+        if (node := self._process().node) is None or not node._was_opened():
+            await runtime.offload(lambda: backend_of(self.node()))  # A client connects on first use.
+        return runtime.adapt(self.node())
 
     def enqueue_time(self) -> float:
         """Return the time for a new run. A migration orders runs by it, so it advances even on a coarse clock."""
@@ -172,20 +178,23 @@ class Connection:
         self, source: object, max_age: float = UPGRADE_CHECK_S, *, is_needed: bool = False
     ) -> bool | None:
         """Return ``may_use_limiters`` for a node or a transaction. This blocks, unless the answer is recent or true."""
-        if self._must_ask(source, max_age) or (is_needed and self._process().limiters[1] is False):
-            answer = may_use_limiters(source, self.bucket, is_needed=is_needed)
-            self._process().limiters = backend_of(source), answer, time.monotonic()
-        return self._process().limiters[1]
+        source, answers = source.parent if isinstance(source, Draft) else source, self._process().limiters
+        if self._must_ask(source, max_age, is_needed):
+            answers[backend_of(source)] = may_use_limiters(source, self.bucket, is_needed=is_needed), time.monotonic()
+        return answers[backend_of(source)][0]
 
-    async def prepare_limiters(self, runtime: Runtime) -> bool | None:
+    async def prepare_limiters(
+        self, runtime: Runtime, transaction: object = None, *, is_needed: bool = False
+    ) -> bool | None:
         """Like ``uses_limiters``, without blocking the caller's event loop. That method then has its answer."""
-        if (node := self._process().node) is None or self._must_ask(node, UPGRADE_CHECK_S / 2):
-            await runtime.offload(lambda: self.uses_limiters(self.node(), 0))
-        return self._process().limiters[1]
+        source = transaction or await self.node_for(runtime)
+        if self._must_ask(source, UPGRADE_CHECK_S / 2, is_needed):
+            await runtime.offload(partial(self.uses_limiters, source, 0, is_needed=is_needed))
+        return self._process().limiters[backend_of(source)][0]
 
-    def _must_ask(self, source: object, max_age: float) -> bool:
-        backend, answer, asked_at = self._process().limiters
-        return backend is not backend_of(source) or not (answer or time.monotonic() - asked_at < max_age)
+    def _must_ask(self, source: object, max_age: float, is_needed: bool) -> bool:
+        answer, asked_at = self._process().limiters.get(backend_of(source), (None, -inf))
+        return (is_needed and answer is False) or not (answer or time.monotonic() - asked_at < max_age)
 
     def states(self, ids: Sequence[str]) -> dict[str, State]:
         """Return the states of those of the runs *ids* that exist and are not damaged. This blocks."""
@@ -245,8 +254,27 @@ class Connection:
             finally:
                 if not is_committed:
                     known.forget()
-        result: T = await runtime.call(node.transact, lambda each: change(self.store(each)), holding=holding)
+
+        async def run_without_blocking(transaction: object) -> T:
+            return await runtime.offload(partial(change, self.store(transaction)))
+
+        # On trio, the whole transaction runs in a thread. On asyncio, a user's function must stay in the event loop.
+        may_call_user = holding is not None and known is None
+        may_block = runtime is ASYNCIO and backend_of(node).is_remote and not may_call_user
+        function = run_without_blocking if may_block else lambda each: change(self.store(each))
+        result: T = await runtime.call(node.transact, function, holding=holding)
         return result
+
+    def can_await(self, runtime: Runtime, transaction: object) -> bool:
+        """Return whether a caller's *transaction* has a remote node, and belongs to the event loop of *runtime*."""
+        if runtime is ASYNCIO:
+            return isinstance(transaction, huton.aio.Transaction) and backend_of(transaction).is_remote
+        return runtime is TRIO and isinstance(transaction, huton.Transaction) and backend_of(transaction).is_remote
+
+    async def change_in(self, transaction: object, change: Callable[[RunStore], T]) -> T:
+        """Apply *change* to a caller's *transaction*, and await its reads; see ``can_await``."""
+        now = time.time()
+        return await change_in(transaction, lambda draft: change(RunStore(draft, self.bucket, now, add_change)))
 
     async def _prepare(  # Any: see ``Runtime.adapt``
         self,

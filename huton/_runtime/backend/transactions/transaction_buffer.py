@@ -606,6 +606,24 @@ class TransactionBuffer:
             self._queue_operations.append(ChangeLimits(name, (change,)))
         self._count_writes(1)
 
+    def add_writes(self, other: TransactionBuffer) -> None:
+        """Buffer the writes of *other*, which may only have changed strings, TTLs and queues."""
+        assert not any((other._cleared, other._finishing, *other._pending))
+        for bucket, writes in other._writes.items():
+            for key, put in writes.items():
+                if put is None:
+                    self.delete(bucket, key)
+                else:
+                    self.set(bucket, key, put.value, put.ttl, keep_ttl=put.keep_ttl)
+        for (bucket, key), ttl in other._new_ttls.items():
+            self.expire(bucket, key, ttl)
+        for operation in other._queue_operations:
+            if isinstance(operation, PutJobs):
+                self.add_jobs(operation)
+            elif isinstance(operation, ChangeLimits):
+                for change in operation.changes:
+                    self.change_limit(operation.name, change)
+
     def finish_job(self, lease: Lease) -> None:
         """Make the commit depend on *lease*, and acknowledge its job. Call this before any write.
 
