@@ -16,7 +16,7 @@ import msgspec
 
 from huton._util.system.pools import spawn_pool
 from huton.sim.events import EVENTS, SITUATIONS
-from huton.sim.fault_kinds import COMPARISON_FAULTS, FAULTS, TIER_BY_FAULT
+from huton.sim.fault_kinds import FAULTS, NON_SWARM_FAULTS, TIER_BY_FAULT
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.mix import DEFAULT_PROFILES, fresh_schedule
 from huton.sim.options import SECOND
@@ -98,7 +98,7 @@ class CampaignConfig:
         events = [
             name for name in EVENTS if name not in SITUATIONS and (name, self.tier) != ("message_refused", "wire")
         ]
-        faults = [name for name in faults if name in named or name not in COMPARISON_FAULTS]
+        faults = [name for name in faults if name in named or name not in NON_SWARM_FAULTS]
         return tuple(name for name in (*events, *faults) if name in named or named.issuperset(faults))
 
 

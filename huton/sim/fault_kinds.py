@@ -90,6 +90,9 @@ CLUSTER_WIDE_FAULTS: Final = ("flaky", "corrupt", "heal", "bootstrap", "discover
 COMPARISON_FAULTS: Final = ("diverge", "verify")
 """The faults that make members exchange their hashes. They have their own profile, in which every member recovers."""
 
+NON_SWARM_FAULTS: Final = (*COMPARISON_FAULTS, "old_copy", "raise_version")
+"""The faults that need a profile of their own. Only a campaign with that profile expects them."""
+
 FRACTION_FAULTS: Final = ("crash", "echo", "flaky", "corrupt", "reconfigure", "fill_disk", "diverge", "old_copy")
 """The faults whose ``amount`` is a fraction from 0 to 1."""
 

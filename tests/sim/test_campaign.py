@@ -19,7 +19,7 @@ from huton.sim.campaign import (
     run_seeds,
 )
 from huton.sim.events import EVENTS, SITUATIONS
-from huton.sim.fault_kinds import COMPARISON_FAULTS
+from huton.sim.fault_kinds import NON_SWARM_FAULTS
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import TIERS
 from huton.sim.runner import RunReport, simulate
@@ -133,7 +133,7 @@ def test_expected_events_depend_on_the_profiles() -> None:
     assert "fill_disk" not in both and "storage_full" not in both
     for tier in TIERS:
         of_tier = [
-            fault for fault in FAULTS if TIER_BY_FAULT.get(fault, tier) == tier and fault not in COMPARISON_FAULTS
+            fault for fault in FAULTS if TIER_BY_FAULT.get(fault, tier) == tier and fault not in NON_SWARM_FAULTS
         ]
         events = [event for event in EVENTS if event not in SITUATIONS and (event, tier) != ("message_refused", "wire")]
         assert CampaignConfig(profiles=("swarm", "members"), tier=tier).expected_events == (*events, *of_tier)

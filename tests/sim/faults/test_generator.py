@@ -7,7 +7,7 @@ from functools import cache
 import attrs
 import pytest
 
-from huton.sim.fault_kinds import COMPARISON_FAULTS
+from huton.sim.fault_kinds import NON_SWARM_FAULTS
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import SECOND, TIERS, Options
 from huton.sim.profile import PROFILE_NAMES, load_profile
@@ -57,7 +57,7 @@ def test_a_swarm_has_all_kinds_of_faults(profile: str, tier: str) -> None:
 
     # Only runs with operators change their membership.
     assert set().union(*kinds, ["reconfigure"]) == {
-        fault for fault in FAULTS if TIER_BY_FAULT.get(fault, tier) == tier and fault not in COMPARISON_FAULTS
+        fault for fault in FAULTS if TIER_BY_FAULT.get(fault, tier) == tier and fault not in NON_SWARM_FAULTS
     }
     assert (min(len(each) for each in kinds) <= 2) == (profile == "swarm")
 
@@ -66,7 +66,9 @@ def test_a_swarm_has_all_kinds_of_faults(profile: str, tier: str) -> None:
 def test_every_option_is_drawn() -> None:
     """An option that always has its default value would be untested."""
     drawn = [schedule.options for profile in ("swarm", "members", "long-commands") for schedule in schedules(profile)]
-    drawn += [draw_schedule(seed, profile=name).options for name in ("brief", "deployments") for seed in range(20)]
+    drawn += [
+        draw_schedule(seed, profile=name).options for name in ("brief", "deployments", "versions") for seed in range(20)
+    ]
     told = (
         "tier",
         "apart",
