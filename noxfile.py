@@ -219,6 +219,11 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         "python -m tests.tasks.random_deployments",
         nightly=Form(seeds(150), 1.5),
     ),
+    "random-programs": Check(
+        "Replays random workflows that use the timeouts of asyncio and trio.",
+        "python -m tests.tasks.native_programs",
+        nightly=Form(seeds(400), 1.5),
+    ),
     "random-workflows": Check(
         "Runs random workflows with a fault at each commit.",
         "python -m tests.tasks.random_workflows",

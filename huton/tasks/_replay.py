@@ -103,7 +103,7 @@ class Replayer:
                 return Finding(name, "same")
             token = huton.JobToken(state.queue.encode(), state.fence, state.job)
             attempt = _DryAttempt(self._connection, run_id, token, _silent, name=name, new_steps=[])
-            attempt.tries_left = state.tries - 1
+            attempt.tries_left, attempt.is_strict = state.tries - 1, task.options.strict
             attempt.run = current_run(attempt, call, state)
             return self._replay(task, attempt, state, history, lambda it: task.function(it, *args, **kwargs))
         except (huton.InvalidRequest, KeyError, ValueError) as error:  # A value does not fit, or a record is damaged.

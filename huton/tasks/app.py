@@ -180,6 +180,8 @@ class Tasks:
     def _register(self, function: Any, options: TaskOptions, is_workflow: bool) -> Task[..., Any]:
         if not callable(function):
             raise huton.InvalidRequest(f"expected a function, got {function!r:.50}: pass options by keyword")
+        if options.get("strict") and not is_workflow:
+            raise huton.InvalidRequest("strict applies only to workflows: use tasks.workflow")
         task: Task[..., Any] = Task(
             self._connection, function, Options.parse(options, getattr(function, "__name__", None)), is_workflow
         )

@@ -10,6 +10,7 @@ from typing import Any, Final, Literal, TypeAlias, TypedDict, cast
 import attrs
 
 import huton
+from huton._util.public import public
 from huton.tasks.limits import Limit
 
 __all__ = [
@@ -45,10 +46,10 @@ DURATION_MAX_S: Final = 36_500 * DAY_S
 class TaskOptions(TypedDict, total=False):
     """The keyword arguments of ``Tasks.task`` and ``Tasks.workflow``. Durations are seconds or a ``timedelta``.
 
-    If you change an option, stored runs get the new *timeout*, *retry_if*, *limit*, *rate*, *limit_by*, *own_loop* and
-    *codec*, so keep the codec. Their other options stay as they were at ``enqueue``. Workers move ready runs to a
-    changed *queue* once no task uses the old one, or at once with a limit or a rate. A schedule continues in the new
-    queue, and each slot runs once, also while old and new workers overlap.
+    If you change an option, stored runs get the new *timeout*, *retry_if*, *limit*, *rate*, *limit_by*, *own_loop*,
+    *strict* and *codec*, so keep the codec. Their other options stay as they were at ``enqueue``. Workers move ready
+    runs to a changed *queue* once no task uses the old one, or at once with a limit or a rate. A schedule continues in
+    the new queue, and each slot runs once, also while old and new workers overlap.
 
     With a *limit*, runs get their slots in the order of enqueueing, whatever their priority. A delayed run joins the
     wait queue when it is due, and a failed one after ``Run.retry``. A child with the task and key of an ancestor is
@@ -97,6 +98,9 @@ class TaskOptions(TypedDict, total=False):
             run, and workers warn of a backlog.
         own_loop: run an async function in an event loop of its own, because it blocks. By default, tasks share one, and
             the worker logs a warning about a task that blocks it.
+        strict: stop a workflow's run with ``ReplayMismatch`` if a replay would begin a new step, or return, before it
+            has reached all saved steps. By default, the run continues, with one warning in the log and in
+            ``RunInfo.warnings``. A strict plain workflow must call its steps from one thread.
     """
 
     name: str
@@ -117,8 +121,10 @@ class TaskOptions(TypedDict, total=False):
     timezone: str | tzinfo
     overlap: bool
     own_loop: bool
+    strict: bool
 
 
+@public(__name__)  # Pickled tasks of 0.6 lack the newer fields.
 @attrs.frozen(kw_only=True)
 class Options:
     """Validated ``TaskOptions``. *schedule* has the arguments for ``Queue.periodic``, if any."""
@@ -141,6 +147,7 @@ class Options:
     overlap: bool
     own_loop: bool
     has_own_name: bool
+    strict: bool = False
 
     @classmethod
     def parse(cls, given: TaskOptions, default_name: object) -> Options:
@@ -156,7 +163,7 @@ class Options:
             raise huton.InvalidRequest("expected either every, or cron with an optional timezone")
         if "overlap" in given and not schedule:
             raise huton.InvalidRequest("overlap needs a schedule: pass every or cron")
-        for name in ("overlap", "own_loop"):
+        for name in ("overlap", "own_loop", "strict"):
             if not isinstance(flag := given.get(name, False), bool):
                 raise huton.InvalidRequest(f"{name} is {flag!r:.50}: expected True or False")
         limit, limit_by = given.get("limit"), given.get("limit_by")
@@ -189,6 +196,7 @@ class Options:
             overlap=given.get("overlap", True),
             own_loop=given.get("own_loop", False),
             has_own_name="name" in given,
+            strict=given.get("strict", False),
         )
 
 

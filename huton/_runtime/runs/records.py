@@ -38,6 +38,7 @@ __all__ = [
     "STATUSES",
     "TIMEOUT_NAME",
     "UNFINISHED",
+    "WARNING_KEY",
     "Call",
     "Entry",
     "Exact",
@@ -67,6 +68,7 @@ __all__ = [
     "shorten",
     "step_key",
     "timeout_name",
+    "warnings_in",
 ]
 
 Status = Literal["ready", "running", "sleeping", "waiting", "successful", "failed", "cancelled"]
@@ -80,6 +82,9 @@ JOB_VALUE: Final = re.compile(rb"@{0,2}([0-9a-f]{32})(?:/([0-9]{1,20}))?")
 
 TIMEOUT_NAME: Final = re.compile(r"<timeout [0-9]+ in .+ at ([0-9]+)(?:/(-?[0-9]+\.[0-9]+))?>")
 """The name of the event that stands for a timeout of asyncio or trio; see ``huton.tasks._workflows.timeouts``."""
+
+WARNING_KEY: Final = "warning"
+"""The entry of a workflow's replay log that has the run's warning."""
 
 HISTORY_MAX: Final = 100
 """How many of its latest errors and workers a run lists."""
@@ -148,6 +153,11 @@ def replay_log_name(number: int) -> str:
 
 def is_replay_log(step: Step) -> bool:
     return step.kind == "sleep" and step.value is not None
+
+
+def warnings_in(steps: Iterable[Step]) -> list[str]:
+    """Return the warnings that the pages of the replay log among *steps* hold."""
+    return [step.value[WARNING_KEY][0] for step in steps if is_replay_log(step) and WARNING_KEY in step.value]
 
 
 def pending_key(run_id: str) -> str:
@@ -525,6 +535,7 @@ class RunInfo:
         steps: the saved steps and the received events, oldest first.
         errors: the tracebacks of the latest 100 failed tries, which begin at your code. The latest 5 keep up to 8,000
             characters, and the others only their end.
+        warnings: for a workflow, the first sign that a replay has taken another path; see the option ``strict``.
     """
 
     id: str
@@ -545,6 +556,7 @@ class RunInfo:
     parent: str | None
     steps: list[Step]
     errors: list[str]
+    warnings: list[str] = attrs.Factory(list)
 
 
 def run_info(run_id: str, entries: Iterable[Entry]) -> RunInfo | None:
@@ -576,4 +588,5 @@ def run_info(run_id: str, entries: Iterable[Entry]) -> RunInfo | None:
         parent=state.parent[0] if state.parent else None,
         steps=sorted((step for step in steps if not is_replay_log(step)), key=lambda step: step.at),
         errors=[text for _, text in state.errors],
+        warnings=warnings_in(steps),
     )

@@ -89,6 +89,7 @@ class Attempt:
         check: raises ``LeaseLost`` once the worker knows that the lease has ended.
         tries_left: how many tries the run has after this one.
         run: what the function knows of its run; None in Django.
+        is_strict: see the option ``strict``.
         is_over: whether the function must do nothing more.
         is_lost: whether the run was cancelled, or the lease has ended.
         is_timed_out: whether the function has exceeded its time limit.
@@ -132,6 +133,7 @@ class Attempt:
     retry_if: RetryIf | None = None
     limit: Limit | None = None
     limiter: Limiter | None = None
+    is_strict: bool = False
     is_over: bool = False
     is_lost: bool = False
     is_timed_out: bool = False

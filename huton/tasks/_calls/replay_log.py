@@ -16,6 +16,9 @@ are modules of ``huton.tasks._workflows``.
     polling/STEP         the deadline of a native timeout around a step that polls (``unfollowed``)
     suspend_delay        for how many seconds to wait for futures of unknown origin (``branches``)
     idle                 how many of those futures have never ended
+    warning              how a replay has first left the saved steps (``path_check``); ``RunInfo`` shows it
+    optional/NAME        true for a call of ``enqueue`` that a replay may skip
+    restart              the revision up to which a replay may skip any step, or 0 until the next replay knows it
 
 An entry can have a *cause*, which is a saved step. It is void once ``Run.retry`` has deleted that step.
 """
@@ -30,6 +33,8 @@ from huton._runtime.runs.records import State, Step, StepKind, evolve, is_timeou
 from huton._runtime.runs.store import RunStore
 
 INTERRUPTED: Final = "interrupted"
+
+RESTART_KEY: Final = "restart"
 
 PAGE_ENTRIES: Final = 50
 """How many entries share a record. A change rewrites only its own page."""
@@ -119,6 +124,10 @@ class ReplayLog:
         for key in self.interruptions():
             if not is_timeout(self.cause(key)):
                 self.put(key, None)
+
+    def allow_restart(self) -> None:
+        """Let later replays skip the steps that are saved by now. ``Run.retry`` undoes a failure that led to some."""
+        self.put(RESTART_KEY, 0)
 
     def save(self, store: RunStore, state: State) -> State:
         """Write the uncommitted changes, and return the run's new state."""

@@ -412,11 +412,13 @@ class _Execution:
             if stored is not None and stored.fence == attempt.token.fence and stored.status in ("READY", "FAILED"):
                 return stored  # An earlier request has committed without a reply.
             state = attempt.own(stored)
+            is_last = is_final or not (self._tries_left(state) or state.has_progressed)
             if attempt.replay_log is not None:
+                if is_last and any(step in causes for _, step in attempt.raised[: attempt.handled]):
+                    attempt.replay_log.allow_restart()
                 state = attempt.replay_log.save(store, state)
             attempt.name, failed = state.name, state.with_description(description)
             self._mark_abandoned(store, state)
-            is_last = is_final or not (self._tries_left(state) or state.has_progressed)
             action: Action = "fail"
             after, number = None, state.attempt or state.delivery
             numbers = number, number if is_last else state.tries

@@ -123,6 +123,7 @@ class RegisteredTasks(Application):
 
         body: Callable[[], Any] = function
         if task.is_workflow:
+            attempt.is_strict = task.options.strict
             # At first there can only be events, which the first wait finds.
             is_replay = len(state.worker_ids) > 1 or attempt.overrun is not None
             histories = self._histories if attempt.overrun is None else Histories()  # Kept ones lack this try's steps.

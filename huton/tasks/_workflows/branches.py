@@ -101,7 +101,6 @@ class Branches:
         self._changed = self._runtime.event()
         self._steps = 0
         self._replayed_steps = 0
-        self._watchers = 0
         self._saving: Final[list[Order]] = []
         self._replay_log_commits: Final[dict[Any, None]] = {}
         self._parked: Final[dict[Any, Waits]] = {}  # With the waits that have not ended.
@@ -109,6 +108,7 @@ class Branches:
         self._numbers: Final = itertools.count()
         self._look_at = inf
         self._resting_since = inf
+        self._yielding_since = inf
         self._within: Final[dict[Any, tuple[Block, ...]]] = {}  # The blocks that can interrupt a parked caller.
         self._parked_steps: Final[dict[Any, Order]] = {}
         self._scheduled: Final = Scheduled()
@@ -144,9 +144,9 @@ class Branches:
                     if not changed.is_set():
                         await self._advance()
                     continue
-                if self._watchers and not self.was_alone:
+                if self._steps and not self.was_alone:
                     await self._settle()
-                if self._watchers and self._steps and not changed.is_set() and not attempt.is_over:
+                if self._steps and not changed.is_set() and not attempt.is_over:
                     self._watch_timeouts()
                 await runtime.wait(changed, UNWIND_S if attempt.waits else inf)
                 if not changed.is_set():
@@ -215,11 +215,9 @@ class Branches:
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Record a native timeout that expires during the block, whose step is saved regardless."""
-        self._watchers += 1
         try:
             yield
         finally:
-            self._watchers -= 1
             self._timeouts.note_expiries()
             self._changed.set()
 
@@ -236,8 +234,7 @@ class Branches:
 
         self._spawn(run)
         self._steps += 1
-        if self._watchers:
-            self._changed.set()
+        self._changed.set()
         try:
             await done.wait()
         except BaseException:
@@ -310,6 +307,15 @@ class Branches:
             if (order := self._history.first(each)[0]) is not None:
                 self._queue(event, order)
 
+    async def yield_to_busy(self) -> bool:
+        """Give the branches that are busy outside steps a moment, up to ``BUSY_S`` in all. Return False if none is."""
+        self._yielding_since = min(self._yielding_since, now := time.monotonic())
+        if now >= self._yielding_since + BUSY_S or not self._has_work(self._coroutines()):
+            return False
+        with self.working():
+            await self._runtime.sleep(BUSY_POLL_S)
+        return True
+
     def check_polling(self, step: str) -> Exception | None:
         """Report, from its own task, that *step* asks for a new try. Return an error if a native timeout is due."""
         deadlines = self._timeouts.deadlines(self._coroutines())
@@ -369,12 +375,11 @@ class Branches:
         waits = {wait: deadline for each in self._parked.values() for wait, deadline in each.items()}
         waits.update(self._blocks.timers())
         if self._steps:
-            if waits or self._watchers:
-                self._watch_timeouts()
+            self._watch_timeouts()
             await self._watch(waits)
             return
         coroutines = self._coroutines()
-        has_work = bool(self._scheduled.calls) or any(map(is_busy, coroutines))
+        has_work = self._has_work(coroutines)
         doubtful = [] if has_work else list(filter(awaits_future, coroutines))
         if doubtful and not self._is_observed:  # Nested calls of ``gather`` may still be starting or ending.
             await self._settle()
@@ -454,6 +459,9 @@ class Branches:
     def _coroutines(self) -> list[Any]:
         return [self._coroutine, *subtasks(self._attempt, self._main)]
 
+    def _has_work(self, coroutines: list[Any]) -> bool:
+        return bool(self._scheduled.calls) or any(map(is_busy, coroutines))
+
     def _resume(self) -> bool:
         """Resume the first caller whose turn has come, or all that have new steps. Return whether there was one."""
         has_resumed, limit, skipped = False, self._limit(), []
@@ -495,7 +503,8 @@ class Branches:
 
     def _watch_timeouts(self) -> None:
         self._timeouts.note_expiries()
-        if self._steps <= WATCHED_STEPS_MAX and not self._replayed_steps:
+        may_have_timeouts = not self._is_observed or self._timeouts.has_timers or self._scheduled.timers()
+        if may_have_timeouts and self._steps <= WATCHED_STEPS_MAX and not self._replayed_steps:
             self._timeouts.watch(self._coroutines(), self._saving[0] if self._saving else self.next_order())
 
     async def _watch(self, waits: Waits) -> None:

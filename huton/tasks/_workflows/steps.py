@@ -48,6 +48,7 @@ from huton.tasks._workflows.branches import Branches
 from huton.tasks._workflows.enqueues import Enqueues, arguments_to_keep
 from huton.tasks._workflows.history import LAST, History, Order, order_of
 from huton.tasks._workflows.outcomes import RecordedOutcome
+from huton.tasks._workflows.path_check import PathCheck
 from huton.tasks.errors import (
     EventTimeout,
     StepFailed,
@@ -102,6 +103,7 @@ class BaseContext:
         self._replay_log: Final = ReplayLog(attempt.id, history.find)
         self._blocks: Final = Blocks(attempt, history, self._replay_log, self._timers)
         self._enqueues: Final = Enqueues(attempt, history, self._replay_log, self._blocks)
+        self._path: Final = PathCheck(attempt, history, self._replay_log, self._used, self._enqueues)
         self._block_names: Final[set[str]] = set()
         self._began: Final[dict[str, float]] = {}
         self._operations: Final[list[None]] = []
@@ -228,6 +230,10 @@ class BaseContext:
                 await branches.turn(LAST, within=blocks, is_step=True)
             elif blocks and (block := first_due(blocks)):
                 self._blocks.unwind(block)
+            # A busy branch may be on its way to the saved step.
+            if attempt.is_strict and branches and self._path.skipped(name) and await branches.yield_to_busy():
+                continue
+            self._path.check(name)
             if attempt.new_steps is not None:
                 attempt.new_steps.append(name)
                 if branches is not None:
@@ -239,6 +245,14 @@ class BaseContext:
                 await self._look(runtime, due)
             else:
                 await branches.step(partial(branches.look, due), lambda: False)
+
+    async def _check_return(self, runtime: Runtime) -> None:
+        """Apply the ``PathCheck`` to a workflow whose function has returned."""
+        attempt = self._attempt
+        has_ended = not (attempt.waits or attempt.is_lost or attempt.is_timed_out)
+        if has_ended and self._path.check(None) and attempt.new_steps is None:
+            save = self._replay_log.save
+            await attempt.commit_from_task(runtime, lambda store: save(store, attempt.own(store.state(self.id))))
 
     async def _look(self, runtime: Runtime, waits: Waits) -> None:
         """Read the history again if one of *waits* has ended."""
@@ -264,6 +278,8 @@ class BaseContext:
         failures = list(attempt.failures) if is_reaction else []
         if is_reaction:
             attempt.handled = len(attempt.raised)
+        elif any(each.kind != "event" and each.error != list(STEP_CANCELLED) for each in attempt.failures):
+            self._path.excuse(name)
 
         def save_path(store: RunStore) -> None:
             """Save what has led the workflow here, such as errors that it has caught. A replay must do the same."""

@@ -5,7 +5,7 @@ each of them, which is stored like the timeout of an event. Its name contains th
 at which it was found. When a replay passes that point, it finds the same timeouts again. If the timer has fired, the
 replay makes the timeout expire in the timer's turn.
 
-While another branch runs a step, a timeout around a wait can also expire by itself. That leaves the same record.
+While a step is running, a timeout can also expire by itself. That leaves the same record.
 
 The replay log has a snapshot of the timeouts at each point, so that a replay of changed code can tell where it is, and
 which timeout is which; see ``huton.tasks._workflows.timeout_snapshots``. Version 0.5 stored only the names. Do not
@@ -132,7 +132,7 @@ class Timeouts:
         self._clock = -inf  # The time of the latest outcome.
         self._offset = 0.0  # That time minus the event loop's, when the workflow saw the outcome.
         self._watched: tuple[dict[str, _Timeout], Order, TimeoutSnapshot] | None = None
-        self._noted = 0
+        self._noted: Final[list[str]] = []
         self.update()
 
     def update(self) -> None:
@@ -146,6 +146,11 @@ class Timeouts:
             return self.turn.phase == SUSPENSION
         expiry = self._first_expired()[1]
         return expiry is not None and self._replay_log.get(f"expiry/{expiry.name}") == AT_WAITS
+
+    @property
+    def has_timers(self) -> bool:
+        """Whether the replay has recognized a timeout that may still be running."""
+        return bool(self._timers)
 
     def begin_wait(self, recorded: RecordedOutcome) -> None:
         self.open_waits[recorded.key] = recorded
@@ -244,7 +249,7 @@ class Timeouts:
         began = _point_in(next(iter(timeouts), "")) if snapshot.waits else None
         if began and (earlier := self._read_snapshot(began)) and earlier.timeouts.keys() <= timeouts.keys():
             self._write_snapshot(began, attrs.evolve(earlier, later_wait=snapshot.waits[-1]))
-        if timeouts and not self._has_room():
+        if timeouts and not self._has_room(at_wait=True):
             message = f"a run has at most {EXPIRED_MAX} expired timeouts: pass timeout= to context.first instead"
             self._attempt.refusal = self._attempt.final(InvalidRequest(message))
         # After ``Run.retry``, no timer is among the latest, so each timeout starts again.
@@ -254,7 +259,7 @@ class Timeouts:
 
     def watch(self, coroutines: Iterable[Any], next_order: Order) -> None:
         """Prepare for timeouts that expire by themselves before the outcome *next_order*, while steps are running."""
-        position = round(next_order.position - 1 / (self._noted + 2), 9)  # After those that are noted already.
+        position = round(next_order.position - 1 / (len(self._noted) + 2), 9)  # After those that are noted already.
         timeouts, snapshot = self._name(self._find(coroutines), order := next_order._replace(position=position))
         self._watched = timeouts, order, snapshot
 
@@ -270,14 +275,15 @@ class Timeouts:
             return
         (timeouts, order, snapshot), self._watched = self._watched, None
         for name, timeout in timeouts.items():
-            if timeout.has_ended() and timeout.deadline() < loop_time() + CLOCK_RESOLUTION_S and self._has_room():
+            has_expired = timeout.has_ended() and timeout.deadline() < loop_time() + CLOCK_RESOLUTION_S
+            if has_expired and self._has_room(at_wait=bool(snapshot.waits)):
                 step = Step(kind="event", name=name, at=time.time(), error=list(EVENT_TIMEOUT), order=order.stored())
                 self._attempt.failures.append(step)
                 self._write_snapshot(order, snapshot)
                 self._replay_log.put(f"expiry/{name}", BEFORE_STEPS, step)
                 self._replay_log.latest = step
                 self._timers.pop(timeout.subject, None)
-                self._noted += 1
+                self._noted.append(name)
 
     def _hide(self) -> None:
         """Reverse ``show``, except for the deadlines that the workflow has moved."""
@@ -297,8 +303,12 @@ class Timeouts:
         timer.seen, timer.ends_at, timer.is_moved = deadline, deadline + offset, True
         return True
 
-    def _has_room(self) -> bool:
-        return len(self._history.timeouts) + self._noted <= EXPIRED_MAX
+    def _has_room(self, *, at_wait: bool) -> bool:
+        """Return whether another expiry may be stored. Those around steps alone take no room from those at waits."""
+        if len(self._history.timeouts) + len(self._noted) <= EXPIRED_MAX:
+            return True
+        points = filter(None, map(_point_in, (*self._history.timeouts, *self._noted)))
+        return at_wait and sum(not each or bool(each.waits) for each in map(self._read_snapshot, points)) <= EXPIRED_MAX
 
     def _first_expired(self) -> tuple[Order, Step] | tuple[None, None]:
         return self._history.first(("event", timer.name) for timer in self._timers.values() if not timer.is_moved)

@@ -1,0 +1,245 @@
+"""Run random programs of asyncio or trio as workflows, on virtual time, and check that their replays agree.
+
+    python -m tests.tasks.native_programs --seeds 0..99
+
+A program is a tree, whose nodes are ``(kind, name, seconds, children)``:
+
+    step, plain     an async or a plain step
+    retried         a step whose first try fails
+    rejected        a step whose result cannot be stored; the workflow catches that
+    sleep, nap      ``context.sleep``, or a native sleep
+    seq, group      children in turn, or in a task group or nursery
+    gather          children in ``asyncio.gather``
+    timeout, block  a child within a native timeout, or within ``context.timeout``
+    wait, wait on   children in ``asyncio.wait`` with a timeout; the latter then awaits the first one regardless
+
+After each timeout, and at its end, the workflow runs a step that is named after what it has seen. The promises:
+
+- No run begins two such steps for one place without a warning. A strict run never does.
+- Every run succeeds, except that a strict one may stop.
+- No step runs again after it has returned.
+- A program without native timeouts gets no warning, and does not stop.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import sys
+import time
+from collections import Counter, defaultdict
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from random import Random
+
+import attrs
+import trio
+
+import huton
+from huton.tasks import Tasks
+
+WORKERS = ("threads", "asyncio", "trio")
+LEAVES = ("step", "step", "plain", "sleep", "retried", "rejected")
+NATIVE_TIMEOUTS = ("timeout", "wait", "wait on")
+
+SEEDS_PER_CLUSTER = 10
+
+
+def generate(random, depth, leaves, parents, numbers):
+    name = str(next(numbers))
+    if depth == 0:
+        return random.choice(leaves), name, random.choice((0.05, 0.4, 1.2)), []
+    kind = random.choice(parents)
+    size = 1 if kind in ("timeout", "block", "wait on") else 2
+    children = [generate(random, random.randrange(depth), leaves, parents, numbers) for _ in range(size)]
+    return kind, name, random.choice((0.25, 0.8, 6)), children
+
+
+def kinds_in(node):
+    return {node[0]}.union(*map(kinds_in, node[3]))
+
+
+@attrs.define
+class Program:
+    """A program, and what its replays have done."""
+
+    tree: tuple
+    worker: str
+    is_strict: bool
+    calls: Counter = attrs.Factory(Counter)
+    returns: Counter = attrs.Factory(Counter)
+    paths: defaultdict = attrs.Factory(lambda: defaultdict(set))
+
+    @classmethod
+    def of(cls, seed):
+        random, worker = Random(seed), WORKERS[seed // SEEDS_PER_CLUSTER % len(WORKERS)]
+        parents = ["seq", "group"] + ["gather"] * (worker != "trio")
+        if random.random() < 0.2:
+            parents += ["block"] * 2
+        else:
+            parents += ["timeout"] * 2 + ["wait", "wait on"] * (worker != "trio")
+        leaves = LEAVES + ("nap",) * (random.random() < 0.4)
+        return cls(generate(random, 3, leaves, parents, count()), worker, is_strict=seed % 2 == 1)
+
+    async def run(self, context):
+        await self.commit(context, "end", await self.evaluate(context, self.tree))
+        await context.sleep("first replay", 0.2)
+        await context.sleep("second replay", 0.2)
+
+    async def commit(self, context, place, seen):
+        await context.step(f"{place}: {seen}", lambda: self.paths[place].add(str(seen)))
+        return seen
+
+    async def sleep(self, seconds):
+        await (trio if self.worker == "trio" else asyncio).sleep(seconds)
+
+    async def evaluate(self, context, node):
+        kind, name, seconds, children = node
+        evaluate = partial(self.evaluate, context)
+        if not children:
+            await self.call(context, kind, name, seconds)
+            return name
+        if kind == "seq":
+            return [await evaluate(each) for each in children]
+        if kind == "gather":
+            return list(await asyncio.gather(*map(evaluate, children)))
+        if kind == "group":
+            return await self.group(evaluate, children)
+        if kind in ("wait", "wait on"):
+            return await self.wait(context, node)
+        result = "late"
+        with suppress(TimeoutError):
+            if kind == "timeout" and self.worker == "trio":
+                with trio.move_on_after(seconds):
+                    result = await evaluate(children[0])
+            else:
+                async with context.timeout(name, seconds) if kind == "block" else asyncio.timeout(seconds):
+                    result = await evaluate(children[0])
+        return await self.commit(context, name, result)
+
+    async def call(self, context, kind, name, seconds):
+        async def step():
+            self.calls[name] += 1
+            await self.sleep(seconds)
+            if kind == "retried" and self.calls[name] == 1:
+                raise ConnectionError(name)
+            self.returns[name] += 1
+            return object() if kind == "rejected" else None
+
+        def plain():
+            time.sleep(seconds)
+            self.returns[name] += 1
+
+        if kind in ("sleep", "nap"):
+            await (context.sleep(name, seconds) if kind == "sleep" else self.sleep(seconds))
+        elif kind == "retried":
+            await context.using(tries=2, backoff=0.1).step(name, step)
+        else:
+            with suppress(huton.InvalidRequest):
+                await context.step(name, plain if kind == "plain" else step)
+
+    async def group(self, evaluate, children):
+        results = [None] * len(children)
+
+        async def branch(index):
+            results[index] = await evaluate(children[index])
+
+        if self.worker == "trio":
+            async with trio.open_nursery() as nursery:
+                for index in range(len(children)):
+                    nursery.start_soon(branch, index)
+        else:
+            async with asyncio.TaskGroup() as group:
+                for index in range(len(children)):
+                    group.create_task(branch(index))
+        return results
+
+    async def wait(self, context, node):
+        kind, name, seconds, children = node
+        branches = [asyncio.ensure_future(self.evaluate(context, each)) for each in children]
+        try:
+            done, _ = await asyncio.wait(branches, timeout=seconds)
+            results = [each.result() if each in done else "late" for each in branches]
+            if kind == "wait on":
+                await branches[0]
+        finally:
+            for each in branches:
+                each.cancel()
+        return await self.commit(context, name, results)
+
+    def verdict(self, info):
+        """Return "same", "warned" or "stopped" if the run has kept the promises, and otherwise what it did."""
+        is_stopped = has_stopped(info)
+        if any(len(each) > 1 for each in self.paths.values()) and (self.is_strict or not info.warnings):
+            return f"took two paths: {dict(self.paths)}"
+        if max(self.returns.values(), default=0) > 1:
+            return f"repeated a step: {self.returns}"
+        if info.status != "successful" and not is_stopped:
+            return f"is {info.status}: {info.errors[-1:]}"
+        if (is_stopped or info.warnings) and kinds_in(self.tree).isdisjoint(NATIVE_TIMEOUTS):
+            return f"raised a false alarm: {info.warnings or info.errors[-1]}"
+        if is_stopped and not self.is_strict:
+            return f"stopped: {info.errors[-1]}"
+        return "stopped" if is_stopped else "warned" if info.warnings else "same"
+
+
+def has_stopped(info):
+    return not info.finished_at and any("ReplayMismatch" in each for each in info.errors)
+
+
+def check(seeds):
+    """Return the verdict for each of *seeds*, which must share a kind of worker."""
+    programs, tasks = {seed: Program.of(seed) for seed in seeds}, Tasks("unused")
+
+    async def flow(context, seed: int):
+        await programs[seed].run(context)
+
+    flows = [tasks.workflow(flow, name=f"flow {strict}", backoff=0.2, strict=strict) for strict in (False, True)]
+
+    def client():
+        runs, infos = {seed: flows[each.is_strict].enqueue(seed) for seed, each in programs.items()}, {}
+        deadline = time.monotonic() + 60
+        while runs and time.monotonic() < deadline:
+            time.sleep(2)
+            infos |= {seed: run.info() for seed, run in runs.items()}
+            runs = {
+                seed: run for seed, run in runs.items() if not (infos[seed].finished_at or has_stopped(infos[seed]))
+            }
+        return infos
+
+    (worker,) = {each.worker for each in programs.values()}
+    with huton.testing.open_cluster(nodes=1) as cluster:
+        if worker == "threads":
+            cluster.start_main(partial(tasks.work, concurrency=len(programs)))
+        else:
+            cluster.start_main(partial(tasks.awork, concurrency=len(programs)), loop=worker)
+        infos = cluster.start_main(client).wait(within=100)["n1"]
+    return {seed: programs[seed].verdict(info) for seed, info in infos.items()}
+
+
+def broken(verdicts):
+    return {seed: each for seed, each in verdicts.items() if each not in ("same", "warned", "stopped")}
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--seeds", default="0..99", help="the first and the last seed")
+    first, _, last = parser.parse_args().seeds.partition("..")
+    logging.disable()
+    batches, verdicts = defaultdict(list), {}
+    for seed in range(int(first), int(last or first) + 1):
+        batches[seed // SEEDS_PER_CLUSTER].append(seed)
+    for seeds in batches.values():
+        verdicts |= (found := check(seeds))
+        for seed, verdict in broken(found).items():
+            program = Program.of(seed)
+            print(f"seed {seed} of {seeds[0]}..{seeds[-1]} {verdict}\n    {program.worker}: {program.tree}", flush=True)
+    faults = broken(verdicts)
+    print(dict(Counter("broken" if seed in faults else each for seed, each in verdicts.items())))
+    sys.exit(bool(faults))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,163 @@
+"""A replay that leaves the saved steps is reported, or under ``strict=True`` stopped."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+
+import pytest
+
+import huton
+from huton.tasks import StepFailed, TaskFailed, Tasks
+from huton.tasks._calls.runtimes import ASYNCIO
+from huton.tasks._replay import Replayer
+from tests.tasks import native_programs
+from tests.tasks.simulated import simulated, start_worker
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", [0, 10, 20])
+def test_random_native_programs_keep_their_path(first):
+    assert set(native_programs.check(range(first, first + 4)).values()) == {"same"}
+
+
+def deploy(effects, calls, *, strict):
+    """Return tasks whose workflow makes *calls*, each "METHOD NAME", and then waits twice."""
+    tasks = Tasks("unused")
+    mail = tasks.task(lambda name: effects.append(name), name="mail")
+
+    @tasks.workflow(strict=strict)
+    def flow(context):
+        for method, name in map(str.split, calls):
+            if method == "enqueue":
+                mail.enqueue(name)
+            else:
+                getattr(context, method)(name, lambda *_, name=name: effects.append(name))
+        context.event("first")
+        context.event("second")
+
+    return tasks, flow
+
+
+CHANGES = {
+    "another step": (["step reject"], ["step accept"], "begin the step 'accept'"),
+    "an inserted step": (["step reject"], ["step accept", "step reject"], "begin the step 'accept'"),
+    "another method": (["step reject"], ["transact reject"], "begin the step 'reject'"),
+    "a skipped enqueue": (["enqueue reject"], ["step accept"], "begin the step 'accept'"),
+    "an early return": (["step reject"], [], "return"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("strict", [False, True])
+@pytest.mark.parametrize("change", CHANGES)
+@simulated
+def test_a_second_path_warns_once_or_stops_until_a_rollback(tasks, caplog, change, strict):
+    effects, (before, after, action) = [], CHANGES[change]
+    (old, flow), (new, _) = deploy(effects, before, strict=strict), deploy(effects, after, strict=strict)
+    run = flow.enqueue()
+    old.work(burst=True)
+    for event in ("first", "second"):
+        run.send(event)
+        verdict = Replayer(new, ASYNCIO, 60).check(run.id).verdict
+        new.work(burst=True)
+    info = run.info()
+
+    assert (verdict == "broken") == strict
+    if strict:
+        time.sleep(2)
+        new.work(burst=True)
+        assert (run.info().status, effects) == ("ready", ["reject"])
+        assert f"would {action} without reaching the saved step" in run.info().errors[-1]
+        start_worker(old)
+        assert run.result() is None
+    else:
+        assert (info.status, caplog.text.count("may have changed its path")) == ("successful", 1)
+        assert [f"{action} without reaching the saved step" in each for each in info.warnings] == [True]
+
+
+@simulated
+def test_a_strict_run_accepts_a_step_after_its_saved_ones(tasks):
+    effects = []
+    old, flow = deploy(effects, ["step a"], strict=True)
+    run = flow.enqueue()
+    old.work(burst=True)
+    run.send("first"), run.send("second")
+    deploy(effects, ["step a", "step b"], strict=True)[0].work(burst=True)
+
+    assert (run.info().status, effects) == ("successful", ["a", "b"])
+
+
+@pytest.mark.parametrize("strict", [False, True])
+@simulated
+def test_a_timeout_that_expires_between_steps_is_noticed(tasks, strict):
+    effects = []
+
+    @tasks.workflow(strict=strict)
+    async def flow(context):
+        try:
+            async with asyncio.timeout(0.5):
+                await context.step("submit", asyncio.sleep, 0.3)
+                await asyncio.sleep(0.3)
+                await context.step("confirm", effects.append, "confirmed")
+        except TimeoutError:
+            await context.step("abandon", effects.append, "abandoned")
+        await context.sleep("pause", 0.1)
+
+    start_worker(tasks)
+    run = flow.enqueue()
+    time.sleep(2)
+
+    assert (len(effects), len(run.info().errors), len(run.info().warnings)) == ((1, 1, 0) if strict else (2, 0, 1))
+
+
+@simulated
+def test_a_strict_run_waits_for_a_branch_that_is_on_its_way_to_a_saved_step(tasks):
+    @tasks.workflow(strict=True)
+    async def flow(context):
+        async def slow():
+            await asyncio.sleep(0.2)
+            await context.step("saved", int)
+
+        async def fast():
+            await context.sleep("pause", 1)
+            await context.step("new", int)
+
+        await asyncio.gather(slow(), fast())
+
+    start_worker(tasks)
+    run = flow.enqueue()
+    run.result(5)
+
+    assert not run.info().errors
+
+
+@pytest.mark.parametrize("reaction", ["step", "enqueue"])
+@simulated
+def test_a_strict_run_may_skip_its_reaction_to_a_failure_that_is_repeated(tasks, reaction):
+    divisors, notify = [1, 0], tasks.task(lambda: None, name="notify")
+
+    @tasks.workflow(strict=True, backoff=0, tries=1 if reaction == "step" else 2)
+    def flow(context):
+        try:
+            context.step("charge", lambda: 1 // divisors.pop())
+        except StepFailed:
+            context.step("notify", int) if reaction == "step" else notify.enqueue()
+            raise
+        context.sleep("pause", 0.1)
+        return context.step("ship", int)
+
+    start_worker(tasks)
+    run = flow.enqueue()
+    with suppress(TaskFailed):
+        run.result(5)
+
+    assert (run.retry(), run.result(5)) == (reaction == "step", 0)
+
+
+def test_strict_is_a_flag_of_workflows():
+    with pytest.raises(huton.InvalidRequest, match="only to workflows"):
+        Tasks("unused").task(print, strict=True)
+    with pytest.raises(huton.InvalidRequest, match="True or False"):
+        Tasks("unused").workflow(lambda context: None, strict="yes")
