@@ -165,6 +165,7 @@ class ProcessSleeper:
 
     def __init__(self, world: BaseWorld, member: SimMember) -> None:
         self.now: Final = member.now
+        self.loop: Final = member.incarnation
         self._world = world
         self._member = member
         self._incarnation = member.incarnation

@@ -16,7 +16,7 @@ from huton.core.kv.coordination.semaphores import (
     ForceReleasePermit,
     ReleasePermit,
     RenewPermit,
-    permit_available_at,
+    permit_waiter_times,
 )
 from huton.core.kv.coordination.turns import turn_lock_name
 from huton.core.kv.leases import may_have_leases
@@ -147,7 +147,7 @@ class SemaphoreTrial(_LeaseTrial):
         elif command is request:
             self.require(before.is_available_from(request, outcome.until), f"{outcome} contradicts {before}")
         for waiter in model.queue[-1:]:
-            time = permit_available_at(self.state, NAME, waiter.token)
+            time = permit_waiter_times(self.state, NAME).get(waiter.token)
             is_right = time is not None and (time <= self.now or model.is_available_from(waiter, time))
             self.require(is_right, f"the last waiter sleeps until {time}, which contradicts {model}")
 

@@ -249,6 +249,7 @@ class Watchers:
         is_suspended: whether the watchers are waiting for ``move_to``, and so outlive their replica.
         batch_cache: a cache in which consumers share their decoded form of recent batches. They limit its size.
         wait_queues: the queues in which callers wait for elements; see ``huton._runtime.backend.waiting.waiters``.
+        lock_waiters: the callers that wait for locks and permits; see ``huton._runtime.backend.leases.lock_lease``.
         channels: the subscribers to published messages; see ``huton.core.replica.subscribers``.
         subscriber_counter: counts the subscribers on all members; set by the replica.
     """
@@ -269,6 +270,7 @@ class Watchers:
         self.batch_cache: Final[dict[int, Any]] = {}
         self.channels: Final = ChannelIndex()
         self.wait_queues: Final[dict[tuple[bytes, bytes, int | bytes], Any]] = {}
+        self.lock_waiters: Final[dict[tuple[object, bytes, bool], Any]] = {}
         self._history = history
         self._get_revision = revision
         self._progress_interval_ns = progress_notify_interval_ns

@@ -16,7 +16,7 @@ from huton.core.kv.coordination.semaphores import (
     ForceReleasePermit,
     ReleasePermit,
     RenewPermit,
-    permit_available_at,
+    permit_waiter_times,
     scan_semaphores,
 )
 from huton.core.kv.results import BAD_COMMAND, ChangeResult, LockResult
@@ -130,7 +130,7 @@ def test_commands_match_the_model(steps: list[tuple[str, str, int, int]], permit
             assert world.apply(ForceReleasePermit(NAME, fence)).changed == expected
         else:
             command = request(client, permits[sum(token) % len(permits)], ttl, waits=action == "acquire")
-            promised, result = permit_available_at(world.state, NAME, token), world.apply(command)
+            promised, result = permit_waiter_times(world.state, NAME).get(token), world.apply(command)
             assert isinstance(result, LockResult)
             was_queued = token in [waiter.token for waiter in model.queue]
             assert result.fence or model.is_available_from(command, result.until)

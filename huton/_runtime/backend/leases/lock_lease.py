@@ -8,8 +8,9 @@ the token of an expired lease.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Awaitable, Callable, Container, Iterable
 from functools import partial
+from itertools import count
 from typing import Final, Protocol
 
 from msgspec.structs import astuple, replace
@@ -22,14 +23,11 @@ from huton.core.kv.coordination.locks import (
     QUEUE_FULL,
     AcquirePart,
     ReleasePart,
-    acquirable_at,
-    get_lock,
-    is_waiting,
+    lock_waiter_times,
 )
-from huton.core.kv.coordination.semaphores import AcquirePermit, ReleasePermit, RenewPermit, permit_available_at
+from huton.core.kv.coordination.semaphores import AcquirePermit, ReleasePermit, RenewPermit, permit_waiter_times
 from huton.core.kv.results import ChangeResult, LockResult
-from huton.core.replica.watchers import Watcher
-from huton.core.statemachine import StateReader
+from huton.core.replica.watchers import Watcher, Watchers
 from huton.errors import CommandFailed, NoLeader, NotUpgraded, OutcomeUnknown, Overloaded, PermissionDenied, StorageFull
 
 CLOCK_DRIFT_DIVISOR: Final = 100
@@ -41,12 +39,20 @@ RENEWALS_PER_TTL: Final = 3
 RETRY_NS: Final = 100_000_000
 """The delay before retrying after a transient error."""
 
+IDLE_NS: Final = 3_600_000_000_000
+"""The timeout of a waiter that relies on another one to wake it."""
+
 TRANSIENT_ERRORS: Final = (NoLeader, OutcomeUnknown, Overloaded, StorageFull)
 """Errors that are worth a retry. They do not mean that the lock is lost."""
 
 
 class Sleeper(Protocol):
     """The clock and timer that a ``LockLease`` uses."""
+
+    @property
+    def loop(self) -> object:
+        """Identifies the event loop. If one caller in a loop can run, so can the others."""
+        ...
 
     def now(self) -> int:
         """Return the current time in nanoseconds."""
@@ -289,37 +295,100 @@ async def wait_until_available(backend: WatchBackend, sleeper: Sleeper, name: by
 
     If the waiter is in the queue of the semaphore *name* instead, wait until it can acquire a permit.
     """
+    if not await _wait_for_turn(backend, sleeper, name, token):
+        # The waiter missed its turn, or the local state is stale.
+        watchers = backend.watchers
+        watcher = watchers.add(LOCK_NAMESPACE, name)
+        try:
+            await sleeper.wake_at(sleeper.now() + RETRY_NS, watcher)
+        finally:
+            watchers.remove(watcher)
+
+
+async def _wait_for_turn(backend: WatchBackend, sleeper: Sleeper, name: bytes, token: bytes) -> bool:
+    """Return True once it is the turn of the waiter with *token*, or False as soon as it is not in the queue."""
     watchers, waited_for = backend.watchers, -1
-    watcher = watchers.add(LOCK_NAMESPACE, name)
+    # Tokens are unique, so a waiter is in at most one of the two queues.
+    is_lock = token in lock_waiter_times(backend.state(), name)
+    read_times = lock_waiter_times if is_lock else permit_waiter_times
+    key = sleeper.loop, name, is_lock
+    waiters: _LocalWaiters = watchers.lock_waiters.get(key) or _LocalWaiters(watchers, key)
+    signal = waiters.join(token)
     try:
-        while True:
-            times = _waiting_times(backend.state(), name, token)
-            if times is None:
-                # The waiter missed its turn, or the local state is stale.
-                await sleeper.wake_at(sleeper.now() + RETRY_NS, watcher)
-                return
-            (until, free_at), cluster_time = times, backend.cluster_time
-            # Earlier waiters may leave the queue, so check again when the current lease ends, whichever waiter is next.
+        while token in (times := read_times(backend.state(), name)):
+            if watchers.in_contact and waiters.defer_to_first(signal, times):
+                await sleeper.wake_at(sleeper.now() + IDLE_NS, signal)
+                continue
+            free_at, cluster_time = times[token], backend.cluster_time
+            # Waiters can leave a held lock's queue without a notification, so check again when the lease ends, which is
+            # the time of the queue's first waiter. A semaphore notifies whenever its queue advances.
+            until = next(iter(times.values())) if is_lock else free_at
             check_at = free_at if cluster_time >= until else until
             # Cluster time (the replicated clock) stalls on a partitioned node, so also return once the expected wait
             # has passed on the local clock.
             if cluster_time >= free_at or check_at == free_at == waited_for:
-                return
+                return True
             deadline = sleeper.now() + max(check_at - cluster_time, RETRY_NS if check_at == waited_for else 0)
-            await sleeper.wake_at(deadline, watcher)
+            await sleeper.wake_at(deadline, signal)
             waited_for = check_at if sleeper.now() >= deadline else -1
+        return False
     finally:
-        watchers.remove(watcher)
+        waiters.leave(signal)
 
 
-def _waiting_times(state: StateReader, name: bytes, token: bytes) -> tuple[int, int] | None:
-    """Return when the waiter with *token* must check its queue again, and when it may acquire the lock or a permit.
+class _LocalWaiters:
+    """The callers in one event loop that wait for the same lock or semaphore.
 
-    Return None if the waiter is not queued. Tokens are unique, so a waiter is in at most one queue.
+    Only the first of them in the replicated queue sets a timer and is woken by releases. The others sleep until it has
+    left, so a release wakes one caller, however many wait. While the node has no contact with its cluster, each caller
+    keeps its own timer.
+
+    Invariant: ``_first`` has a pending wake-up, or no caller was ahead of it when it last read the queue.
     """
-    lock = get_lock(state, name)
-    if lock is not None and is_waiting(lock, token):
-        return lock.until, acquirable_at(lock, token)
-    # A semaphore wakes its waiters whenever the queue advances, so they need no earlier check.
-    free_at = permit_available_at(state, name, token)
-    return None if free_at is None else (free_at, free_at)
+
+    def __init__(self, watchers: Watchers, key: tuple[object, bytes, bool]) -> None:
+        self._watchers = watchers
+        self._key = key
+        self._tokens: dict[Watcher, bytes] = {}
+        self._first: Watcher | None = None
+        self._watcher = watchers.add(LOCK_NAMESPACE, key[1])
+        self._watcher.wait(self._on_change)
+        watchers.lock_waiters[key] = self
+
+    def join(self, token: bytes) -> Watcher:
+        """Add the caller with *token*, and return the signal that wakes it. The caller must ``leave``."""
+        signal = self._watchers.new_signal()
+        self._tokens[signal] = token
+        self._first = self._first or signal
+        return signal
+
+    def defer_to_first(self, signal: Watcher, queue: Iterable[bytes]) -> bool:
+        """Return whether another caller is ahead in *queue*, a list of tokens. If so, wake the first of them."""
+        if len(self._tokens) == 1:
+            return False
+        positions = dict(zip(queue, count()))
+        # A caller that has been dropped from the queue comes first, because it must request the lock again.
+        turns = [positions.get(token, -1) for token in self._tokens.values()]
+        first = self._first = list(self._tokens)[turns.index(min(turns))]
+        if first is not signal:
+            first.wake()
+        return first is not signal
+
+    def leave(self, signal: Watcher) -> None:
+        del self._tokens[signal]
+        if not self._tokens:
+            del self._watchers.lock_waiters[self._key]
+            self._watchers.remove(self._watcher)
+        elif signal is self._first:
+            # The caller that has waited longest is usually next. Otherwise it defers to the one that is.
+            self._first = next(iter(self._tokens))
+            self._first.wake()
+
+    def _on_change(self) -> None:
+        self._watcher.reset()
+        self._watcher.wait(self._on_change)
+        if self._first is not None and self._watchers.in_contact:
+            self._first.wake()
+        else:
+            for signal in self._tokens:
+                signal.wake()

@@ -140,6 +140,10 @@ class TaskSleeper:
         self._backend = backend
         self._clock = clock
 
+    @property
+    def loop(self) -> object:
+        return trio.lowlevel.current_trio_token()
+
     async def wake_at(self, deadline_ns: int, watcher: Watcher | None = None) -> None:
         if watcher is None:
             await self._clock.sleep_until(deadline_ns)

@@ -18,7 +18,8 @@ waiters already know when to retry.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
 from typing import Annotated, Final
 
 import msgspec
@@ -173,9 +174,21 @@ def acquirable_at(lock: LockRecord | None, token: bytes) -> int:
     )
 
 
-def is_waiting(lock: LockRecord, token: bytes) -> bool:
-    """Return whether *token* is in the lock's queue."""
-    return queue_position(lock.queue, token) < len(lock.queue)
+def lock_waiter_times(reader: StateReader, name: bytes) -> Mapping[bytes, int]:
+    """Map the token of each waiter of the lock *name*, in queue order, to its ``acquirable_at``."""
+    record = reader.get(_lock_key(name))
+    return {} if record is None else _waiter_times(record)
+
+
+@lru_cache(maxsize=8)
+def _waiter_times(record: bytes) -> Mapping[bytes, int]:
+    """Several waiters read the same *record*, so they share the result."""
+    lock, times = _RECORD_DECODER.decode(record), {}
+    nodes_ahead: set[str] = set()
+    for waiter in lock.queue:
+        times[waiter.token] = lock.until + len(nodes_ahead) * CLAIM_WINDOW_NS
+        nodes_ahead.add(waiter.node)
+    return times
 
 
 def queue_position(queue: Sequence[LockRequester], token: bytes) -> int:

@@ -18,6 +18,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
+from operator import attrgetter
 from typing import Annotated, Final
 
 import msgspec
@@ -101,12 +102,13 @@ class _Schedule:
     def __init__(self, semaphore: SemaphoreRecord) -> None:
         self._queue = semaphore.queue
         self._permits = min([waiter.permits for waiter in semaphore.queue], default=PERMITS_MAX)
-        self._holders = sorted(semaphore.holders, key=lambda holder: -holder.until)
+        self._holders = sorted(semaphore.holders, key=attrgetter("until"), reverse=True)
         # Item i is the excess of holders over permits while only the first i + 1 of ``_holders`` remain. It ascends.
         self._excess: list[int] = []
         permits = self._permits
         for count, holder in enumerate(self._holders, 1):
-            permits = min(permits, holder.permits)
+            if holder.permits < permits:
+                permits = holder.permits
             self._excess.append(count - permits)
         self.turn_at: Final = max(semaphore.turn_at, self._free_at(1, self._permits))
 
@@ -151,21 +153,18 @@ def is_permit_held(reader: StateReader, name: bytes, fence: int) -> bool:
     return any(holder.fence == fence and reader.cluster_time < holder.until for holder in _get(reader, name).holders)
 
 
-def permit_available_at(reader: StateReader, name: bytes, token: bytes) -> int | None:
-    """Return the earliest time at which the waiter with *token* may acquire a permit, or None if it is not queued.
+def permit_waiter_times(reader: StateReader, name: bytes) -> Mapping[bytes, int]:
+    """Map the token of each waiter of the semaphore *name*, in queue order, to when it may acquire a permit.
 
-    The time is on the cluster's replicated clock. It assumes that the holders and the queue do not change before then.
+    The times are on the cluster's replicated clock. They assume that the holders and the queue do not change.
     """
     record = reader.get(_semaphore_key(name))
-    return None if record is None else _waiter_times(record).get(token)
+    return {} if record is None else _waiter_times(record)
 
 
 @lru_cache(maxsize=8)
 def _waiter_times(record: bytes) -> Mapping[bytes, int]:
-    """Map each waiter's token to the time at which it may acquire a permit.
-
-    A release wakes all waiters, and each one reads the same *record*. Without the cache, that takes quadratic time.
-    """
+    """Several waiters read the same *record*, so they share the result."""
     semaphore = _RECORD_DECODER.decode(record)
     schedule, times = _Schedule(semaphore), {}
     nodes_ahead: set[str] = set()
