@@ -136,7 +136,8 @@ WrongProcess WrongThread WrongType
 
 ::: huton.testing simulate Cluster SyncCluster open_cluster Programs SyncPrograms FAULTS check_linearizable
 check_local_reads check_locks check_serializable check_store check_transactions check_watches Inconsistent
-FailedAssertionWarning IneffectiveFaultsWarning NotSimulated Operation SeenTransaction StuckProgram TestFailed Undecided
+FailedAssertionWarning IneffectiveFaultsWarning NotSimulated NotSimulatedWarning Operation SeenTransaction StuckProgram
+TestFailed Undecided
 
 ::: huton.testing.machine ClusterMachine
 

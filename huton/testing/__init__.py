@@ -24,7 +24,7 @@ from huton.testing.consistency import (
 from huton.testing.decorator import simulate
 from huton.testing.faults import FAULT_KINDS as FAULTS
 from huton.testing.handles import Programs, SyncPrograms
-from huton.testing.hidden_errors import FailedAssertionWarning
+from huton.testing.hidden_errors import FailedAssertionWarning, NotSimulatedWarning
 from huton.testing.runtime.cooperative_thread import NotSimulated, StuckProgram
 from huton.testing.search.progress import IneffectiveFaultsWarning
 from huton.testing.simulation import TestFailed
@@ -36,6 +36,7 @@ __all__ = [
     "Inconsistent",
     "IneffectiveFaultsWarning",
     "NotSimulated",
+    "NotSimulatedWarning",
     "Operation",
     "Programs",
     "SeenTransaction",

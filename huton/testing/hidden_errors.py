@@ -1,7 +1,7 @@
 """Find the errors that end no program, but must fail a simulated test.
 
 These are assertions that a worker retries or that code only logs, and unretrieved errors of futures. A retry or a
-reader may still come, so they are judged when the run ends.
+reader may still come, so they are judged when the run ends. So are the calls that the simulation has refused.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ import errno
 import logging
 import sys
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from traceback import extract_tb, format_exception
+from traceback import FrameSummary, extract_stack, extract_tb, format_exception
 from typing import Any, Final
 
 import attrs
@@ -22,10 +22,10 @@ from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.public import public
 from huton.errors import HutonError, LeaseLost, LockLost
-from huton.testing.calls import is_library_file
+from huton.testing.calls import is_library_file, is_user_file
 from huton.testing.event_log import FAULT_ERRORS
 from huton.testing.runtime.asyncio_sockets import is_serving
-from huton.testing.runtime.cooperative_thread import current
+from huton.testing.runtime.cooperative_thread import NotSimulated, current
 
 EXPECTED_ERRORS: Final = (*FAULT_ERRORS, LockLost, LeaseLost, Closed, TimeoutError)
 """One fault raises these in several concurrent calls, of which a correct program may receive only the first."""
@@ -37,6 +37,21 @@ CONNECTION_ERRORS: Final = (ConnectionResetError, BrokenPipeError, asyncio.Incom
 @public("huton.testing")
 class FailedAssertionWarning(UserWarning):
     """An assertion failed in a simulated job or task, but a retry succeeded or the test read the failure."""
+
+
+@public("huton.testing")
+class NotSimulatedWarning(UserWarning):
+    """A simulated program caught ``NotSimulated``, a worker retried after it, or a library used a real connection."""
+
+
+@attrs.frozen
+class _Unsimulated:
+    """A call that the simulation does not support, with the error that refused it, if any."""
+
+    text: str
+    filename: str
+    line: int
+    refusal: NotSimulated | None
 
 
 @attrs.define(eq=False)
@@ -67,6 +82,7 @@ class HiddenErrors:
 
     def __init__(self) -> None:
         self.entries: Final[list[_Hidden]] = []
+        self.unsimulated: Final[list[_Unsimulated]] = []
 
     def find(self, error: BaseException) -> _Hidden | None:
         return next((entry for entry in reversed(self.entries) if entry.error is error), None)
@@ -77,6 +93,8 @@ class HiddenErrors:
         if error is not None:
             self.annotate(error)
             self.entries.clear()
+            self.unsimulated.clear()
+        calls, self.unsimulated[:] = list(self.unsimulated), []
         entries, self.entries[:] = list(self.entries), []
         for entry in entries:
             if not entry.excuse:
@@ -84,13 +102,18 @@ class HiddenErrors:
                 raise entry.error
         for message, filename, line in dict.fromkeys(map(_warning_for, entries)):
             warnings.warn_explicit(message, FailedAssertionWarning, filename, line)
+        for message, filename, line in dict.fromkeys((call.text, call.filename, call.line) for call in calls):
+            warnings.warn_explicit(message, NotSimulatedWarning, filename, line)
 
     def annotate(self, error: BaseException) -> None:
         """Add the first hidden error to *error*, which has failed the test and may be its consequence."""
         self.entries[:] = [entry for entry in self.entries if entry not in map(self.find, _with_causes(error))]
+        self.unsimulated[:] = [call for call in self.unsimulated if call.refusal not in _with_causes(error)]
+        notes = [f"Before that, at {call.filename}:{call.line}: {call.text}" for call in self.unsimulated[:1]]
         if (entry := next((entry for entry in self.entries if not entry.excuse), None)) is not None:
             traceback = "".join(format_exception(entry.error, limit=-3, chain=False))
-            note = f"Before that, {entry.process.name} raised an error {entry.place}:\n{traceback}"
+            notes.append(f"Before that, {entry.process.name} raised an error {entry.place}:\n{traceback}")
+        for note in notes:
             if note not in getattr(error, "__notes__", ()):
                 error.add_note(note)
 
@@ -100,7 +123,7 @@ class ProcessErrors:
 
     Args:
         note: adds a row to the timeline.
-        is_test: whether the process is the test itself, which may catch and inspect its own assertions.
+        is_test: whether the process is the test itself.
         uses_sockets: returns whether the process has opened a socket.
     """
 
@@ -118,6 +141,17 @@ class ProcessErrors:
         self._note = note
         self._is_test = is_test
         self._uses_sockets = uses_sockets
+
+    @property
+    def _may_inspect(self) -> bool:
+        """Whether the caller is the test's own code, which may catch and inspect errors. Its servers may not."""
+        return self._is_test and not is_serving.get()
+
+    def on_unsimulated(self, text: str, refusal: NotSimulated | None) -> None:
+        """Note a call that is not simulated. It causes a warning, unless *refusal* reaches the test."""
+        if not (_is_terminating() or self._may_inspect):
+            text = text if refusal is None else f"NotSimulated was caught, so the test skipped some code: {text}"
+            self._errors.unsimulated.append(_Unsimulated(text, *_user_line(extract_stack()), refusal))
 
     def _add(self, error: BaseException, place: str, **details: Any) -> None:
         if _is_terminating():
@@ -149,7 +183,7 @@ class ProcessErrors:
         for each in () if _is_terminating() else _failures_in(error):
             entry = self._errors.find(each)
             # ``gather(return_exceptions=True)`` must not hide a program's assertion.
-            if entry is not None and entry.is_stored and (is_raised or self._is_test or not _is_assertion(each)):
+            if entry is not None and entry.is_stored and (is_raised or self._may_inspect or not _is_assertion(each)):
                 self._errors.entries.remove(entry)
 
     def on_dropped(self, error: BaseException) -> None:
@@ -190,7 +224,7 @@ class ProcessErrors:
         logged = record.exc_info[1] if record.exc_info else None
         if record.name == "concurrent.futures" and logged is not None:
             self.on_dropped(logged)
-        for value in () if self._is_test else (logged, sys.exception(), record.msg, *(record.args or ())):
+        for value in () if self._may_inspect else (logged, sys.exception(), record.msg, *(record.args or ())):
             if isinstance(value, BaseException):
                 for each in filter(_is_assertion, _with_causes(value)):
                     self._add(each, "and only logged it")
@@ -201,7 +235,7 @@ class ProcessErrors:
         A crash or an error in the call would replace it. Pass it to ``on_received`` if the call returns.
         """
         error = sys.exception()
-        if error is None or self._is_test:
+        if error is None or self._may_inspect:
             return None
         assertion = next(filter(_is_assertion, _with_causes(error)), None)
         if assertion is not None:
@@ -280,7 +314,11 @@ def _failures_in(error: BaseException) -> Iterator[BaseException]:
 
 def _warning_for(entry: _Hidden) -> tuple[str, str, int]:
     """Return the text, file and line of the warning. The text is the same in each run, so pytest shows it once."""
-    frames = extract_tb(entry.error.__traceback__)
-    own = [frame for frame in frames if not is_library_file(frame.filename)] or frames
-    filename, line = (own[-1].filename, own[-1].lineno or 0) if own else ("<unknown>", 0)
+    filename, line = _user_line(extract_tb(entry.error.__traceback__))
     return f"an assertion failed in a job or task, but {entry.excuse}", filename, line
+
+
+def _user_line(frames: Sequence[FrameSummary]) -> tuple[str, int]:
+    """Return the file and line of the innermost of *frames* that is in the user's code, or else of the innermost."""
+    own = [frame for frame in frames if is_user_file(frame.filename)] or frames
+    return (own[-1].filename, own[-1].lineno or 0) if own else ("<unknown>", 0)

@@ -197,7 +197,7 @@ class UserProcess:
 
     def resume(self, thread: CooperativeThread) -> None:
         """Run *thread*, which belongs to this process, until it waits or finishes."""
-        thread.identity = self._identity
+        thread.identity, thread.report_unsimulated = self._identity, self.errors.on_unsimulated
         if self._modules is not None:
             self._modules.activate()
         try:

@@ -4,16 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import select
+import selectors
+import socket
+import subprocess
+import sys
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
+from types import ModuleType
 
 import pytest
+import trio
 
 import huton
 from huton.tasks import StepFailed, TaskFailed, Tasks
-from huton.testing import FailedAssertionWarning, TestFailed, open_cluster
+from huton.testing import FailedAssertionWarning, NotSimulatedWarning, TestFailed, open_cluster, simulate
+from huton.testing.search.seed_search import SeedSearch
 
 pytestmark = pytest.mark.slow
 
@@ -251,3 +259,116 @@ def test_assertion_in_a_task(place, kind, failures, reads, expected):
     with expected(), open_cluster(nodes=1) as cluster:
         cluster.start_main(tasks.work)
         cluster.start_main(enqueue).wait()
+
+
+# ------------------------------------------------------------------ the first run, and the test's own servers
+
+
+def test_failure_of_the_run_without_faults_counts():
+    left = [AssertionError]
+    search = SeedSearch(lambda cluster: left and fail(left.pop()), ("crash",), None, 1, "trio", 600)
+    failure = search.find_first_failure([1])
+    assert (failure.seed, str(failure.error)) == (0, "planted")
+
+
+@pytest.mark.parametrize("loop", ["trio", "asyncio"])
+def test_assertion_in_a_handler_of_the_test_fails_it(loop):
+    async def handle(stream, writer=None):
+        logged(AssertionError)
+        if writer is not None:
+            writer.close()
+
+    async def test(cluster):
+        logged(KeyError)
+        if loop == "trio":
+            async with trio.open_nursery() as nursery:
+                await nursery.start(trio.serve_tcp, handle, 80)
+                await (await trio.open_tcp_stream("test", 80)).receive_some()
+                nursery.cancel_scope.cancel()
+        else:
+            async with await asyncio.start_server(handle, port=80):
+                reader, writer = await asyncio.open_connection("test", 80)
+                await reader.read()
+                writer.close()
+
+    failure = SeedSearch(test, (), None, 1, loop, 600).find_first_failure([1])
+    assert str(failure.error) == "planted"
+
+
+# ------------------------------------------------------------------ calls that are not simulated
+
+
+def refused(*_):
+    subprocess.run(["true"])
+
+
+def caught(node):
+    with suppress(Exception):
+        refused()
+
+
+def retried(node):
+    node.queue("jobs").put(b"job")
+    node.queue("jobs").work(refused, burst=True)
+
+
+@pytest.mark.parametrize("program", [caught, retried])
+def test_refusal_that_ends_no_program_warns_with_its_line(program):
+    with pytest.warns(NotSimulatedWarning, match="a subprocess") as caught_warnings, open_cluster(nodes=1) as cluster:
+        cluster.start(program).wait()
+    assert [(each.filename, each.lineno) for each in caught_warnings] == [
+        (__file__, refused.__code__.co_firstlineno + 1)
+    ]
+
+
+def test_failure_names_an_earlier_refusal():
+    with pytest.raises(AssertionError, match=r"(?s)Before that.*a subprocess"), open_cluster(nodes=1) as cluster:
+        cluster.start(caught).wait()
+        fail(AssertionError)
+
+
+def test_refusal_that_the_test_receives_does_not_warn():
+    with open_cluster(nodes=1) as cluster, pytest.raises(huton.testing.NotSimulated):
+        cluster.start(refused).wait()
+    simulate(seeds=1, nodes=1)(lambda cluster: caught(None))()
+
+
+def with_select(fd):
+    select.select([], [fd], [], 0)
+
+
+def with_selector(fd):
+    with selectors.DefaultSelector() as selector:
+        selector.register(fd, selectors.EVENT_WRITE)
+
+
+async def with_asyncio(fd):
+    asyncio.get_running_loop().add_writer(fd, int)
+
+
+async def with_trio(fd):
+    with trio.move_on_after(0):
+        await trio.lowlevel.wait_writable(fd)
+
+
+@pytest.mark.parametrize("wait", [with_select, with_selector, with_asyncio, with_trio])
+def test_waiting_for_the_descriptor_of_a_real_connection_warns(wait):
+    """A driver that is written in C gives Python only the descriptor."""
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as sock:
+        with pytest.warns(NotSimulatedWarning, match="a real connection"), open_cluster(nodes=1) as cluster:
+            cluster.start_main(wait, sock.fileno(), loop="trio" if wait is with_trio else "asyncio").wait()
+        assert sock.getpeername() == server.getsockname()
+
+
+def test_connect_of_a_known_driver_warns_unless_it_is_a_stub(monkeypatch):
+    driver = ModuleType("psycopg2")
+    exec("def connect(dsn): return dsn", vars(driver))
+    real = driver.connect
+    monkeypatch.setitem(sys.modules, "psycopg2", driver)
+    with pytest.warns(NotSimulatedWarning, match="a real connection"), open_cluster(nodes=1) as cluster:
+        assert cluster.start_main(lambda: driver.connect("shop")).wait() == {"n1": "shop"}
+    assert driver.connect is real
+
+    driver.connect = lambda dsn: "stub"
+    with open_cluster(nodes=1) as cluster:
+        assert cluster.start_main(lambda: driver.connect("shop")).wait() == {"n1": "stub"}

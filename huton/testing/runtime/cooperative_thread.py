@@ -48,6 +48,11 @@ If it blocks more often, the simulation abandons its thread.
 class NotSimulated(HutonError, RuntimeError):
     """A simulated program used a feature that the simulation does not support. The message names the feature."""
 
+    def __init__(self, *args: object) -> None:
+        super().__init__(*args)
+        if current.thread is not None:  # The program may catch this error, so the test learns of it now.
+            current.thread.report_unsimulated(str(self), self)
+
 
 @public("huton.testing")
 class StuckProgram(HutonError, RuntimeError):
@@ -126,6 +131,7 @@ class CooperativeThread:
         has_breakpoint: whether it has started a debugger, whose trace function other threads cannot see.
         trio_parent: the thread whose trio event loop started this thread as a worker, if any.
         identity: that of its process, or None for the test itself.
+        report_unsimulated: tells the test what the thread has tried, and with which error that was refused, if any.
     """
 
     def __init__(self, name: str, body: Callable[[CooperativeThread], object], now: Callable[[], int]) -> None:
@@ -140,6 +146,7 @@ class CooperativeThread:
         self.has_breakpoint = False
         self.trio_parent: CooperativeThread | None = None
         self.identity: ProcessIdentity | None = None
+        self.report_unsimulated: Callable[[str, NotSimulated | None], None] = lambda text, refusal: None
         self.error: BaseException | None = None
         self._body = body
         self._now = now

@@ -100,11 +100,14 @@ class Network:
 
     def resolve(self, name: str) -> str:
         """Return the address of *name*, which may already be an address."""
-        key = name.lower().removesuffix(".")
-        address = key if is_address(key) else LOOPBACK if key == "localhost" else self.addresses.get(key)
-        if address is None:
+        if (address := self.find_address(name)) is None:
             raise self.unknown_host(name)
         return address
+
+    def find_address(self, name: str) -> str | None:
+        """Like ``resolve``, but return None for an unknown name."""
+        key = name.lower().removesuffix(".")
+        return key if is_address(key) else LOOPBACK if key == "localhost" else self.addresses.get(key)
 
     def host_at(self, address: str) -> str | None:
         return next((name for name, own in self.addresses.items() if own == address), None)

@@ -20,6 +20,7 @@ import trio
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton.testing.runtime.cooperative_thread import NotSimulated
 from huton.testing.runtime.network import ANY, LOOPBACK, is_address, is_loopback
+from huton.testing.runtime.real_connections import check_descriptor
 from huton.testing.runtime.sockets import FIRST_FILENO, ProcessSockets, SimulatedSocket
 
 
@@ -83,10 +84,9 @@ def _gethostbyname(name: str) -> str:
 
 
 def _host_entry(host: str) -> tuple[str, list[str], list[str]]:
-    try:
-        address = _gethostbyname(host)
-    except NotSimulated as error:  # ``getfqdn`` accepts any name, and catches only OSError.
-        raise socket.gaierror(socket.EAI_NONAME, str(error)) from None
+    if (address := own_sockets().table.network.find_address(host)) is None:
+        # ``getfqdn`` accepts any name, and catches only OSError.
+        raise socket.gaierror(socket.EAI_NONAME, f"the simulation has no host {host!r}")
     return _name_of(address) or address, [], [address]
 
 
@@ -104,6 +104,8 @@ def _check_no_wait(timeout: float | None) -> None:
 
 def _select(real: Any, read: Iterable[Any], write: Iterable[Any], other: Any, timeout: float | None = None) -> Any:
     read, write = list(read), list(write)
+    for file in read + write:
+        check_descriptor(file)
     if not any(map(find_socket, read + write)):
         return real(read, write, other, timeout)
     _check_no_wait(timeout)
@@ -120,6 +122,7 @@ class _Poll:
 
     def register(self, file: Any, *mask: int) -> None:
         if (sock := find_socket(file)) is None:
+            check_descriptor(file)
             self._real.register(file, *mask)
         else:
             self._masks[sock] = mask[0] if mask else select.POLLIN | select.POLLOUT

@@ -32,6 +32,7 @@ from huton.testing.runtime.futures import watch_submission
 from huton.testing.runtime.identity import IDENTITY_FUNCTIONS, IDENTITY_METHODS, PROC_FUNCTIONS
 from huton.testing.runtime.loops import VirtualTimeLoop, run_nested_trio, trio_scheduler_rng
 from huton.testing.runtime.private_modules import PrivateLoader
+from huton.testing.runtime.real_connections import SELECTOR_METHODS, TRIO_WAIT_FUNCTIONS, watch_drivers
 from huton.testing.runtime.socket_patches import SOCKET_FUNCTIONS, new_socket
 from huton.testing.runtime.stored_functions import StoredFunctions
 from huton.testing.runtime.threads import THREAD_FUNCTIONS, THREAD_METHODS, SimulatedLock, patch_simple_queue
@@ -210,6 +211,7 @@ _VIRTUAL_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     **THREAD_FUNCTIONS,
     **FILE_LOCK_FUNCTIONS,
     **PROC_FUNCTIONS,
+    **TRIO_WAIT_FUNCTIONS,
     **{real: partial(_use_network, real) for real in SOCKET_FUNCTIONS},
     **{real: partial(_use_identity, real) for real in IDENTITY_FUNCTIONS},
     trio.run: partial(run_nested_trio, trio.run),
@@ -260,6 +262,7 @@ def _refuse_real_node(real: object, *args: object) -> NoReturn:
 _VIRTUAL_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     **THREAD_METHODS,
     **IDENTITY_METHODS,
+    **SELECTOR_METHODS,
     (asyncio.Runner, "__init__"): _init_runner,
     (random.Random, "seed"): _seed,
     (socket.socket, "__new__"): new_socket,
@@ -309,6 +312,7 @@ def patch_stdlib() -> Iterator[None]:
     try:
         if len(_users) == 1:
             _apply_patches()
+        watch_drivers(_undo)  # An earlier run may have imported one.
         yield
     finally:
         _users.pop()

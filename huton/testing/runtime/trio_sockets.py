@@ -12,6 +12,7 @@ from typing import Any, Self, TypeVar
 
 import trio
 
+from huton.testing.runtime.asyncio_sockets import is_serving
 from huton.testing.runtime.cooperative_thread import CooperativeThread
 from huton.testing.runtime.socket_patches import getaddrinfo, getnameinfo, own_sockets
 from huton.testing.runtime.sockets import Address, SimulatedSocket
@@ -91,6 +92,7 @@ class _TrioSocket(trio.socket.SocketType):
 
     async def accept(self) -> tuple[_TrioSocket, Address]:
         inner, address = await self._retry(self._inner.is_readable, self._inner.accept)
+        is_serving.set(True)  # The task that handles the connection inherits this.
         return _TrioSocket(inner, self._thread), address
 
     async def connect(self, address: Address) -> None:

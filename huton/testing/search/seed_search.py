@@ -80,7 +80,14 @@ class SeedSearch:
         """
         __tracebackhide__ = True
         with patch_stdlib():
-            sites = self._find_call_sites()
+            sites: tuple[CallSite, ...] = ()
+            if self.fault_kinds and self.fault_window_s != 0:
+                # A run without faults shows where the programs call huton. Its seed is fixed, so that the faults of
+                # a later run do not depend on the other seeds of the search.
+                event_log = ProgramEventLog()
+                if (failure := self.run(0, (), 0, event_log)) is not None:
+                    return failure
+                sites = find_call_sites(event_log, self.fault_window_s or WINDOW_DEFAULT_S)
             for seed in seeds:
                 faults = generate_faults(seed, self.nodes, self.fault_kinds, self.fault_window_s, sites)
                 chosen = faults if only is None else tuple([fault for fault in faults if fault.id in only])
@@ -106,15 +113,6 @@ class SeedSearch:
                 "such as a global variable or a file:\n"
                 + (difference or "    both runs made the same calls, but only the second one failed")
             ) from (None if failure is None else failure.error)
-
-    def _find_call_sites(self) -> tuple[CallSite, ...]:
-        """Run the test once without faults, to learn where its programs call huton. That run may fail."""
-        if not self.fault_kinds or self.fault_window_s == 0:
-            return ()
-        event_log = ProgramEventLog()
-        # The seed is fixed, so that a run's faults do not depend on the other seeds of the search.
-        self.run(0, (), 0, event_log)
-        return find_call_sites(event_log, self.fault_window_s or WINDOW_DEFAULT_S)
 
     def shrink(self, failure: FailedRun) -> FailedRun:
         """Remove as many faults from *failure* as possible within ``SHRINK_BUDGET_S``, and return the resulting run.
@@ -171,7 +169,7 @@ class SeedSearch:
         simulation.start(program)
         error: BaseException | None = None
         try:
-            with record_calls(), simulation.checking():
+            with patch_stdlib(), record_calls(), simulation.checking():
                 simulation.run_until(lambda: program.ended)
         except KeyboardInterrupt:
             # A program's thread may still be running, so the simulation cannot be closed.
