@@ -30,6 +30,7 @@ from huton._api.queues.arguments import Backoff, QueueOptions
 from huton._api.queues.queue import Queue
 from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.backend.replica_backend import ReplicaBackend
+from huton._runtime.backend.simulation_hook import simulated_process
 from huton._util.durations import Seconds, to_seconds
 from huton._util.public import public
 from huton.config import Config
@@ -44,7 +45,7 @@ from huton.testing.runtime.loops import LOOP_ADAPTERS, LoopKind
 from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.simulated_bridge import running_invariant
 from huton.testing.simulated_node import LeaderReplica
-from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram
+from huton.testing.simulation import Simulation, TestFailed, UserProcess, UserProgram, is_clean_exit
 from huton.testing.socket_calls import SocketCalls
 from huton.testing.web.start import start_app
 
@@ -102,6 +103,9 @@ class BaseCluster(ABC, Generic[H]):
 
         Like a supervised service, the program also restarts after 1 second if it raises ``NoLeader``, ``Overloaded``,
         ``StorageFull`` or ``OutcomeUnknown``. Any other exception fails the test.
+
+        After *function* has returned or called ``sys.exit(0)``, the program waits for its threads that are not daemons.
+        ``os._exit(0)`` ends it at once. Any other exit status fails the test.
 
         The test's random faults, which are generated from its seed, begin when the first program starts.
 
@@ -587,15 +591,22 @@ async def _with_node(function: Callable[..., object], args: tuple[object, ...], 
     if loop_kind == "plain":
         with sync.open_node(config) as sync_node:
             sync_node.wait_ready()
-            return await _call(function, (sync_node, *args))
+            result = await _call(function, (sync_node, *args))
+            cast("UserProcess", simulated_process.get()).join_threads()  # They may still use the node.
+            return result
     async with open_node(config) if loop_kind == "trio" else aio.open_node(config) as node:
         await node.wait_ready()
         return await _call(function, (node, *args))
 
 
 async def _call(function: Callable[..., object], args: tuple[object, ...]) -> object:
-    result = function(*args)
-    return await result if iscoroutine(result) else result
+    try:
+        result = function(*args)
+        return await result if iscoroutine(result) else result
+    except SystemExit as error:
+        if not is_clean_exit(error):
+            raise
+        return None
 
 
 @contextmanager

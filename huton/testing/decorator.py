@@ -20,7 +20,13 @@ from huton.testing.search.failure_report import explain_failure
 from huton.testing.search.progress import SearchProgress, progress_of_examples
 from huton.testing.search.rerun import write_outcome
 from huton.testing.search.seed_search import FailedRun, SeedSearch
-from huton.testing.search.under_hypothesis import hypothesis_context, is_searching, set_default_settings, use_context
+from huton.testing.search.under_hypothesis import (
+    highest_targets,
+    hypothesis_context,
+    is_searching,
+    set_default_settings,
+    use_context,
+)
 
 SEED_VARIABLE: Final = "HUTON_SEED"
 """The environment variable that selects a single run: ``SEED``, or ``SEED:ID,ID`` to inject only those faults."""
@@ -94,7 +100,8 @@ def simulate(
     ``datetime``, and removes its patches when it ends.
 
     The test may be a method, and may have other parameters: fixtures, and the arguments of ``parametrize`` or of
-    Hypothesis's ``@given``. Put ``@given`` above ``@simulate``.
+    Hypothesis's ``@given``. Put ``@given`` above ``@simulate``. ``hypothesis.target`` gets the highest score of an
+    example's runs. The test sees the context variables that its fixtures have set, but programs start without them.
 
     Args:
         test: the test, if ``@simulate`` is used without parentheses.
@@ -145,7 +152,8 @@ def simulate(
             search = SeedSearch(_bind(test, signature, args, kwargs), kinds, lasting, nodes, loop, limit, twice)
             arguments = {**dict(zip(visible.parameters, bound.args, strict=False)), **bound.kwargs}
             of_example = seeds_of_example(arguments, seeds) if seeds is None or isinstance(seeds, int) else None
-            failure = _find_failure(search, of_example or chosen)
+            with highest_targets():
+                failure = _find_failure(search, of_example or chosen)
             if failure is not None:
                 raise failure.error.with_traceback(_strip_internal_frames(failure.error.__traceback__))
 

@@ -11,9 +11,10 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from contextvars import Context
 from pathlib import Path
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 import attrs
 
@@ -35,6 +36,7 @@ from huton.testing.requests import SimulatedRequests
 from huton.testing.runtime.cooperative_thread import (
     NEVER,
     CooperativeThread,
+    Killed,
     NotSimulated,
     ProcessIdentity,
     activity,
@@ -47,6 +49,7 @@ from huton.testing.runtime.network import TEST_HOST, Network
 from huton.testing.runtime.private_modules import PrivateModules
 from huton.testing.runtime.sockets import ProcessSockets, SocketTable
 from huton.testing.runtime.stdlib_patches import rng
+from huton.testing.runtime.wall_clock import programs_datetime
 from huton.testing.simulated_bridge import SimulatedLoop
 from huton.testing.simulated_node import SimulatedBackend, SimulatedLocalNode
 
@@ -66,6 +69,11 @@ def _is_transient(error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return error.split(TRANSIENT_ERRORS)[1] is None
     return isinstance(error, TRANSIENT_ERRORS)
+
+
+def is_clean_exit(error: SystemExit) -> bool:
+    """Return whether *error* would end a real process with status 0."""
+    return error.code is None or (isinstance(error.code, int) and error.code == 0)
 
 
 @public("huton.testing")
@@ -102,6 +110,7 @@ class UserProgram:
         process: its current process, or None while it is down.
         ended: whether the function has returned.
         fake_host: the host name of a fake, which has no member.
+        context: the context variables with which its process starts, if any.
     """
 
     name: str
@@ -112,6 +121,7 @@ class UserProgram:
     process: UserProcess | None = None
     ended: bool = False
     fake_host: str = ""
+    context: Context | None = None
 
 
 async def _noop(process: UserProcess) -> None:
@@ -128,6 +138,9 @@ class UserProcess:
         member: the member it runs on, or None for the test itself and for a fake.
         on_exit: functions to call when the process ends or crashes.
         resources: releases what the operating system would release when the process ends, such as file locks.
+        joined_at_exit: the running threads that are not daemons.
+        is_joining: whether the program has returned, and waits for those threads.
+        exit_status: the argument of ``os._exit``, once the program has called that.
     """
 
     def __init__(
@@ -148,10 +161,13 @@ class UserProcess:
         self.sockets: Final = ProcessSockets(simulation.sockets, host, program.name)
         self.resources.callback(self.sockets.release)
         self.pid: Final = SIMULATED_PIDS[number]
-        identity = ProcessIdentity(host, self.pid, self._skew_ns, simulation.has_process)
+        identity = ProcessIdentity(host, self.pid, self._skew_ns, simulation.has_process, self._exit)
         self._identity = None if host == TEST_HOST else identity
         self._data_dir: Path | None = None
         self._thread_count = 0
+        self.joined_at_exit: Final[dict[threading.Thread, None]] = {}
+        self.is_joining = False
+        self.exit_status: int | None = None
         self.errors: Final = ProcessErrors(
             simulation.hidden_errors,
             program.name,
@@ -165,9 +181,34 @@ class UserProcess:
         return 0 if self.member is None else self.member.clock.wall_offset
 
     def _run(self, thread: CooperativeThread) -> None:
+        for variable, value in (self.program.context or {}).items():
+            variable.set(value)
         simulated_process.set(self)
-        if not thread.terminating:
+        if thread.terminating:
+            return
+        try:
             LOOP_ADAPTERS[self.program.loop_kind].run(thread, lambda: self.program.main(self))
+        except SystemExit as error:
+            if self._identity is None or self.program.is_server or not is_clean_exit(error):
+                error.add_note(f"{self.program.name} called sys.exit({error.code!r}).")
+                raise
+        if self._identity is not None:
+            self.join_threads()
+
+    def join_threads(self) -> None:
+        """Wait for the threads that are not daemons, as Python does before it exits. Call this in the main thread."""
+        self.is_joining = True
+        while self.joined_at_exit and not self.main.terminating:
+            next(iter(self.joined_at_exit)).join()
+
+    def _exit(self, status: int) -> NoReturn:
+        """Replace ``os._exit``. As after a crash, the calling thread unwinds only when the run ends."""
+        thread = current.thread
+        assert thread is not None
+        while not thread.terminating:
+            self.exit_status = status
+            thread.wait(NEVER, wake_on_callback=False)
+        raise Killed
 
     def start_thread(
         self, function: Callable[[], object], os_thread: threading.Thread | None = None
@@ -201,7 +242,8 @@ class UserProcess:
         if self._modules is not None:
             self._modules.activate()
         try:
-            thread.resume()
+            with programs_datetime():
+                thread.resume()
         finally:
             if self._modules is not None:
                 self._modules.deactivate()
@@ -424,7 +466,13 @@ class Simulation:
         self.requests.flush()
         if not thread.done:
             self._wake_at(thread.wake_at)
-        if thread.done and thread is process.main:
+        if process.exit_status is not None:
+            process.errors.on_crash()
+            self._mark_dead(process)
+            process.program.ended = True
+            if process.exit_status:
+                raise TestFailed(f"{process.program.name} exited with status {process.exit_status}")
+        elif thread.done and thread is process.main:
             if process in self._processes:
                 self._mark_dead(process)
             if thread.error is not None:
@@ -499,7 +547,10 @@ class Simulation:
         for program in self.programs:
             if program.ended:
                 continue
-            descriptions.append(f"{program.name} {'is running' if program.process is not None else 'is down'}")
+            state = "is down" if program.process is None else "is running"
+            if program.process is not None and program.process.is_joining:
+                state = "has returned, but waits for a thread that is not a daemon"
+            descriptions.append(f"{program.name} {state}")
         return ", ".join(descriptions) or "no program is running"
 
     def close(self) -> None:

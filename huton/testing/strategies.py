@@ -26,6 +26,7 @@ from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.search.failure_report import explain_example, new_example_log
 from huton.testing.search.progress import progress_of_examples
 from huton.testing.search.seed_search import SeedSearch
+from huton.testing.search.under_hypothesis import hypothesis_context, use_context
 
 __all__ = ["Run", "runs"]
 
@@ -53,12 +54,15 @@ class Run:
 
     def __call__(self, function: Callable[..., Any], *args: object) -> None:
         """Run ``function(cluster, *args)`` against a simulated cluster once, and raise any failure with its report."""
+        context = hypothesis_context()
 
         async def async_test(cluster: Any) -> None:
-            await function(cluster, *args)
+            with use_context(context):
+                await function(cluster, *args)
 
         def sync_test(cluster: Any) -> None:
-            result = function(cluster, *args)
+            with use_context(context):
+                result = function(cluster, *args)
             if iscoroutine(result) or isgenerator(result) or isasyncgen(result):
                 raise InvalidRequest(f"{name} has not run: it returned an object of type {type(result).__name__}")
 

@@ -59,6 +59,7 @@ KEPT = (
     "examples/test_raft_cluster.py",
     "sim/app/",
     "sim/mutation/test_mutants.py",
+    "testing/runtime/test_programs.py",
     "testing/test_simulate.py",
 )
 """Other slow tests that stay in the gate: the README's examples and guarantees, and cheap checks of whole tables."""

@@ -37,6 +37,9 @@ IDLE_CPU_S: Final = 0.0005
 BUSY_CLOCK_READS: Final = 200_000
 """After a program has read the clock this often without waiting, each 100 further reads take a millisecond."""
 
+BUSY_SLEEPS: Final = 1_000
+"""After a thread has called ``sleep(0)`` this often at one virtual time, the next call takes a millisecond."""
+
 SHUTDOWN_WAITS_MAX: Final = 1_000
 """How many times a simulated program's cleanup code may block while the program is being terminated.
 
@@ -74,6 +77,8 @@ class ProcessIdentity(NamedTuple):
     skew_ns: Callable[[], int]
     is_alive: Callable[[int], bool]
     """Returns whether the run has a process with the given id."""
+    exit: Callable[[int], NoReturn]
+    """Ends the process at once, with the given status."""
 
 
 class _CurrentThread(threading.local):
@@ -128,6 +133,7 @@ class CooperativeThread:
             Only user code is barred from using sockets, subprocesses and so on.
         is_sync: whether it has no event loop. Such a thread is terminated by raising ``Killed``.
         is_blocked: whether it is waiting for another thread, in ``block``.
+        is_daemon: whether its process can end while it runs. The OS thread is always a daemon.
         has_breakpoint: whether it has started a debugger, whose trace function other threads cannot see.
         trio_parent: the thread whose trio event loop started this thread as a worker, if any.
         identity: that of its process, or None for the test itself.
@@ -143,6 +149,7 @@ class CooperativeThread:
         self.in_user_code = False
         self.is_sync = False
         self.is_blocked = False
+        self.is_daemon = False
         self.has_breakpoint = False
         self.trio_parent: CooperativeThread | None = None
         self.identity: ProcessIdentity | None = None
@@ -154,6 +161,7 @@ class CooperativeThread:
         self._skipped_ns = 0
         self._shutdown_waits = 0
         self._clock_reads = 0
+        self._empty_sleeps = self._slept_at = 0
         self._os_thread: threading.Thread | None = None
         self._cpu_seconds: Callable[[], float] = time.process_time
         self._is_killed = False
@@ -329,7 +337,12 @@ class CooperativeThread:
 
     def sleep(self, seconds: float) -> None:
         """Block for *seconds* of virtual time, like ``time.sleep``."""
-        until = self.now + round(max(0.0, seconds) * 1e9)
+        now = self.now
+        self._empty_sleeps, self._slept_at = self._empty_sleeps + 1 if now == self._slept_at else 0, now
+        if seconds <= 0 and self._empty_sleeps > BUSY_SLEEPS:
+            seconds = 0.001
+        # A loop that sleeps until a deadline can be left with less than a nanosecond.
+        until = now + (max(1, round(seconds * 1e9)) if seconds > 0 else 0)
         while True:
             self.wait(until, wake_on_callback=False)
             if self.now >= until:

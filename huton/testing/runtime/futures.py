@@ -1,13 +1,17 @@
 """Futures and asyncio tasks that tell their simulated process whether any code has received their error.
 
 asyncio reports such an error only when the garbage collector finds the task, and a thread pool never does.
+
+Their hashes are serial numbers, because the standard library iterates over sets of them.
 """
 
 from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
+from contextlib import suppress
+from itertools import count
 from typing import Any
 
 from huton._runtime.backend.simulation_hook import ErrorWatcher, simulated_process
@@ -19,13 +23,22 @@ def _own_watcher() -> ErrorWatcher | None:
     return None if process is None else process.errors
 
 
+def _serial_numbers() -> count[int]:
+    return count()
+
+
 class _Watched:
     """A mixin for the futures of both ``asyncio`` and ``concurrent.futures``."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self._watcher = _own_watcher()
         self._is_reported = False
+        process = simulated_process.get()
+        self._number = 0 if process is None else next(process.local(_serial_numbers))
         super().__init__(*args, **kwargs)
+
+    def __hash__(self) -> int:
+        return self._number
 
     @property
     def _base(self) -> Any:
@@ -108,6 +121,21 @@ def _create_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any
     task = _AsyncioTask(coroutine, loop=loop, **options)
     task.add_done_callback(_AsyncioTask._report)
     return task
+
+
+def as_completed(real: Callable[..., Any], thread: object, fs: Iterable[Any], **options: Any) -> Any:
+    """Replace ``asyncio.as_completed``, which would start the coroutines *fs* in the order of their addresses."""
+    loop = None
+    with suppress(RuntimeError):
+        loop = asyncio.get_running_loop()
+    if loop is not None and not (asyncio.isfuture(fs) or asyncio.iscoroutine(fs)):
+        fs = [asyncio.ensure_future(each) for each in dict.fromkeys(fs)]
+    return real(fs, **options)
+
+
+def all_tasks(real: Callable[..., Iterable[Any]], thread: object, /, *args: Any, **kwargs: Any) -> set[Any]:
+    """Replace ``asyncio.all_tasks``, whose order would depend on the tasks of earlier runs."""
+    return set(sorted(real(*args, **kwargs), key=hash))  # noqa: C414  # the order of insertion decides collisions
 
 
 class WatchedLoop(ObservedLoop, asyncio.SelectorEventLoop):

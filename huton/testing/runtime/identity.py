@@ -1,4 +1,4 @@
-"""Replacements that give each simulated program its own host name and process id."""
+"""Replacements that give each simulated program its own host name and process id, and protect the real process."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import errno
 import os
 import platform
 import re
+import signal
 import socket
 import sys
 import tempfile
@@ -14,10 +15,10 @@ from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from multiprocessing.process import BaseProcess
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from huton._util.system.forks import real_pid
-from huton.testing.runtime.cooperative_thread import CooperativeThread, ProcessIdentity, unsimulated
+from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated, ProcessIdentity, unsimulated
 
 SIMULATED_PIDS: Final = range(5_000_000, 6_000_000)
 """These are above Linux's highest process id, so that none of them names another process."""
@@ -35,11 +36,31 @@ def _to_real_pid(pid: int | None) -> int:
     return real_pid() if pid is None or pid in SIMULATED_PIDS else pid
 
 
-def _kill(real: Callable[[int, int], None], identity: ProcessIdentity, pid: int, signal: int) -> None:
+def _refuse_signal(real: object, identity: ProcessIdentity, *args: object) -> NoReturn:
+    raise NotSimulated(
+        f"a program on {identity.host} signals itself or another simulated process, but signals are not simulated: "
+        "return from the program, or use cluster.kill"
+    )
+
+
+def _kill(real: Callable[[int, int], None], identity: ProcessIdentity, pid: int, number: int) -> None:
     if pid in SIMULATED_PIDS and not identity.is_alive(pid):
         raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
-    if signal or pid not in SIMULATED_PIDS:
-        real(_to_real_pid(pid), signal)
+    if number and (pid in SIMULATED_PIDS or _includes_real_process(pid)):
+        _refuse_signal(real, identity)
+    if pid not in SIMULATED_PIDS:
+        real(pid, number)
+
+
+def _kill_group(real: Callable[[int, int], None], identity: ProcessIdentity, group: int, number: int) -> None:
+    if number and (group in SIMULATED_PIDS or _includes_real_process(-group)):
+        _refuse_signal(real, identity)
+    real(group, number)
+
+
+def _includes_real_process(pid: int) -> bool:
+    """Return whether ``os.kill`` would deliver a signal for *pid* to the process that runs the tests."""
+    return pid in (real_pid(), 0, -1) or (sys.platform != "win32" and pid == -os.getpgrp())
 
 
 def _pid_exists(real: Callable[[int], bool], identity: ProcessIdentity, pid: int) -> bool:
@@ -90,6 +111,9 @@ def _call_unsimulated(real: Callable[..., Any], /, *args: Any, **kwargs: Any) ->
 IDENTITY_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     os.getpid: lambda real, identity: identity.pid,
     os.kill: _kill,
+    os._exit: lambda real, identity, status: identity.exit(status),
+    os.abort: lambda real, identity: identity.exit(-signal.SIGABRT),
+    signal.raise_signal: _refuse_signal,
     **{getattr(os, name): partial(_call_with_real_pid, at) for name, at in PID_POSITIONS.items() if hasattr(os, name)},
     socket.gethostname: lambda real, identity: identity.host,
     platform.uname: _platform_uname,
@@ -103,6 +127,11 @@ IDENTITY_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
 
 if sys.platform != "win32":
     IDENTITY_FUNCTIONS[os.uname] = _os_uname
+    IDENTITY_FUNCTIONS[os.killpg] = _kill_group
+    IDENTITY_FUNCTIONS[signal.pthread_kill] = _refuse_signal
+    # A program's handler is never installed, so a real alarm would end the test runner.
+    IDENTITY_FUNCTIONS[signal.alarm] = lambda real, identity, seconds: 0
+    IDENTITY_FUNCTIONS[signal.setitimer] = lambda real, identity, *args: (0.0, 0.0)
 
 PROC_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {}
 """The functions with which a program reads ``/proc/PID``. Their replacements take the caller's thread first."""

@@ -25,6 +25,7 @@ import trio.testing
 from huton.testing.runtime.asyncio_sockets import NetworkLoop
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, Killed, unsimulated
 from huton.testing.runtime.socket_patches import find_socket
+from huton.testing.runtime.threads import is_busy
 from huton.testing.runtime.trio_sockets import use_simulated_network
 
 T = TypeVar("T")
@@ -43,6 +44,8 @@ SHUTDOWN_ITERATIONS_MAX: Final = 10
 """The same limit for a thread that is terminating."""
 
 BUSY_WAIT_S: Final = 0.001
+
+SHUTDOWN_POLL_S: Final = 0.1
 
 
 @attrs.frozen
@@ -101,14 +104,29 @@ def run_nested_trio(
     return results[0]
 
 
+_has_woken_program: Final = trio.lowlevel.RunVar("has_woken_program", default=False)
+
+_wait_until_idle: Final = partial(trio.testing.wait_all_tasks_blocked)  # The module's attribute is replaced.
+
+
+async def wait_all_tasks_blocked(thread: CooperativeThread, cushion: float = 0.0) -> None:
+    """Replace trio's function, to tell ``_drive_clock`` that the program has woken up together with it."""
+    await _wait_until_idle()
+    _has_woken_program.set(True)
+    if cushion:
+        await trio.sleep(cushion)
+
+
 async def _drive_clock(thread: CooperativeThread, clock: trio.testing.MockClock, scope: trio.CancelScope) -> None:
     """Yield to the scheduler whenever all tasks are blocked, then advance the clock."""
     while True:
-        await trio.testing.wait_all_tasks_blocked()
+        await _wait_until_idle()
         # The program's own calls to wait_all_tasks_blocked woke up too; let them run.
         await trio.lowlevel.checkpoint()
         statistics = trio.lowlevel.current_statistics()
-        if statistics.tasks_runnable:
+        # The statistics leave out the tasks that run in the same batch as this one.
+        if statistics.tasks_runnable or _has_woken_program.get():
+            _has_woken_program.set(False)
             continue
         timeout = statistics.seconds_to_next_deadline
         if scope.cancel_called or not thread.terminating:
@@ -233,6 +251,12 @@ class VirtualTimeLoop(NetworkLoop):
         """Call *func* in a simulated thread, even if *executor* is a process pool."""
         pool = executor if isinstance(executor, ThreadPoolExecutor) else self._workers
         return super().run_in_executor(pool, func, *args)
+
+    async def shutdown_default_executor(self, *args: Any, **kwargs: Any) -> None:
+        """Wait for the jobs of ``to_thread``, as ``asyncio.run`` does. The test itself ends without waiting."""
+        while self._thread.identity is not None and not self._thread.terminating and is_busy(self._workers):  # noqa: ASYNC110  # a crash ends this wait too
+            await asyncio.sleep(SHUTDOWN_POLL_S)
+        await super().shutdown_default_executor(*args, **kwargs)
 
     def add_signal_handler(self, sig: int, callback: Callable[[*Ts], object], *args: *Ts) -> None:
         """Do nothing: simulated programs receive no signals."""

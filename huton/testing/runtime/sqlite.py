@@ -1,22 +1,24 @@
 """SQLite connections that wait for locks in virtual time, and lose their transaction when their process crashes.
 
 SQLite's busy handler sleeps in C, where the holder of the lock could never run. These connections turn it off, and
-repeat the statement instead.
+repeat the statement instead. Their functions for the current time and for random values follow the simulation too.
 """
 
 from __future__ import annotations
 
+import os
 import re
 import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
+from datetime import UTC, datetime
 from functools import cache, partial
 from typing import Any, Final, Literal, TypeVar
 from weakref import WeakKeyDictionary, WeakSet, ref
 
-from huton.testing.runtime.cooperative_thread import CooperativeThread, Killed, current
+from huton.testing.runtime.cooperative_thread import CooperativeThread, Killed, current, unsimulated
 from huton.testing.runtime.threads import SimulatedProcess, user_process
 
 T = TypeVar("T")
@@ -40,8 +42,44 @@ READ: Final = re.compile(r"\bselect\b.*\bfrom\b", re.IGNORECASE | re.DOTALL)
 COMMIT: Final = re.compile(r"\s*(commit|end|release)\b", re.IGNORECASE)
 BUSY_TIMEOUT: Final = re.compile(r"\bpragma\b.*\bbusy_timeout\b", re.IGNORECASE | re.DOTALL)
 
+TIME_FUNCTIONS: Final = {
+    **dict.fromkeys(("date", "time", "datetime", "julianday"), (0,)),
+    "strftime": (1,),
+    **({"unixepoch": (0,)} if sqlite3.sqlite_version_info >= (3, 38) else {}),
+    **({"timediff": (0, 1)} if sqlite3.sqlite_version_info >= (3, 43) else {}),
+}
+"""The positions of the time values among the arguments of each of SQLite's date and time functions."""
+
+TIME_KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
+
+
+def _call_time_function(name: str, *args: object) -> object:
+    """Call SQLite's own function *name*, with the caller's time in place of "now"."""
+    now = datetime.fromtimestamp(time.time(), UTC).isoformat(timespec="milliseconds")
+    values = list(args)
+    for position in TIME_FUNCTIONS[name]:
+        given = str(values[position]).lower() if position < len(values) else "now"
+        if given in ("now", "subsec", "subsecond"):
+            values[position : position + 1] = [now] if given == "now" else [now, given]
+    with unsimulated(), closing(sqlite3.connect(":memory:")) as plain:
+        return plain.execute(f"select {name}({', '.join('?' * len(values))})", values).fetchone()[0]
+
 
 def _connect(real: Callable[..., Any], thread: CooperativeThread, *args: Any, **kwargs: Any) -> Any:
+    connection = _open(real, *args, **kwargs)
+    if isinstance(connection, sqlite3.Connection):
+        define: Any = partial(sqlite3.Connection.create_function, connection)
+        # Indexes and constraints accept only deterministic functions. SQLite's own are, within one statement.
+        for name in TIME_FUNCTIONS:
+            define(name, -1, partial(_call_time_function, name), deterministic=True)
+        for keyword, name in TIME_KEYWORDS.items():
+            define(keyword, 0, partial(_call_time_function, name), deterministic=True)
+        define("random", 0, lambda: int.from_bytes(os.urandom(8), signed=True))
+        define("randomblob", 1, lambda size: os.urandom(max(1, int(size or 0))))
+    return connection
+
+
+def _open(real: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     options = dict(zip(CONNECT_PARAMETERS, args, strict=False), **kwargs)
     factory = options.get("factory", sqlite3.Connection)
     if (database := options.pop("database", "")) in ("", ":memory:") or not isinstance(factory, type):

@@ -24,13 +24,14 @@ from types import FrameType
 from typing import Any, Final, NoReturn
 
 import trio
+import trio.testing
 
 from huton._api.bridge.trio_thread import TrioLoop
 from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated, current, unsimulated
 from huton.testing.runtime.file_locks import FILE_LOCK_FUNCTIONS
-from huton.testing.runtime.futures import watch_submission
+from huton.testing.runtime.futures import all_tasks, as_completed, watch_submission
 from huton.testing.runtime.identity import IDENTITY_FUNCTIONS, IDENTITY_METHODS, PROC_FUNCTIONS
-from huton.testing.runtime.loops import VirtualTimeLoop, run_nested_trio, trio_scheduler_rng
+from huton.testing.runtime.loops import VirtualTimeLoop, run_nested_trio, trio_scheduler_rng, wait_all_tasks_blocked
 from huton.testing.runtime.private_modules import PrivateLoader
 from huton.testing.runtime.real_connections import SELECTOR_METHODS, TRIO_WAIT_FUNCTIONS, watch_drivers
 from huton.testing.runtime.socket_patches import SOCKET_FUNCTIONS, new_socket
@@ -147,6 +148,12 @@ def _with_virtual_default(real: Callable[..., Any]) -> Callable[..., Any]:
     return lambda thread, seconds=None: real(wall_ns(thread) / 1e9 if seconds is None else seconds)
 
 
+def _sleep(thread: CooperativeThread, seconds: float) -> None:
+    if not seconds >= 0:
+        raise ValueError("sleep length must be non-negative")
+    thread.sleep(seconds)
+
+
 def _urandom(thread: CooperativeThread, size: int) -> bytes:
     return _real_urandom(size) if _is_importing_shared_module() else rng.randbytes(size)
 
@@ -202,7 +209,7 @@ _VIRTUAL_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     time.time_ns: wall_ns,
     **dict.fromkeys((time.monotonic, time.perf_counter), lambda thread: thread.read_clock() / 1e9),
     **dict.fromkeys((time.monotonic_ns, time.perf_counter_ns), CooperativeThread.read_clock),
-    time.sleep: CooperativeThread.sleep,
+    time.sleep: _sleep,
     time.strftime: lambda thread, text, when=None: _strftime(text, when or _localtime(wall_ns(thread) / 1e9)),
     **{real: _with_virtual_default(real) for real in (time.localtime, time.gmtime, time.ctime)},
     os.urandom: _urandom,
@@ -216,8 +223,11 @@ _VIRTUAL_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     **{real: partial(_use_identity, real) for real in IDENTITY_FUNCTIONS},
     trio.run: partial(run_nested_trio, trio.run),
     trio.socket.from_stdlib_socket: partial(from_stdlib_socket, trio.socket.from_stdlib_socket),
+    trio.testing.wait_all_tasks_blocked: wait_all_tasks_blocked,
     asyncio.new_event_loop: VirtualTimeLoop,
     asyncio.run_coroutine_threadsafe: partial(watch_submission, asyncio.run_coroutine_threadsafe),
+    asyncio.as_completed: partial(as_completed, asyncio.as_completed),
+    asyncio.all_tasks: partial(all_tasks, asyncio.all_tasks),
     traceback.print_exc: partial(_print_exc, traceback.print_exc),
     trio.open_signal_receiver: _open_empty_signal_receiver,
 }

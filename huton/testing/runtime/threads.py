@@ -74,6 +74,7 @@ class SimulatedProcess(SimulationHook, Protocol):
     member: object
     program: Any
     resources: ExitStack
+    joined_at_exit: dict[threading.Thread, None]
 
     def start_thread(
         self, function: Callable[[], object], os_thread: threading.Thread | None = None
@@ -144,10 +145,17 @@ RUNNING_ATTRIBUTE: Final = "_huton_running"
 """The attribute of a simulated ``Thread`` that holds a lock, which is locked until the thread ends."""
 
 
+def _init_thread(real: Callable[..., None], worker: threading.Thread, /, *args: Any, **kwargs: Any) -> None:
+    """Inherit ``daemon`` from the simulated thread instead of its OS thread."""
+    if kwargs.get("daemon") is None and current.thread is not None:
+        kwargs["daemon"] = current.thread.is_daemon
+    real(worker, *args, **kwargs)
+
+
 def _start(real: Callable[..., None], worker: threading.Thread) -> None:
     if worker.ident is not None:
         return real(worker)  # Raises the usual error.
-    function, running = worker.run, SimulatedLock()
+    function, running, process, is_daemon = worker.run, SimulatedLock(), _calling_process(), worker.daemon
     running.acquire()
 
     def run() -> None:
@@ -156,9 +164,13 @@ def _start(real: Callable[..., None], worker: threading.Thread) -> None:
         except SystemExit:
             pass
         finally:
+            process.joined_at_exit.pop(worker, None)
             running.release()
 
-    caller, started = current.thread, _calling_process().start_thread(run, worker)
+    caller, started = current.thread, process.start_thread(run, worker)
+    started.is_daemon = is_daemon
+    if not is_daemon:
+        process.joined_at_exit[worker] = None
     if caller is not None:
         started.trio_parent = caller.trio_parent  # The new thread may call ``trio.from_thread`` too.
     vars(worker)[RUNNING_ATTRIBUTE] = running
@@ -213,6 +225,12 @@ def _new_pools() -> dict[ThreadPoolExecutor, _Pool]:
     return {}
 
 
+def is_busy(executor: ThreadPoolExecutor) -> bool:
+    """Return whether the calling process has unfinished jobs in *executor*."""
+    process = simulated_process.get()
+    return process is not None and bool(process.local(_new_pools).get(executor, _Pool()).workers)
+
+
 def _submit(
     real: Callable[..., Future[Any]], executor: ThreadPoolExecutor, function: Any, /, *args: Any, **kwargs: Any
 ) -> Future[Any]:
@@ -222,7 +240,7 @@ def _submit(
     future: Future[Any] = WatchedFuture()
     pool.jobs.append((future, partial(function, *args, **kwargs)))
     if len(pool.workers) < executor._max_workers:
-        pool.workers.append(threading.Thread(target=pool.work, args=(executor,)))
+        pool.workers.append(threading.Thread(target=pool.work, args=(executor,), daemon=False))
         _start(threading.Thread.start, pool.workers[-1])
     return future
 
@@ -248,6 +266,7 @@ THREAD_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
 """The replacement of each function for simulated programs. A replacement takes the calling thread first."""
 
 THREAD_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
+    (threading.Thread, "__init__"): _init_thread,
     (threading.Thread, "start"): _start,
     (threading.Thread, "join"): _join,
     (threading.Thread, "is_alive"): _is_alive,

@@ -5,8 +5,9 @@ from __future__ import annotations
 import ctypes
 import datetime
 import gc
-from collections.abc import Iterator
-from contextlib import contextmanager
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, Final
 
 from huton.testing.runtime.cooperative_thread import CooperativeThread, current
@@ -23,6 +24,9 @@ else:
 START_UNIX_TIME_S: Final = 1_767_225_600
 """The Unix time at which every simulation starts: 2026-01-01 00:00 UTC."""
 
+_is_test_travelling = False
+"""Whether the test has set its own clock with time-machine."""
+
 
 def wall_ns(thread: CooperativeThread) -> int:
     """Return the virtual Unix time of *thread*, in nanoseconds."""
@@ -31,18 +35,41 @@ def wall_ns(thread: CooperativeThread) -> int:
 
 @contextmanager
 def patch_datetime() -> Iterator[None]:
-    """Make ``datetime.now`` and its relatives return virtual time in simulated threads, and real time elsewhere."""
-    with _patch_with_time_machine() if HAS_TIME_MACHINE else _patch_class_methods():
-        yield
+    """Make ``datetime.now`` and its relatives return virtual time in simulated threads, and leave the others alone."""
+    global _is_test_travelling  # noqa: PLW0603  # the patched clock is global too
+    if not HAS_TIME_MACHINE:
+        with _patch_class_methods():
+            yield
+    elif time_machine.escape_hatch.is_travelling():
+        _is_test_travelling = True
+        try:
+            yield
+        finally:
+            _is_test_travelling = False
+    else:
+        with _patch_with_time_machine(time_machine.escape_hatch.time.time_ns):
+            yield
+
+
+def programs_datetime() -> AbstractContextManager[None]:
+    """Surround simulated code. time-machine obeys only the latest traveller, so ours must not outlast that code."""
+    if not _is_test_travelling:
+        return nullcontext()
+    now_ns = time.time_ns()
+    return _patch_with_time_machine(lambda: now_ns)
 
 
 @contextmanager
-def _patch_with_time_machine() -> Iterator[None]:
-    """Patch the C functions. This also affects stored references, as in ``default_factory=datetime.now``."""
+def _patch_with_time_machine(outside_ns: Callable[[], int]) -> Iterator[None]:
+    """Patch the C functions. This also affects stored references, as in ``default_factory=datetime.now``.
+
+    Args:
+        outside_ns: the clock of the threads that are not simulated.
+    """
 
     def time_ns() -> int:
         thread = current.thread
-        return time_machine.escape_hatch.time.time_ns() if thread is None else wall_ns(thread)
+        return outside_ns() if thread is None else wall_ns(thread)
 
     with time_machine.travel(START_UNIX_TIME_S, tick=False) as traveller:
         vars(traveller)["time_ns"] = time_ns

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextvars import copy_context
 from inspect import iscoroutinefunction
 from typing import Any, Final, Literal
 
@@ -165,7 +166,7 @@ class SeedSearch:
             else:
                 await self.test(cluster=Cluster(simulation, process, self.loop))
 
-        program = UserProgram("the test", None, loop_kind, main)
+        program = UserProgram("the test", None, loop_kind, main, context=copy_context())
         simulation.start(program)
         error: BaseException | None = None
         try:

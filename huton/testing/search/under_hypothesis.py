@@ -6,8 +6,8 @@ Hypothesis has no public interface for these facts, so each function falls back 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
 
@@ -23,6 +23,34 @@ def hypothesis_context() -> Any:
 def use_context(context: Any) -> AbstractContextManager[object]:
     """Make *context* current in the calling thread, so that ``assume`` and ``note`` work in it."""
     return nullcontext() if context is None else _context_variable().with_value(context)
+
+
+@contextmanager
+def highest_targets() -> Iterator[None]:
+    """Give ``hypothesis.target`` only the highest score of each label in the block. It accepts one for each example."""
+    if hypothesis_context() is None:
+        yield
+        return
+    real = sys.modules["hypothesis"].target
+    scores: dict[str, float] = {}
+
+    def target(observation: float, *, label: str = "") -> float:
+        scores[label] = max(scores.get(label, observation), observation)
+        return observation
+
+    _replace_target(real, target)
+    try:
+        yield
+    finally:
+        _replace_target(target, real)
+    for label, score in scores.items():
+        real(score, label=label)
+
+
+def _replace_target(old: object, new: object) -> None:
+    for module in list(sys.modules.values()):
+        if isinstance(names := getattr(module, "__dict__", None), dict) and names.get("target") is old:
+            names["target"] = new
 
 
 def is_searching() -> bool:

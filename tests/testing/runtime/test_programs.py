@@ -1,0 +1,135 @@
+"""A simulated program behaves like a real process, and one seed gives one run."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter
+from contextvars import ContextVar, copy_context
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+import time_machine
+from hypothesis import given, settings, target
+from hypothesis import strategies as st
+
+from huton.testing import NotSimulated, TestFailed, open_cluster, simulate
+from tests.testing.runtime import programs
+from tests.testing.runtime.programs import PROGRAMS, simulated_trace
+
+pytestmark = pytest.mark.slow
+
+
+def run_for_real(*arguments):
+    done = subprocess.run(
+        [sys.executable, "-m", programs.__name__, *arguments],
+        cwd=Path(__file__).parents[3],
+        env={**os.environ, "PYTHONHASHSEED": "12345"},
+        capture_output=True,
+        text=True,
+        timeout=300,
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+    return [json.loads(line) for line in done.stdout.splitlines()]
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_program_has_the_same_events_as_a_real_process(name):
+    real = Counter(run_for_real(name))
+    assert real
+    assert [Counter(simulated_trace(name, seed)) for seed in (1, 2)] == [real, real]
+
+
+def test_traces_repeat_in_a_second_process():
+    assert run_for_real() == [{name: simulated_trace(name) for name in PROGRAMS}]
+
+
+# ------------------------------------------------------------------ the end of a program
+
+
+def test_threads_can_use_the_node_after_the_function_has_returned():
+    with open_cluster(nodes=1) as cluster:
+        cluster.start(lambda node: threading.Timer(1, node.bucket("b").set, ["key", b"late"]).start()).wait()
+        assert cluster.bucket("b").get("key") == b"late"
+
+
+def test_program_that_crashes_while_it_waits_for_a_thread_restarts():
+    log = []
+    with open_cluster(nodes=1) as cluster:
+        cluster.start_main(lambda: (log.append("main"), threading.Timer(2, log.append, ["timer"]).start()))
+        with pytest.raises(TestFailed, match="waits for a thread that is not a daemon"):
+            cluster.finished(within=1)
+        cluster.kill("n1", back_after=1)
+        cluster.finished()
+    assert log == ["main", "main", "timer"]
+
+
+@pytest.mark.parametrize("loop", ["trio", "asyncio"])
+@pytest.mark.parametrize(("name", "error"), [("sys.exit", SystemExit), ("os._exit", TestFailed)])
+def test_only_status_0_passes(loop, name, error):
+    async def main(node, status):
+        (sys.exit if name == "sys.exit" else os._exit)(status)
+
+    with open_cluster(nodes=1) as cluster:
+        assert cluster.start(main, 0, loop=loop).wait() == {"n1": None}
+        with pytest.raises((error, BaseExceptionGroup), match=r"3"):
+            cluster.start(main, 3, loop=loop).wait()
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs a signal that does no harm if it arrives")
+@pytest.mark.parametrize(
+    "send", [lambda: os.kill(os.getpid(), signal.SIGCONT), lambda: signal.raise_signal(signal.SIGCONT)]
+)
+def test_signal_to_a_program_is_refused(send):
+    with open_cluster(nodes=1) as cluster, pytest.raises(NotSimulated, match="signals are not simulated"):
+        cluster.start_main(send).wait()
+
+
+# ------------------------------------------------------------------ the test's own tools
+
+
+def test_only_the_test_sees_the_context_of_its_fixtures():
+    tenant = ContextVar("tenant", default="nobody")
+
+    @simulate(seeds=2, nodes=1)
+    async def test(cluster):
+        assert tenant.get() == "shop"
+        tenant.set("the next run must not see this")
+        assert await cluster.start_main(lambda: tenant.get()) == {"n1": "nobody"}
+
+    copy_context().run(lambda: (tenant.set("shop"), test()))
+
+
+def test_time_travel_moves_only_the_clock_of_the_test():
+    stored = datetime.now
+    with time_machine.travel(datetime(2040, 6, 1, tzinfo=UTC), tick=False) as traveller, open_cluster() as cluster:
+        assert cluster.start_main(lambda: stored(UTC).year, on="n1").wait() == {"n1": 2026}
+        traveller.shift(365 * 86_400)
+        assert (datetime.now(UTC).year, time.gmtime().tm_year) == (2041, 2041)
+
+
+def test_hypothesis_gets_the_highest_score_of_an_example(monkeypatch):
+    scores = []
+
+    def record(observation, *, label=""):
+        scores.append((observation, label))
+
+    monkeypatch.setattr("hypothesis.target", record)
+    monkeypatch.setitem(globals(), "target", record)
+    left = [1, 3, 2]
+
+    @settings(max_examples=1, deadline=None, database=None)
+    @given(st.none())
+    @simulate(seeds=3, nodes=1)
+    def test(cluster, _):
+        target(left.pop(), label="size")
+
+    test()
+    assert scores == [(3, "size")]
+    assert target is record
