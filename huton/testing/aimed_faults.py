@@ -65,6 +65,7 @@ class AimedFault(Fault):
         other: selects "$other" among the other members.
         ordinal: if not 0, it replaces *site*: 1 is the first site that reaches *moment* after the fault is armed.
         after_site: for a random call, a site that must have been reached before.
+        needs_tcp: whether only the calls over TCP count.
         hits_server, drops_connection: see ``Scenario``.
     """
 
@@ -75,6 +76,7 @@ class AimedFault(Fault):
     other: int
     ordinal: int = 0
     after_site: object = None
+    needs_tcp: bool = attrs.field(default=False, repr=False)
     hits_server: bool = attrs.field(default=False, repr=False)
     drops_connection: bool = attrs.field(default=False, repr=False)
 
@@ -89,6 +91,8 @@ LONG_MS: Final = (11_000, 14_000, 17_000, 20_000)
 """Durations above a lock's default TTL. A call and its first retry both fail."""
 
 CUTS: Final = ("one_way", "isolate", "partition")
+
+SLOW_SERVICE: Final = "slow_service"
 
 
 @attrs.frozen
@@ -143,6 +147,8 @@ TCP_SCENARIOS: Final = (
     Scenario("before", ("isolate", "partition"), MEDIUM_MS + LONG_MS[:2]),
     Scenario("before", ("crash",), SHORT_MS + LONG_MS[:2], hits_server=True),
     Scenario("before", ("pause",), MEDIUM_MS + LONG_MS, needs_write=True, hits_server=True),
+    # The server handles the request only after a later one, such as the refund that follows a timeout.
+    Scenario("before", (SLOW_SERVICE,), LONG_MS, needs_write=True),
     # The caller sends its request after its lease has expired.
     Scenario("before", ("pause",), LONG_MS, needs_write=True),
     Scenario("before", (CLOCK_SKEW,), (0,)),
@@ -204,15 +210,22 @@ def generate_aimed_faults(
     return faults
 
 
-def generate_ordinal_fault(seed: int, kinds: Sequence[str]) -> AimedFault:
-    """Return a fault of one of *kinds* for a test whose call sites are unknown."""
+def generate_ordinal_faults(seed: int, kinds: Sequence[str], *, over_tcp: bool = False) -> list[AimedFault]:
+    """Return a fault for a test whose call sites are unknown, or none if no scenario has one of *kinds*.
+
+    With *over_tcp*, it is one of ``TCP_SCENARIOS``, and waits for a call over TCP.
+    """
     rng = KeyedRandom(seed)
-    scenarios = [scenario for scenario in 2 * SCENARIOS + EXTRA_SCENARIOS if {*scenario.kinds} & {*kinds}]
-    return attrs.evolve(
+    table = TCP_SCENARIOS if over_tcp else 2 * SCENARIOS + EXTRA_SCENARIOS
+    if not (scenarios := [scenario for scenario in table if {*scenario.kinds} & {*kinds}]):
+        return []
+    fault = attrs.evolve(
         _generate_fault(rng, 0, rng.choice(scenarios, "scenario"), kinds),
         ordinal=rng.between(1, rng.choice(ORDINALS_MAX, "ordinals"), "ordinal"),
         visit=1 if rng.chance(0.75, "first visit") else rng.between(2, 6, "visit"),
+        needs_tcp=over_tcp,
     )
+    return [fault]
 
 
 def _generate_for_sites(
@@ -339,6 +352,10 @@ class AimedFaults:
         return due[0]
 
     def _is_due(self, fault: AimedFault, call: Call) -> bool:
+        if (fault.needs_tcp or fault.do == SLOW_SERVICE) and call.connection is None:
+            return False
+        if fault.do == SLOW_SERVICE and not call.has_writes:
+            return False
         if fault.ordinal:
             visits = self._visits_by_fault.setdefault(fault.id, Counter())
             visits[call.site] += 1
@@ -381,6 +398,10 @@ class AimedFaults:
         self._event_log.fault_targets[fault.id] = (fault.moment, call)
         if fault.do == CLOCK_SKEW:
             step_clock(world, resolved)
+            return
+        if connection is not None and fault.do == SLOW_SERVICE:
+            world.record_fault(attrs.evolve(resolved, groups=((connection.server,),)))
+            connection.delay(fault.for_ns)
             return
         world.record_fault(resolved)
         inject.inject_fault(world, resolved)

@@ -54,11 +54,14 @@ class SourceLine(NamedTuple):
 
 
 class Connection(NamedTuple):
-    """The hosts of a TCP connection, and a function that makes the network forget it."""
+    """The hosts of a TCP connection, and the functions that inject its faults."""
 
     client: str
     server: str
     drop: Callable[[], object]
+    """Makes the network forget the connection."""
+    delay: Callable[[int], object]
+    """Keeps the client's data from the server for up to the given number of nanoseconds."""
 
 
 @attrs.define(eq=False)
@@ -84,6 +87,7 @@ class Call:
         on_lease: called with the TTL, in seconds, of each lock that the call requests.
         on_write: called with each encoded command that the call submits.
         connection: set for a handshake or a request over TCP. A request counts as a write.
+        peer: the host to which the call connects or sends, or "".
     """
 
     program: str
@@ -107,6 +111,7 @@ class Call:
     on_lease: Callable[[float], object] | None = None
     on_write: Callable[[bytes], object] | None = None
     connection: Connection | None = None
+    peer: str = ""
 
     @property
     def site(self) -> object:

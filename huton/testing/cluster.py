@@ -39,7 +39,7 @@ from huton.errors import InvalidRequest
 from huton.sim.model.member import SimMember
 from huton.testing.call_recorder import record_calls
 from huton.testing.faults import generate_faults, parse_fault_kinds
-from huton.testing.handles import Programs, SyncPrograms, poll_until_ended
+from huton.testing.handles import Programs, ProgramWait, SyncPrograms
 from huton.testing.runtime.cooperative_thread import DriverThread, NotSimulated
 from huton.testing.runtime.loops import LOOP_ADAPTERS, LoopKind
 from huton.testing.runtime.stdlib_patches import patch_stdlib
@@ -332,6 +332,8 @@ class BaseCluster(ABC, Generic[H]):
         """End all active faults, cancel the random faults that are still to come, and restart members that are down."""
         self._simulation.fault_plan.heal()
         self._simulation.network.heal()
+        for sock in list(self._simulation.sockets.delayed):
+            sock.end_delay()
 
 
 @public("huton.testing")
@@ -445,11 +447,10 @@ class Cluster(BaseCluster[Programs]):
         Raises:
             TestFailed: a program has not returned after *within* virtual seconds.
         """
-        for seconds in poll_until_ended(self._simulation, self._unfinished_programs, within):
-            await self.sleep(seconds)
+        await ProgramWait(self._simulation, self._unfinished_programs, within).wait(self._loop_kind)
 
     def _new_handle(self, programs: Sequence[UserProgram], results: dict[str, Any]) -> Programs:
-        return Programs(self._simulation, programs, results, self.sleep)
+        return Programs(self._simulation, programs, results, self._loop_kind)
 
 
 @public("huton.testing")
@@ -514,11 +515,10 @@ class SyncCluster(BaseCluster[SyncPrograms]):
 
     def finished(self, within: Seconds = 60) -> None:
         """Wait until all programs have returned, or raise ``TestFailed`` after *within* virtual seconds."""
-        for seconds in poll_until_ended(self._simulation, self._unfinished_programs, within):
-            self.sleep(seconds)
+        ProgramWait(self._simulation, self._unfinished_programs, within).block(self._process.main)
 
     def _new_handle(self, programs: Sequence[UserProgram], results: dict[str, Any]) -> SyncPrograms:
-        return SyncPrograms(self._simulation, programs, results, self.sleep)
+        return SyncPrograms(self._simulation, programs, results, self._process.main)
 
 
 class _TestBackend(ReplicaBackend):

@@ -32,6 +32,7 @@ FAULT_KINDS: Final = {
     "isolate": "a member is cut off from all others",
     "break_links": "all connections of a member break",
     "flaky": "messages are lost, duplicated and delayed",
+    "slow_service": "a server gets to a TCP request late, so that a later request can overtake it",
     "slow_disk": "a member's disk is slow",
     "stall_disk": "a member's disk writes hang",
     "fill_disk": "a member's disk is full",
@@ -192,10 +193,10 @@ class FaultPlan:
             self._is_stopped = True
         self.aimed_faults.stop()
 
-    def aim(self, fault: AimedFault) -> None:
-        """Let *fault* start at one of the calls that follow. It replaces a waiting fault, which could mask it."""
+    def aim(self, faults: Iterable[AimedFault]) -> None:
+        """Let *faults* start at the calls that follow. They replace the waiting faults, which could mask them."""
         self.aimed_faults.stop()
-        self.aimed_faults.arm([attrs.evolve(fault, id=f"test {next(self._fault_ids)}")])
+        self.aimed_faults.arm([attrs.evolve(fault, id=f"test {next(self._fault_ids)}") for fault in faults])
 
     def inject_fault(
         self, kind: str, seconds: float, *, node: str | None = None, groups: Iterable[Sequence[str]] = ()

@@ -2,33 +2,58 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
+import asyncio
+from collections.abc import Callable, Generator, Sequence
+from functools import partial
 from typing import Any, Final
+
+import trio
 
 from huton._util.durations import Seconds, to_seconds
 from huton._util.public import public
+from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, current
+from huton.testing.runtime.loops import LoopKind
 from huton.testing.simulation import Simulation, TestFailed, UserProgram
 
-POLL_INTERVAL_S: Final = 0.1
-"""Virtual seconds between checks for whether programs have returned."""
 
+class ProgramWait:
+    """One wait until all of ``programs()`` have returned.
 
-def poll_until_ended(
-    simulation: Simulation, programs: Callable[[], Sequence[UserProgram]], within: Seconds
-) -> Iterator[float]:
-    """Yield the seconds to sleep before each further check, until all of ``programs()`` have returned.
-
-    The time by which a pause is extended to outlast a TTL does not count toward *within*.
-
-    Raises:
-        TestFailed: a program has not returned after *within* virtual seconds.
+    The time by which a pause is extended to outlast a TTL does not count toward *within*. Both methods raise
+    ``TestFailed`` if a program has not returned after *within* virtual seconds.
     """
-    within = to_seconds(within)
-    deadline_ns = simulation.world.now + within * 1e9
-    while not all(program.ended for program in programs()):
-        if simulation.world.now >= deadline_ns + simulation.fault_plan.aimed_faults.extension_ns:
-            raise TestFailed(f"not finished within {within:g} virtual seconds: {simulation.describe_programs()}")
-        yield POLL_INTERVAL_S
+
+    def __init__(self, simulation: Simulation, programs: Callable[[], Sequence[UserProgram]], within: Seconds) -> None:
+        self._simulation = simulation
+        self._programs = programs
+        self._within: Final = to_seconds(within)
+        self._deadline_ns: Final = simulation.world.now + self._within * 1e9
+
+    async def wait(self, loop_kind: LoopKind) -> None:
+        while self._must_wait():
+            assert current.thread is not None
+            is_due = trio.Event() if loop_kind == "trio" else asyncio.Event()
+            with self._simulation.polling(self._is_due, partial(current.thread.send, is_due.set)):
+                await is_due.wait()
+
+    def block(self, main: CooperativeThread) -> None:
+        thread = current.thread or main
+        while self._must_wait():
+            with self._simulation.polling(self._is_due, thread.wake):
+                thread.wait(NEVER, wake_on_callback=False)
+
+    def _has_ended(self) -> bool:
+        return all(program.ended for program in self._programs())
+
+    def _is_due(self) -> bool:
+        extension_ns = self._simulation.fault_plan.aimed_faults.extension_ns
+        return self._has_ended() or self._simulation.world.now >= self._deadline_ns + extension_ns
+
+    def _must_wait(self) -> bool:
+        if self._is_due() and not self._has_ended():
+            programs = self._simulation.describe_programs()
+            raise TestFailed(f"not finished within {self._within:g} virtual seconds: {programs}")
+        return not self._has_ended()
 
 
 class BasePrograms:
@@ -44,8 +69,8 @@ class BasePrograms:
         """Whether all of the programs have returned."""
         return all(program.ended for program in self._programs)
 
-    def _poll(self, within: Seconds) -> Iterator[float]:
-        return poll_until_ended(self._simulation, lambda: self._programs, within)
+    def _new_wait(self, within: Seconds) -> ProgramWait:
+        return ProgramWait(self._simulation, lambda: self._programs, within)
 
     def _ordered_results(self) -> dict[str, Any]:
         names = [program.member.name for program in self._programs if program.member is not None]
@@ -61,10 +86,10 @@ class Programs(BasePrograms):
         simulation: Simulation,
         programs: Sequence[UserProgram],
         results: dict[str, Any],
-        sleep: Callable[[float], Awaitable[None]],
+        loop_kind: LoopKind,
     ) -> None:
         super().__init__(simulation, programs, results)
-        self._sleep = sleep
+        self._loop_kind: LoopKind = loop_kind
 
     async def wait(self, within: Seconds = 60) -> dict[str, Any]:
         """Wait until these programs have returned, and return their return values by member name.
@@ -72,8 +97,7 @@ class Programs(BasePrograms):
         Raises:
             TestFailed: a program has not returned after *within* virtual seconds.
         """
-        for seconds in self._poll(within):
-            await self._sleep(seconds)
+        await self._new_wait(within).wait(self._loop_kind)
         return self._ordered_results()
 
     def __await__(self) -> Generator[Any, None, dict[str, Any]]:
@@ -89,13 +113,12 @@ class SyncPrograms(BasePrograms):
         simulation: Simulation,
         programs: Sequence[UserProgram],
         results: dict[str, Any],
-        sleep: Callable[[float], None],
+        thread: CooperativeThread,
     ) -> None:
         super().__init__(simulation, programs, results)
-        self._sleep = sleep
+        self._thread = thread
 
     def wait(self, within: Seconds = 60) -> dict[str, Any]:
         """Like ``Programs.wait``, but blocking."""
-        for seconds in self._poll(within):
-            self._sleep(seconds)
+        self._new_wait(within).block(self._thread)
         return self._ordered_results()

@@ -29,7 +29,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 from huton._util.durations import Seconds
-from huton.testing.aimed_faults import generate_ordinal_fault
+from huton.testing.aimed_faults import generate_ordinal_faults
 from huton.testing.cluster import SyncCluster, drive_cluster
 from huton.testing.faults import parse_fault_kinds
 from huton.testing.search.failure_report import explain_example, new_example_log
@@ -127,9 +127,14 @@ class ClusterMachine(RuleBasedStateMachine):
 
     @rule(fault=FAULT_NUMBERS)
     def fault_at_a_call(self, fault: int) -> None:
-        """Aim a fault at one of the lines that the programs reach next. The number *fault* selects both; 0 is none."""
-        if fault and self._parsed_fault_kinds:
-            self.cluster._simulation.fault_plan.aim(generate_ordinal_fault(fault, self._parsed_fault_kinds))
+        """Aim a fault at one of the lines that the programs reach next. The number *fault* selects both; 0 is none.
+
+        An odd number also aims a fault at one of their requests over TCP.
+        """
+        if fault:
+            kinds = self._parsed_fault_kinds
+            over_tcp = generate_ordinal_faults(fault, kinds, over_tcp=True) if fault % 2 else []
+            self.cluster._simulation.fault_plan.aim([*over_tcp, *generate_ordinal_faults(fault, kinds)])
 
     @_needs("crash")
     @rule(number=MEMBER_INDEXES, back_after=SECONDS)

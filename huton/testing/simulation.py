@@ -62,6 +62,9 @@ DEADLOCK_AFTER_NS: Final = 100 * SECOND
 RESTART_DELAY_NS: Final = SECOND
 """Delay before restarting a program that raised one of ``TRANSIENT_ERRORS``."""
 
+POLL_INTERVAL_NS: Final = SECOND // 10
+"""The time between two checks of ``Simulation.polling``."""
+
 TRANSIENT_ERRORS: Final = (NoLeader, Overloaded, StorageFull, OutcomeUnknown)
 
 
@@ -501,6 +504,28 @@ class Simulation:
         member = program.member
         if program.process is None and not program.ended and member is not None and member.replica is not None:
             self._spawn(program)
+
+    @contextmanager
+    def polling(self, condition: Callable[[], bool], callback: Callable[[], object]) -> Iterator[None]:
+        """Poll *condition* during the block, and call *callback* once it holds. Resuming a thread costs far more."""
+        is_active = True
+
+        def poll() -> None:
+            if not is_active:
+                return
+            self._last_activity_at = self.world.now
+            if condition():
+                callback()
+            else:
+                self.world.call_later(POLL_INTERVAL_NS, poll)
+            for check in self.checks:
+                check()
+
+        self.world.call_later(POLL_INTERVAL_NS, poll)
+        try:
+            yield
+        finally:
+            is_active = False
 
     def _wake_at(self, time: int) -> None:
         """Schedule an empty event at *time*, so that the virtual clock stops there and a sleeping thread can resume."""

@@ -62,6 +62,7 @@ class SocketCalls(ConnectionObserver):
     def __init__(self, simulation: Simulation) -> None:
         self._world = simulation.world
         self._log = simulation.event_log
+        self._sockets = simulation.sockets
         self._faults = simulation.fault_plan.aimed_faults
         self._messages: dict[SimulatedSocket, _Message] = {}
         self._sent_bytes: Counter[SimulatedSocket] = Counter()
@@ -91,6 +92,7 @@ class SocketCalls(ConnectionObserver):
             message = self._messages[sock] = _Message(self._new_call(sock, ""), is_sent=True)
         call = message.call
         description = message.extend(data, is_masked=self._is_websocket and sock is self._client)
+        call.peer = sock.peer_host
         call.text = f"send {description} to {self._peer_of(sock)}"
         self._is_websocket |= WEBSOCKET_UPGRADE.match(message.data) is not None
         if message is previous:
@@ -108,6 +110,10 @@ class SocketCalls(ConnectionObserver):
         if self._reply_offset == inf and self._read_bytes[sock] > self._request_offset:
             self._remark(f"{sock.host} DID read this request, and began its reply at {self._time}")
             self._reply_offset = offset
+            # The abandoned requests have now been overtaken. Deliver them before the test checks its results.
+            for client in list(self._sockets.delayed):
+                if client.peer_host == sock.host and client.has_sent_eof:
+                    client.end_delay()
             self._yield_if(self._call.visit > 0 and self._faults.before_reply(self._call))
         self._record(call, "ok")
 
@@ -162,7 +168,10 @@ class SocketCalls(ConnectionObserver):
         self._call = call
         # A site must recur in other runs, which may choose another member or port.
         call.method = f"{kind} {'member' if client.peer_host in members else client.peer_host}"
-        call.connection = Connection(client.host, client.peer_host, lambda: setattr(client, "is_dropped", True))
+        call.connection = Connection(
+            client.host, client.peer_host, lambda: setattr(client, "is_dropped", True), client.delay
+        )
+        call.peer = client.peer_host
         self._yield_if((client.host in members or client.peer_host in members) and self._faults.before_call(call))
         if _is_alive():
             self._log.begin_call(self._world.now, call)

@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from huton._util.durations import Seconds, to_seconds
 from huton.errors import InvalidRequest
 from huton.sim.fault_kinds import Fault
-from huton.testing.aimed_faults import generate_ordinal_fault
+from huton.testing.aimed_faults import generate_ordinal_faults
 from huton.testing.faults import generate_faults, number_faults, parse_fault_kinds
 from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.search.failure_report import explain_example, new_example_log
@@ -90,7 +90,8 @@ def runs(
         drawn = generate_faults(seed, nodes, kinds, lasting)
         if not drawn:
             return Run(seed, (), 0, search)
-        aimed = [generate_ordinal_fault(seed * ORDINAL_FAULTS + each, kinds) for each in range(ORDINAL_FAULTS)]
+        numbers = range(seed * ORDINAL_FAULTS, (seed + 1) * ORDINAL_FAULTS)
+        aimed = [fault for number in numbers for fault in generate_ordinal_faults(number, kinds)]
         drawn = number_faults([*aimed, *drawn])
         # Hypothesis shrinks each byte toward zero, which drops its fault. With a separate draw for each fault, it would
         # spend most examples on swapping those draws, instead of trying new seeds.

@@ -16,6 +16,7 @@ import huton
 from huton.sim.explain import Recording
 from huton.testing import Cluster, Operation, TestFailed, check_linearizable
 from huton.testing.faults import parse_fault_kinds
+from huton.testing.machine import ClusterMachine
 from huton.testing.search.failure_report import format_timeline
 from huton.testing.search.seed_search import SeedSearch
 from huton.testing.search.timeline import build_timeline
@@ -179,6 +180,70 @@ def test_a_reply_can_be_lost_over_tls() -> None:
 
 def test_a_crash_can_leave_the_caller_waiting() -> None:
     assert "n2 loses power" in find("aiohttp", "no timeout", "crash")[1]
+
+
+async def ledger(balances, refunded) -> None:
+    """A bank that takes one line for each connection. With *refunded*, it remembers the refunds of unknown charges."""
+
+    async def handle(stream):
+        with suppress(trio.BrokenResourceError):
+            line = b""
+            while not line.endswith(b"\n") and (data := await stream.receive_some()):
+                line += data
+            if line == b"refund\n":
+                balances.clear()
+                if refunded is not None:
+                    refunded.append(True)
+            elif line == b"charge\n" and not refunded:
+                balances.append(5)
+            await stream.send_all(b"ok")
+
+    await trio.serve_tcp(handle, 80)
+
+
+async def charge_or_refund() -> bool:
+    async def send(line):
+        with trio.move_on_after(3), suppress(OSError, trio.BrokenResourceError):
+            async with await trio.open_tcp_stream("bank.example", 80) as stream:
+                await stream.send_all(line)
+                return bool(await stream.receive_some())
+        return False
+
+    if await send(b"charge\n"):
+        return True
+    while not await send(b"refund\n"):
+        await trio.sleep(1)
+    return False
+
+
+def order(cluster, *, is_fixed=False) -> None:
+    balances = []
+    cluster.start_fake("bank.example", ledger, balances, [] if is_fixed else None)
+    assert cluster.start_main(charge_or_refund, on="n1").wait()["n1"] or not balances
+
+
+def test_a_refund_can_overtake_its_charge() -> None:
+    search = new_search(order, "trio")
+    failure = search.find_first_failure(range(1, 101))
+    assert failure is not None
+    rows = build_timeline(failure.event_log, failure.world.now)
+    assert any("bank.example is slow" in row.text for row in rows)
+    assert {(row.member, row.peer) for row in rows if row.peer} == {("n1", "bank.example"), ("bank.example", "n1")}
+    assert new_search(partial(order, is_fixed=True), "trio", "slow_service").find_first_failure(range(1, 11)) is None
+
+
+def test_a_state_machine_draws_the_faults_of_tcp() -> None:
+    class Machine(ClusterMachine):
+        nodes, fault_kinds = 1, "slow_service"
+
+    with pytest.raises(AssertionError, match="or not"):
+        for number in range(1, 40):
+            machine = Machine()
+            try:
+                machine.first_fault(number)
+                order(machine.cluster)
+            finally:
+                machine.teardown()
 
 
 CORRECT = {

@@ -299,18 +299,33 @@ function add(parent, name, className, text = "") {
   return parent.appendChild(Object.assign(document.createElement(name), {className, textContent: text}));
 }
 
+// Add a row with an arrow between the left edges of two columns, where their calls start.
+function addArrow(table, columns, from, to) {
+  const row = add(table.tBodies[0], "tr", "message");
+  add(row, "th", "");
+  for (let skipped = 0; skipped < Math.min(from, to); skipped++) row.insertCell();
+  const cell = row.insertCell();
+  cell.colSpan = Math.abs(to - from);
+  const arrow = add(cell, "div", from < to ? "right" : "left");
+  arrow.setAttribute("role", "img");
+  arrow.setAttribute("aria-label", arrow.title = `from ${columns[from]} to ${columns[to]}`);
+  for (let rest = Math.max(from, to); rest < columns.length; rest++) row.insertCell();
+}
+
 // Fill the table of calls. It has a column for each host that runs a program, and one for the test.
 function fillCalls() {
   const columnOf = (call) => call.member || "The test";
-  const used = new Set(data.calls.filter((call) => call.actor).map(columnOf));
+  const peerOf = (call) => call.peer === "test" ? "The test" : call.peer;
+  const used = new Set(data.calls.filter((call) => call.actor).flatMap((call) => [columnOf(call), peerOf(call) || columnOf(call)]));
   const columns = [...new Set(["The test", ...data.members, ...used])].filter((name) => used.has(name));
   const table = byId("calls");
   for (const name of columns.length ? columns : ["Event"]) add(table.tHead.rows[0], "th", "", name);
   for (const call of data.calls) {
+    const column = call.actor ? columns.indexOf(columnOf(call)) : 0;
+    if (call.peer && peerOf(call) !== columnOf(call)) addArrow(table, columns, column, columns.indexOf(peerOf(call)));
     const row = table.tBodies[0].insertRow();
     add(row, "th", "", `${(call.at / 1e9).toFixed(3)}s`);
     // A cell starts in its member's column and extends to the right edge, which leaves room for long calls.
-    const column = call.actor ? columns.indexOf(columnOf(call)) : 0;
     for (let skipped = 0; skipped < column; skipped++) row.insertCell();
     const cell = add(row, "td", `row-${call.kind}`);
     cell.colSpan = Math.max(1, columns.length - column);

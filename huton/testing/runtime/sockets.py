@@ -60,11 +60,12 @@ class ConnectionObserver:
 
 @attrs.define(eq=False)
 class SocketTable:
-    """The bound sockets of one run, by host and port."""
+    """The bound sockets of one run, by host and port, and the clients whose data is ``delayed``."""
 
     network: Network
     new_observer: Callable[[], ConnectionObserver] = ConnectionObserver
     bound: dict[tuple[str, int], list[SimulatedSocket]] = attrs.Factory(dict)
+    delayed: list[SimulatedSocket] = attrs.Factory(list)
     numbers: count[int] = attrs.Factory(count)
 
     def free_port(self, host: str) -> int:
@@ -130,6 +131,7 @@ class SimulatedSocket:
         self._stream: SimSocket | None = None
         self._peer = self
         self._received = bytearray()
+        self._held: deque[bytes] | None = None
         self._window = WINDOW_BYTES
         self._freed_bytes = 0
         self._error = 0
@@ -390,7 +392,33 @@ class SimulatedSocket:
         self._observer.on_end(self, error)
         return error
 
+    def delay(self, duration_ns: int) -> None:
+        """Keep the data that this end sends from its peer, until *duration_ns* has passed or ``end_delay``."""
+        if self._stream is not None and self._peer._held is None:
+            held = self._peer._held = deque()
+            self._table.delayed.append(self)
+            self._network.world.call_later(duration_ns, lambda: self.end_delay() if self._peer._held is held else None)
+
+    def end_delay(self) -> None:
+        if self in self._table.delayed:
+            self._table.delayed.remove(self)
+            self._network.world.call_later(0, self._peer._take_held)
+
+    def _take_held(self) -> None:
+        """Pass on one segment at a time, so that the server can act on a request before it sees the stream end."""
+        if self._held and not self._is_broken:
+            self._take_segment(self._held.popleft())
+            self._network.world.call_later(1, self._take_held)
+        else:
+            self._held = None
+
     def _on_segment(self, data: bytes) -> None:
+        if self._held is None:
+            self._take_segment(data)
+        else:
+            self._held.append(data)
+
+    def _take_segment(self, data: bytes) -> None:
         if self.is_dropped:
             self._peer.fail(errno.ECONNRESET)
         elif self._is_released and data:

@@ -80,7 +80,7 @@ class SeedSearch:
             TestFailed: ``twice`` is set, and the two runs of a seed differ.
         """
         __tracebackhide__ = True
-        with patch_stdlib():
+        with patch_stdlib(), record_calls():
             sites: tuple[CallSite, ...] = ()
             if self.fault_kinds and self.fault_window_s != 0:
                 # A run without faults shows where the programs call huton. Its seed is fixed, so that the faults of

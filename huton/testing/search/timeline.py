@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, Literal
 
 import attrs
@@ -21,12 +22,18 @@ from huton.sim.explain.recording import RecordedRequest
 from huton.sim.fault_kinds import Fault
 from huton.sim.options import MS, SECOND
 from huton.sim.viewer.data import find_commits
+from huton.testing.aimed_faults import SLOW_SERVICE
 from huton.testing.calls import Call, SourceLine
 from huton.testing.clock_faults import CLOCK_SKEW, format_step
 from huton.testing.event_log import ProgramEventLog
 
 SLOW_CALL_NS: Final = 500 * MS
 """A call that takes longer is shown in two rows: one for its start, and one for its result."""
+
+TIME: Final = re.compile(r"\b\d+\.\d{3}s\b")
+
+REQUEST: Final = re.compile(r"request \d+\b")
+"""Matches the start of the actor in the rows of a request to a served application."""
 
 MOMENT_TEXTS: Final = {
     "before": "just before {actor} calls {call}",
@@ -53,6 +60,7 @@ class TimelineRow:
         stack: the lines of the user's code that led to the event, outermost first.
         outcome: the result of a call, or "".
         remarks: facts that the program could not see, and the number of repetitions.
+        peer: the host to which the call connects or sends, or "".
     """
 
     at: int
@@ -63,6 +71,7 @@ class TimelineRow:
     stack: tuple[SourceLine, ...] = ()
     outcome: str = ""
     remarks: list[str] = attrs.Factory(list)
+    peer: str = ""
 
 
 def build_timeline(log: ProgramEventLog, end_ns: int) -> list[TimelineRow]:
@@ -94,7 +103,7 @@ def build_timeline(log: ProgramEventLog, end_ns: int) -> list[TimelineRow]:
             text = f"exits and will restart: {detail}" if kind == "ended" else detail
             _, on, member = actor.rpartition(" on ")
             rows.append(TimelineRow(at, "problem" if kind == "ended" else "note", text, actor, member if on else ""))
-    return _collapse_repetitions(sorted(rows, key=lambda row: row.at))
+    return _collapse_requests(_collapse_repetitions(sorted(rows, key=lambda row: row.at)))
 
 
 def _split_calls(log: ProgramEventLog) -> set[Call]:
@@ -117,7 +126,7 @@ def _split_calls(log: ProgramEventLog) -> set[Call]:
 def _call_row(
     at: int, call: Call, commit_notes: dict[RecordedRequest, str] | None, *, is_start: bool, is_split: bool
 ) -> TimelineRow:
-    row = TimelineRow(at, "call", call.text, call.actor, call.member, call.stack)
+    row = TimelineRow(at, "call", call.text, call.actor, call.member, call.stack, peer=call.peer if is_start else "")
     if call.outcome is None:
         row.outcome = "no result before the run ended"
     elif is_start and is_split:
@@ -160,13 +169,15 @@ def _describe_commit(at: int, outcome: WriteOutcome | None) -> str:
 
 def _fault_rows(at: int, fault: Fault, log: ProgramEventLog, end_ns: int) -> Iterator[TimelineRow]:
     row = TimelineRow(at, "fault", format_step(fault) if fault.do == CLOCK_SKEW else format_fault(fault))
+    if fault.do == SLOW_SERVICE:
+        row.text = f"fault {fault.id}: {fault.groups[0][0]} is slow, and leaves one request waiting"
     if fault.id in log.fault_targets:
         moment, call = log.fault_targets[fault.id]
         place = f" at {call.stack[-1]}" if call.stack else ""
         texts = MOMENT_TEXTS if call.connection is None else TCP_MOMENT_TEXTS
         row.remarks.append(texts[moment].format(actor=call.actor, call=call.text + place))
     yield row
-    if fault.do not in ("crash", "sync_error") and at < at + fault.for_ns <= end_ns:
+    if fault.do not in ("crash", "sync_error", SLOW_SERVICE) and at < at + fault.for_ns <= end_ns:
         yield TimelineRow(at + fault.for_ns, "cluster", f"fault {fault.id} ends")
 
 
@@ -188,7 +199,8 @@ def _collapse_repetitions(rows: Sequence[TimelineRow]) -> list[TimelineRow]:
     for row in rows:
         # Failed attempts count as equal if they have the same first argument, which is usually the key.
         text = row.text.partition(", ")[0] if row.outcome.startswith("raises") else row.text
-        key, loop = (row.actor, row.stack, text, row.outcome, *row.remarks), loops[row.actor]
+        remarks = [TIME.sub("", remark) for remark in row.remarks]
+        key, loop = (row.actor, row.stack, text, row.outcome, *remarks), loops[row.actor]
         if key in loop:
             repetitions[loop[key]].append(row.at)
             continue
@@ -200,9 +212,38 @@ def _collapse_repetitions(rows: Sequence[TimelineRow]) -> list[TimelineRow]:
         else:
             loop.clear()
             seen.add(key)
+    _add_counts(repetitions)
+    return kept
+
+
+def _collapse_requests(rows: Sequence[TimelineRow]) -> list[TimelineRow]:
+    """Like ``_collapse_repetitions``, for whole requests to a served application. Any new row ends a loop."""
+    names = [match[0] if (match := REQUEST.match(row.actor)) else "" for row in rows]
+    requests: defaultdict[str, list[TimelineRow]] = defaultdict(list)
+    for name, row in zip(names, rows, strict=True):
+        requests[name].append(row)
+    seen: set[object] = set()
+    loop: dict[object, TimelineRow] = {}
+    is_new, folded = {"": True}, set()
+    repetitions: defaultdict[TimelineRow, list[int]] = defaultdict(list)
+    for name, row in zip(names, rows, strict=True):
+        if name not in is_new:
+            key = tuple([(each.member, each.stack, each.text, each.outcome, *each.remarks) for each in requests[name]])
+            is_new[name] = key not in seen
+            seen.add(key)
+            if key in loop:
+                folded.add(name)
+                repetitions[loop[key]].append(row.at)
+            loop.setdefault(key, row)
+        if is_new[name]:
+            loop.clear()
+    _add_counts(repetitions)
+    return [row for name, row in zip(names, rows, strict=True) if name not in folded]
+
+
+def _add_counts(repetitions: Mapping[TimelineRow, Sequence[int]]) -> None:
     for row, times in repetitions.items():
         row.remarks.append(f"{len(times) + 1} times, until {times[-1] / SECOND:.3f}s")
-    return kept
 
 
 def select_rows(rows: Sequence[TimelineRow], count: int) -> list[TimelineRow]:

@@ -22,6 +22,7 @@ import huton
 from huton.sim.explain import Recording
 from huton.testing import IneffectiveFaultsWarning, SyncCluster, TestFailed, open_cluster, simulate
 from huton.testing.call_format import format_result
+from huton.testing.event_log import ProgramEventLog
 from huton.testing.search import progress
 from huton.testing.search.failure_report import format_timeline, write_failure_page
 from huton.testing.search.seed_search import FailedRun, SeedSearch
@@ -167,6 +168,18 @@ def test_polling_loop_is_collapsed() -> None:
 
     assert report.count("-> None") == 4
     assert report.count("(49 times, until") == 2
+
+
+def test_repeated_requests_are_collapsed_until_something_new_happens() -> None:
+    log = ProgramEventLog()
+    for number, path in enumerate("aaaaabaaa"):
+        log.record(2 * number, "note", f"request {number}", f"GET /{path} -> n1")
+        log.record(2 * number + 1, "note", f"request {number}", "response 200")
+
+    rows = build_timeline(log, 100)
+
+    assert [row.actor[-1] for row in rows] == list("00115566")
+    assert [remark[:7] for row in rows for remark in row.remarks] == ["4 times", "3 times"]
 
 
 def test_long_timeline_keeps_the_rows_around_a_fault_and_the_end() -> None:
