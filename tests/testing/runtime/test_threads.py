@@ -17,7 +17,7 @@ import anyio.to_thread
 import pytest
 
 import huton
-from huton.testing import NotSimulated, StuckProgram, open_cluster
+from huton.testing import NotSimulated, NotSimulatedWarning, StuckProgram, open_cluster
 from huton.testing.runtime import cooperative_thread
 from tests.support.waiting import DEADLINE_S
 
@@ -172,7 +172,7 @@ def test_program_may_connect_and_open_its_directory_repeatedly() -> None:
         with pytest.raises(NotSimulated, match="only one cluster"):
             huton.sync.open("other")
 
-    with open_cluster() as cluster:
+    with pytest.warns(NotSimulatedWarning, match="only one cluster"), open_cluster() as cluster:
         cluster.start_main(main, on="n2")
         cluster.finished()
         assert cluster.bucket("a").get("n") == b"3"
