@@ -44,7 +44,7 @@ from huton._api.mirror import MIRROR_BYTES_MAX, Mirror
 from huton.errors import InvalidRequest
 from huton.core.kv.buckets import BucketUsage
 from huton.core.kv.commands import OnlyIf
-from huton._api.bucket import Bucket
+from huton._api.bucket import Bucket, Transaction
 from huton._api.bucket_view import BucketView
 from huton._api.transaction_bucket import TransactionBucket
 from huton._api.watch import Watch
@@ -52,7 +52,6 @@ from huton._util.public import public
 
 if TYPE_CHECKING:
     from huton._api.memoize.decorator import Memoizer
-    from huton._api.transactions import Transaction
 
 V = TypeVar("V")
 D = TypeVar("D")

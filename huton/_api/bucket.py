@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast, overload
 
 from huton._api.arguments import (
     ExpireWhen,
@@ -72,10 +72,15 @@ from huton.errors import CompareFailed, InvalidRequest
 
 if TYPE_CHECKING:
     from huton._api.memoize.decorator import Memoizer
-    from huton._api.transactions import Transaction
 
 
 D = TypeVar("D")
+
+
+class Transaction(Protocol):
+    """The part of ``huton.Transaction`` that a bucket uses. That class imports this module."""
+
+    def _join(self, backend: object, name: bytes) -> Bucket: ...
 
 
 @public("huton")

@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Generic, Literal, TypeVar, overload
 
 from huton._api.arguments import ExpireWhen, Items, Key, Seconds, Ttl, keys_bytes
-from huton._api.bucket import Bucket
+from huton._api.bucket import Bucket, Transaction
 from huton._api.bucket_view import BucketView
 from huton._api.codecs import Coder, Entry
 from huton._api.collections.deques import StoredDeque
@@ -39,7 +39,6 @@ from huton.core.kv.commands import OnlyIf
 
 if TYPE_CHECKING:
     from huton._api.memoize.decorator import Memoizer
-    from huton._api.transactions import Transaction
 
 V = TypeVar("V")
 D = TypeVar("D")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from types import TracebackType
-from typing import Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from huton._api.arguments import Seconds
 from huton._api.bucket import Bucket
@@ -16,7 +16,6 @@ from huton._api.queues.arguments import Backoff, QueueOptions
 from huton._api.queues.job import unwrap_job
 from huton._api.queues.transaction_queue import TransactionQueue
 from huton._api.transaction_bucket import TransactionBucket
-from huton._api.within import AwaitedTransaction, join
 from huton._runtime.backend.changes import K
 from huton._runtime.backend.fencing import Fence, FencingToken, fencing_condition
 from huton._runtime.backend.interface import TransactionBackend
@@ -25,6 +24,9 @@ from huton._util.public import public
 from huton.core.kv.commands import (
     check_bucket_name,
 )
+
+if TYPE_CHECKING:
+    from huton._api.within import AwaitedTransaction
 
 __all__ = ["Transaction", "TransactionBucket"]
 
@@ -112,10 +114,13 @@ class Transaction:
 
     def _join(self, backend: object, name: bytes) -> Bucket:
         """Implement ``within`` for the bucket *name* on *backend*."""
-        return join(self._as_awaited(), backend, name)
+        return self._as_awaited().join(backend, name)
 
     def _as_awaited(self) -> AwaitedTransaction:
         if self._awaited is None:
+            # Imported here, because the simulator uses transactions without trio.
+            from huton._api.within import AwaitedTransaction
+
             self._awaited = AwaitedTransaction.on_trio(self._buffer)
         return self._awaited
 

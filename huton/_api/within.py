@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Final, NoReturn, TypeVar, cast
 
 import attrs
+import trio
 
 from huton._api.arguments import ExpireWhen, Key, Seconds, Ttl, check_batch
 from huton._api.bucket import Bucket
@@ -56,14 +57,20 @@ class AwaitedTransaction:
     @classmethod
     def on_trio(cls, buffer: TransactionBuffer) -> AwaitedTransaction:
         """Return the instance for calls that run in the node's trio loop."""
-        import trio  # Imported here, because the simulator uses transactions without trio.
-
         backend = cast("NodeBackend", buffer._backend)
 
         async def query_at(query: Query[R], revision: int) -> R:
             return await backend.query(query, revision) if backend.is_remote else backend.query_at(query, revision)
 
         return cls(buffer, trio.StrictFIFOLock(), backend.checkpoint, query_at)
+
+    def join(self, backend: object, name: bytes) -> Bucket:
+        """Return the bucket *name* of *backend* within this transaction."""
+        own, other = self.node_backend, backend.node_backend if isinstance(backend, AwaitedTransaction) else backend
+        # Unpickled handles of one node have separate backends, which share a connection.
+        if other is not own and getattr(other, "connection", other) is not getattr(own, "connection", own):
+            raise InvalidRequest("this transaction belongs to another node: get the bucket from the transaction's node")
+        return BucketWithin(self, name)
 
     async def run(self, call: Callable[..., Steps[R]], *args: object) -> R:
         """Run the steps of ``call(*args)``, and let other tasks run while they wait for the node.
@@ -109,15 +116,6 @@ class AwaitedTransaction:
 
     def new_cursor(self, *args: object, **options: object) -> NoReturn:
         _refuse("watches and mirrors")
-
-
-def join(transaction: AwaitedTransaction, backend: object, name: bytes) -> Bucket:
-    """Return the bucket *name* of *backend* within *transaction*."""
-    own, other = transaction.node_backend, backend.node_backend if isinstance(backend, AwaitedTransaction) else backend
-    # Unpickled handles of one node have separate backends, which share a connection.
-    if other is not own and getattr(other, "connection", other) is not getattr(own, "connection", own):
-        raise InvalidRequest("this transaction belongs to another node: get the bucket from the transaction's node")
-    return BucketWithin(transaction, name)
 
 
 class BucketWithin(Bucket):

@@ -24,7 +24,7 @@ from huton._util.declined import DECLINED
 from huton.cli.agent_process import free_addresses
 from huton.tasks import Tasks
 from tests.support.closed_directories import write_and_close
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, asleep_at_least
 
 pytestmark = [
     pytest.mark.real_time,
@@ -113,7 +113,7 @@ class Walk:
 
     async def keep_resuming(self):
         while True:
-            await anyio.sleep(0.003)
+            await asleep_at_least(0.003)
             self.resume()
 
     def report(self):
