@@ -416,3 +416,90 @@ def test_a_random_workflow_agrees_with_the_model(seed):
 @pytest.mark.parametrize("seed", [pytest.param(7, marks=pytest.mark.long), 14])
 def test_a_random_workflow_survives_a_fault_at_each_commit(seed, fault):
     assert random_workflows.check_seed(seed, faults=[fault]) > 10
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("library", [asyncio, trio], ids=["asyncio", "trio"])
+@pytest.mark.parametrize("winner", ["sleep", "event"])
+def test_a_long_native_sleep_wakes_the_run_when_it_is_due(library, winner):
+    tasks, ended = Tasks("unused"), []
+
+    @tasks.workflow(strict=True)
+    async def flow(context):
+        choices, winners = {"sleep": partial(library.sleep, 25), "event": partial(context.event, "answer")}, []
+        if library is asyncio:
+            branches = {asyncio.ensure_future(function()): name for name, function in choices.items()}
+            done, (loser,) = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
+            loser.cancel()
+            winners = [branches[each] for each in done]
+        else:
+
+            async def race(name):
+                await choices[name]()
+                winners.append(name)
+                nursery.cancel_scope.cancel()
+
+            async with trio.open_nursery() as nursery:
+                for name in choices:
+                    nursery.start_soon(race, name)
+        await context.step(winners[0], lambda: ended.append(time.monotonic()))
+        await context.sleep("replay", 1)
+        return winners[0]
+
+    def call():
+        run, began = flow.enqueue(), time.monotonic()
+        time.sleep(12 if winner == "event" else 37)
+        run.send("answer")
+        assert run.result(15) == winner
+        assert [each - began >= 25 for each in ended] == [winner == "sleep"]
+
+    with huton.testing.open_cluster(nodes=1) as cluster:
+        cluster.start_main(tasks.work) if library is asyncio else cluster.start_main(tasks.awork, loop="trio")
+        cluster.start_main(call).wait(within=100)
+
+
+@pytest.mark.slow
+@simulated
+def test_a_branch_that_sleeps_in_a_loop_stops_waking_the_run(tasks, monkeypatch):
+    monkeypatch.setattr("huton.tasks._workflows.branches.BUSY_S", 0.2)
+    replays = []
+
+    @tasks.workflow
+    async def flow(context):
+        async def beat():
+            while True:
+                await asyncio.sleep(0.9)
+
+        replays.append(heartbeat := asyncio.create_task(beat()))
+        try:
+            return await context.event("answer")
+        finally:
+            heartbeat.cancel()
+
+    start_worker(tasks)
+    run = flow.enqueue()
+    time.sleep(8)
+    run.send("answer", 7)
+
+    assert (run.result(1), len(replays)) == (7, 5)
+
+
+@pytest.mark.slow
+@simulated
+def test_a_native_sleep_does_not_inherit_the_timer_of_an_earlier_one(tasks, monkeypatch):
+    monkeypatch.setattr("huton.tasks._workflows.branches.BUSY_S", 0.2)
+
+    @tasks.workflow
+    async def flow(context):
+        for name in "ab":
+            branches = [asyncio.ensure_future(each) for each in (context.event(name), asyncio.sleep(5))]
+            for each in (await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED))[1]:
+                each.cancel()
+
+    start_worker(tasks)
+    run, began = flow.enqueue(), time.monotonic()
+    time.sleep(3)
+    run.send("a")
+    run.result(10)
+
+    assert time.monotonic() - began >= 8

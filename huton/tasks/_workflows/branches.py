@@ -33,7 +33,7 @@ from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.blocks import Block, Blocks, first_due
 from huton.tasks._workflows.history import LAST, STEP, History, Order
 from huton.tasks._workflows.outcomes import RecordedOutcome
-from huton.tasks._workflows.timeouts import Timeouts, loop_time
+from huton.tasks._workflows.timeouts import Timeouts, deadlines_in, loop_time
 from huton.tasks._workflows.unfollowed import Unfollowed
 
 T = TypeVar("T")
@@ -403,6 +403,9 @@ class Branches:
         followed, waits = self._timeouts.deadlines(coroutines), list(self._timeouts.open_waits.values())
         if self._attempt.new_steps:  # A dry run cannot tell what follows those.
             return True
+        if has_work and self._end_sleeps(coroutines, followed):
+            await self._settle()
+            return False
         if recorded := next((each for each in waits if each.was_interrupted), None):
             if min(followed, default=inf) < loop_time() + SHORT_TIMEOUT_S:
                 await self._runtime.wait(self._changed, BUSY_POLL_S)
@@ -412,6 +415,16 @@ class Branches:
             self._followed = {*followed, self._outer_deadline, inf, -inf}
             await self._check_timers(waits[-1].name, self._followed)
         return True
+
+    def _end_sleeps(self, coroutines: list[Any], followed: list[float]) -> bool:
+        """Call ``Unfollowed.end_sleeps`` with the timers of the busy branches. A sleep of trio is a cancel scope."""
+        if self._is_observed:
+            timers = [timer for timer in self._scheduled.timers() if timer[0] not in followed]
+        else:
+            timers = [timer for each in filter(is_busy, coroutines) for timer in deadlines_in(each)]
+        sleeps = [(at - loop_time(), end) for at, end in timers if at < inf]
+        is_repeating = any(each.was_interrupted for each in self._timeouts.open_waits.values())
+        return self._unfollowed.end_sleeps(sleeps, is_repeating=is_repeating)
 
     async def _check_timers(self, wait: str, followed: set[float]) -> None:
         """Refuse a timer of asyncio that is due and moves the workflow. Libraries also use timers to clean up."""

@@ -353,6 +353,11 @@ class Timeouts:
         return named, TimeoutSnapshot(dict(counts), new, waits, branches=branches, durations=durations)
 
 
+def deadlines_in(coroutine: object) -> list[tuple[float, Callable[[], object]]]:
+    """Return the deadline of each running timeout in *coroutine*, and a function that makes it expire."""
+    return [(each.deadline(), each.expire) for _, each in _timeouts_in(coroutine) if not each.has_ended()]
+
+
 def _durations(running: list[tuple[str, _Timeout]]) -> dict[int, float]:
     """Return, by position, the seconds that are left of each timeout without a branch."""
     now = loop_time()

@@ -2,11 +2,18 @@
 
 They show as a timer of the event loop, or as trio's effective deadline, that no followed timeout explains. The worker
 warns at once. It fails the run only when such a timeout is due, so a run whose waits end in time still succeeds.
+
+A suspension also interrupts a branch that is in a long native sleep. The run wakes when that sleep is due, and each
+later replay ends it early. A sleep has no name, so the seconds that it has left identify it, together with the number
+of waits that have ended. After another wait, it could be another sleep, so it starts again.
 """
 
 from __future__ import annotations
 
 import time
+from collections import Counter
+from collections.abc import Callable, Iterable
+from math import ceil
 from typing import Final
 
 from huton._runtime.runs.records import Step, StepKind
@@ -16,6 +23,9 @@ from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._workflows.history import History
 
 ADVICE: Final = "use context.timeout(name, duration)"
+
+EQUAL_SLEEPS_MAX: Final = 3
+"""How many sleeps of one length wake a run. A branch can sleep in an endless loop, as for a heartbeat."""
 
 
 class Unfollowed:
@@ -30,6 +40,7 @@ class Unfollowed:
         self._attempt: Final = attempt
         self._history: Final = history
         self._replay_log: Final = replay_log
+        self._ended_sleeps: Final = Counter[int]()
 
     def expiry(self, wait: str, number: int, seconds: float) -> Step | None:
         """Return the expiry of the timeout *number* at *wait*. If there is none, add a timer for *seconds*."""
@@ -40,6 +51,28 @@ class Unfollowed:
             self._warn(f"at the wait {wait!r}")
         self.waits["event", name] = time.time() + seconds
         return None
+
+    def end_sleeps(self, sleeps: Iterable[tuple[float, Callable[[], object]]], *, is_repeating: bool) -> bool:
+        """End those of *sleeps* that are due, and return whether any was. Otherwise add their timers.
+
+        Args:
+            sleeps: for each, the seconds that it has left in this replay, and a function that ends it.
+            is_repeating: whether an earlier replay has gone further. More waits may have ended since.
+        """
+        counts, waits, has_ended = self._ended_sleeps.copy(), dict[tuple[StepKind, str], float](), False
+        for left, end in sorted(sleeps, key=lambda each: each[0]):
+            counts[seconds := max(1, ceil(left))] += 1
+            stem = f"<timeout {counts[seconds]} of a sleep with {seconds} s left, after "
+            name = f"{stem}{len(self._replay_log.repeated)} waits>"
+            if any(each.startswith(stem if is_repeating else name) for _, each in self._history.records):
+                self._ended_sleeps[seconds] += 1
+                has_ended = True
+                end()
+            elif counts[seconds] <= EQUAL_SLEEPS_MAX:
+                waits["event", name] = time.time() + left
+        if not has_ended:
+            self.waits.update(waits)
+        return has_ended
 
     def refuse(self, wait: str, expiry: Step) -> None:
         error = _refusal(f"at the wait {wait!r}")
