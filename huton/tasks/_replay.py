@@ -45,7 +45,7 @@ class Finding:
     """What the current code would do to a run of *task*.
 
     Attributes:
-        names: the steps, waits or timeouts that differ. For "unchecked", the task.
+        names: the steps, waits or timeouts that differ. For "unchecked", the task comes first.
         reason: why the run is broken or unchecked.
     """
 
@@ -127,10 +127,22 @@ class Replayer:
                 # A failed child or an expired timeout that the run has yet to see would fail it with any code.
                 is_due = bool(attempt.causes(each)) and not unreached and not isinstance(each, huton.InvalidRequest)
                 if not is_due and not isinstance(each, Retry):
-                    return Finding(task.name, "broken", reason=_describe(each))
+                    return self._failure(task.name, attempt, each)
         elif not attempt.waits:
             task._dump_result(ending.result())
-        return _difference(task.name, context, state, unreached)
+        finding = _difference(task.name, context, state, unreached)
+        if attempt.waits and (reason := _unfit_result(context, history)):
+            return Finding(task.name, "unchecked", (task.name, *finding.names), reason)
+        return finding
+
+    def _failure(self, task: str, attempt: Attempt, error: BaseException) -> Finding:
+        """Return the finding for *error*. A hook could prevent it, unless a stored value does not fit."""
+        is_misfit = isinstance(error, huton.InvalidRequest) and (
+            error not in attempt.final_errors or bool(attempt.causes(error))
+        )
+        if is_misfit or not (self._connection.hooks.on_start or self._connection.hooks.around):
+            return Finding(task, "broken", reason=_describe(error))
+        return Finding(task, "unchecked", (task,), f"without its hooks, it raises {_describe(error)}")
 
     def _call(self, task: Task[..., Any], attempt: Attempt, body: Callable[[], Any]) -> Future[Any] | None:
         """Return the outcome of *body*, or None if it takes too long."""
@@ -155,6 +167,17 @@ def _difference(task: str, context: Context | AsyncContext, state: State, unreac
     if not new and (awaited := _awaited(state)) is not None and awaited not in waits:
         new = waits
     return Finding(task, "new step" if new else "unused records", tuple(new or unreached))
+
+
+def _unfit_result(context: Context | AsyncContext, history: History) -> str | None:
+    """Describe a stored result of a child that no longer fits. Nothing tells whether the workflow will read it."""
+    for name, child in context._children.items():
+        if (found := history.find("result", name)) is not None and found[1].error is None:
+            try:
+                child._task._load_result(found[1].value, found[1].exact)
+            except huton.InvalidRequest as error:
+                return f"it fails if it reads the result of the child {name!r}: {_describe(error)}"
+    return None
 
 
 def _awaited(state: State) -> str | None:

@@ -14,6 +14,8 @@ import pytest
 import trio
 
 from huton.tasks import Retry, TaskFailed, Tasks
+from huton.tasks._calls.runtimes import ASYNCIO
+from huton.tasks._replay import Replayer
 from tests.tasks import random_deployments
 from tests.tasks.random_workflows import concurrently
 from tests.tasks.simulated import simulated, start_worker
@@ -284,3 +286,47 @@ def test_random_edits_keep_the_promise(seed):
 @pytest.mark.parametrize("seed", range(4))
 def test_random_edits_within_a_block_forget_no_wait(seed):
     assert random_deployments.check_seed(seed, random_deployments.play_in_block).total() == 1
+
+
+@pytest.mark.parametrize(("kind", "verdict"), [(int, "same"), (list, "unchecked")])
+@simulated
+def test_a_dry_run_does_not_vouch_for_an_unread_result_that_does_not_fit(tasks, kind, verdict):
+    def deploy(tasks, kind):
+        def price():
+            return 5
+
+        price.__annotations__["return"] = kind
+        child = tasks.task(price)
+
+        @tasks.workflow
+        def flow(context):
+            started = context.start("price", child)
+            context.event("go")
+            return context.result(started)
+
+        return flow
+
+    run = deploy(tasks, int).enqueue()
+    tasks.work(burst=True)
+    deploy(new := Tasks("unused"), kind)
+
+    assert Replayer(new, ASYNCIO, 60).check(run.id).verdict == verdict
+
+
+@pytest.mark.parametrize(("has_hook", "verdict"), [(True, "unchecked"), (False, "broken")])
+@simulated
+def test_a_dry_run_does_not_blame_the_code_for_the_hooks_that_it_skips(tasks, has_hook, verdict):
+    clients = {"mail": int}
+    if has_hook:
+        tasks.on_start(lambda: clients.update(mail=int))
+
+    @tasks.workflow
+    def flow(context):
+        context.step("welcome", clients["mail"])
+        context.event("confirmed")
+
+    run = flow.enqueue()
+    tasks.work(burst=True)
+    clients.clear()
+
+    assert Replayer(tasks, ASYNCIO, 60).check(run.id).verdict == verdict

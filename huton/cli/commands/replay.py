@@ -57,7 +57,8 @@ Verdicts:
   same            the run continues where it is
   new step        it would first run a new step or wait; what follows is unchecked
   unused records  it would skip a saved step, wait or timeout
-  unchecked       it writes outside its steps, or takes too long
+  unchecked       it writes outside its steps, takes too long, may need its hooks,
+                  or has yet to read a child's result that no longer fits
   broken          it would stop or fail, or its task is unknown
 
 \b
@@ -94,6 +95,7 @@ def replay(
     """Replay unfinished runs with the huton.tasks.Tasks object NAME in MODULE.
 
     This calls no step or hook, and writes nothing. The code between a workflow's steps does run.
+    It cannot check the type of an event that a run has yet to read.
     For other tasks, it checks that the stored arguments still fit.
     """
     from huton.tasks._calls.runtimes import ASYNCIO, TRIO

@@ -98,7 +98,7 @@ class BaseContext:
         self._codec: Final = codec
         self._used: Final[set[str]] = set()
         self._awaited: Final[set[str]] = set()
-        self._children: Final[dict[str, str]] = {}
+        self._children: Final[dict[str, Child[Any]]] = {}
         self._repeats: Final = Counter[str]()  # The calls of ``result`` after the first, by child.
         self._replay_log: Final = ReplayLog(attempt.id, history.find)
         self._blocks: Final = Blocks(attempt, history, self._replay_log, self._timers)
@@ -160,7 +160,7 @@ class BaseContext:
         if kind != "result":
             attempt.handled = len(attempt.raised)
         if kind == "start":
-            attempt.has_children, self._children[name] = True, saved().id
+            attempt.has_children, self._children[name] = True, saved()
         return saved
 
     def _add_shortcut(self, step: Step, prepare: Callable[[], Callable[[], Any]]) -> None:
@@ -601,13 +601,12 @@ class BaseContext:
         self._begin(name)
         self._attempt.has_children = True
         step = await self._once(runtime, "start", name, operation)
-        self._children[name] = step.value
-        child = Child(step.value, name, task)
+        child = self._children[name] = Child(step.value, name, task)
         self._add_shortcut(step, lambda: repeat(child).__next__)
         return child
 
     def _name_of(self, child: object) -> str:
-        if type(child) is not Child or child.id != self._children.get(child.name):
+        if type(child) is not Child or (own := self._children.get(child.name)) is None or child.id != own.id:
             raise self._final(huton.InvalidRequest(f"expected a child that this run has started, got {child!r}"))
         return child.name
 
