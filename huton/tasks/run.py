@@ -88,8 +88,8 @@ class Run(Generic[R_co]):
             TaskFailed: its last try raised an exception, exceeded the time limit or lost its worker.
             TaskCancelled: it was cancelled.
             UnknownRun: it does not exist.
-            InvalidRequest: the caller is a task, and every worker that could run this run is waiting in the same way.
-                This takes about 10 seconds to detect.
+            InvalidRequest: the caller is a task, and every worker or every slot of a limit that this run needs belongs
+                to a task that waits in the same way. This takes about 10 seconds to detect.
             TimeoutError: it has not finished within *timeout*, and continues. In an outage, the call can take the
                 node's ``request_timeout`` longer.
         """

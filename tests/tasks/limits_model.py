@@ -25,7 +25,7 @@ from math import inf
 import attrs
 
 import huton
-from huton.tasks import Fail, Retry, Tasks, UnknownRun
+from huton.tasks import Fail, Retry, TaskFailed, Tasks, UnknownRun
 
 MARGIN_S = 0.1
 """Covers the commits between a decision and the function's start."""
@@ -235,6 +235,7 @@ class Application:
         self.model, self._cluster = Model(cluster), cluster
         self._tasks = self._previous = None
         self._workers, self._tickets, self._crashes = {}, count(), 0
+        self._waiting = []
 
     def deploy(self, grace=10, **changes):
         """Replace the workers. The new ones will stop with *grace*."""
@@ -315,6 +316,16 @@ class Application:
         if how == "transaction":  # The two requests overlap, so either may come first.
             runs[0].ticket = None
 
+    def enqueue_removed(self, keys="xxx"):
+        """Add runs of a task that no worker knows. They stay forever, and must not hold up the other tasks."""
+        tasks = self._declare(self.model.code, has_removed_task=True)
+        self._call(lambda: [tasks.registered["removed"].enqueue(0, key) for key in keys])
+        self.model.disturb(MAINTENANCE_S)
+
+    def enqueue_waiting(self, keys="xx"):
+        """Add runs that wait for another run with their limit and key. Each must end, if only with an error."""
+        self._waiting += self._call(lambda: self._tasks.registered["waits"].enqueue_many([(True, key) for key in keys]))
+
     def operate(self, index=0, actions="cancel"):
         """Call methods of ``Run``."""
         runs = [run for run in self.model.runs if run.id]
@@ -359,6 +370,7 @@ class Application:
         if not self._workers:
             self.deploy()
         runs = [run for run in model.runs if run.id]
+        self._call(lambda: [self._await_end(each) for each in self._waiting])
         deadline = self._cluster.now + 2 * MAINTENANCE_S + 15 * len(runs)
         while any(run.is_open or run.is_active for run in runs) and self._cluster.now < deadline and not model.broken:
             model.tick()
@@ -367,6 +379,13 @@ class Application:
             self.wait()
         for run in () if model.broken else runs:
             model.promise("no run is lost", not run.is_open, run)
+
+    def _await_end(self, handle):
+        try:
+            with suppress(TaskFailed, UnknownRun):
+                handle.result(2 * MAINTENANCE_S)
+        except TimeoutError as error:
+            self.model.broken.setdefault("a waiting task ends", str(error))
 
     def _call(self, function):
         return self._cluster.start_main(function).wait()["n1"]
@@ -404,7 +423,7 @@ class Application:
                 run.is_open = not (uses_try and run.tries == 1)
                 run.is_interrupted = not uses_try
 
-    def _declare(self, code):
+    def _declare(self, code, *, has_removed_task=False):
         tasks = Tasks("unused")
         common = {"queue": code.queue, "tries": code.tries, "retention": code.retention, "retry_if": OSError}
         common |= {"backoff": BACKOFF_S, "timeout": TIMEOUT_S, "lease": LEASE_S}
@@ -436,6 +455,13 @@ class Application:
             self.model.start(run)
             run.is_open = False
 
+        @tasks.task(**keyed | {"timeout": None})
+        def waits(is_caller: bool, key: str) -> None:
+            if is_caller:
+                waits.enqueue(False, key).result()
+
+        if has_removed_task:
+            tasks.task(plain, name="removed", **keyed)
         tasks.task(plain, **keyed)
         tasks.task(plain, name="rival", **common)
         return tasks

@@ -479,3 +479,15 @@ def test_a_replay_does_not_repeat_enqueue_many(tasks):
     tasks.work(burst=True)
 
     assert [info.status for info in tasks.runs()] == ["successful"] * 3
+
+
+@simulated
+def test_a_task_may_wait_for_a_slot_that_a_working_run_will_free(tasks):
+    api = tasks.limit("api", total=2)
+    pause = tasks.task(lambda seconds: time.sleep(seconds), name="pause", limit=api)
+    waits = tasks.task(lambda: pause.enqueue(0).result(), name="waits", limit=api)
+    pause.enqueue(17)
+    run = waits.enqueue()
+    start_worker(tasks, concurrency=4)
+
+    assert run.result(20) is None

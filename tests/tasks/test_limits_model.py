@@ -100,6 +100,19 @@ PINNED = {
         do("crash"),
         do("deploy", queue="b"),
     ],
+    "the runs of a removed task pass on their slots": [
+        do("deploy", named=True, limit=1, total=2, by=True),
+        do("enqueue_removed", keys="xxy"),
+        do("enqueue", keys="xyz"),
+    ],
+    **{
+        f"tasks that wait with all slots of {pool} end": [
+            do("deploy", named=True, by=True, threads=8, **bounds),
+            do("stop"),
+            do("enqueue_waiting", keys=keys),
+        ]
+        for pool, bounds, keys in [("the total", {"total": 2}, "xy"), ("a key", {"limit": 2}, "xx")]
+    },
     "tasks share a named limit": [
         do("deploy", named=True, limit=2, total=3, by=True, workers=2),
         do("enqueue", keys="xxy", kind="slow"),

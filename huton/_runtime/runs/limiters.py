@@ -34,6 +34,7 @@ from huton.core.kv.queues.limit_reads import HolderInfo
 __all__ = [
     "ABANDONED_SUFFIX",
     "NOT_ADMITTED",
+    "NO_RUN_KEY",
     "Cool",
     "Declaration",
     "Declare",
@@ -53,6 +54,9 @@ __all__ = [
 ]
 
 ABANDONED_SUFFIX: Final = "/stray"
+
+NO_RUN_KEY: Final = "{}"
+"""A key that ``encode_key`` never returns."""
 
 KEY_CHARACTERS_MAX: Final = 300
 """A key with longer JSON is replaced by its beginning and its digest."""

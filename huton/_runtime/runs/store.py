@@ -12,6 +12,7 @@ from huton._runtime.runs.batching import BatchingBucket
 from huton._runtime.runs.legacy_limits import Limit, Slots, slot_key, ticket_key
 from huton._runtime.runs.limiters import (
     ABANDONED_SUFFIX,
+    NO_RUN_KEY,
     Declaration,
     LimitChange,
     Limiter,
@@ -277,6 +278,15 @@ class RunStore:
         """Return the state to save for a try that begins. The commit fails unless its job has all its slots."""
         self.change_limit(limiter.queue, Start(run_id, state.job))
         return state if limiter.has_started else evolve(state, gate=list(limiter._replace(has_started=True)))
+
+    def yield_slots(self, run_id: str, state: State, delay: float) -> None:
+        """Before ``next_turn``, free the slots of a named limit, unless the run has started. It keeps its position.
+
+        ``Release`` would drop that position, whereas a holder that moves to another key loses only its slots.
+        """
+        if (limiter := Limiter.of(state)) is not None and not limiter.has_started and limiter.limit != state.name:
+            moved = limiter._replace(key=NO_RUN_KEY)
+            self.change_limit(limiter.queue, moved.put(run_id, state, delay, state.tries, None))
 
     def migrate(self, run_id: str, state: State, limiter: Limiter | None, *, passes_on: bool = True) -> State:
         """Move a run and its slots to *limiter*, and return the state to save. Its next job waits there."""

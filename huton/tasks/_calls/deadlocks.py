@@ -1,4 +1,4 @@
-"""Detect tasks that wait in ``Run.result`` for runs that cannot start, because such tasks occupy all workers."""
+"""Detect tasks that wait in ``Run.result`` for runs that cannot start, because such tasks have all workers or slots."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Final
 import attrs
 
 import huton
-from huton._runtime.runs.limiters import Limiter
+from huton._runtime.runs.limiters import Declaration, Limiter, declaration_key
 from huton._runtime.runs.records import State, index_prefix, keys_of, pause_key
 from huton._runtime.runs.store import RunStore
 from huton.tasks._calls.attempt import Attempt
@@ -42,14 +42,20 @@ class DeadlockCheck:
         if not self._is_announced:
             await self._attempt.update(self._runtime, blocked_on=[state.queue, self._id])
             self._is_announced = True
-        was_suspected, self._is_suspected = self._is_suspected, await self._is_stuck(node, state.queue)
-        if was_suspected and self._is_suspected:
-            raise self._attempt.final(
-                huton.InvalidRequest(
-                    f"{self._attempt} waits for {state.name}[{self._id}], but every worker that could run it is "
-                    "waiting too: use a workflow with context.start and context.result, which hold no worker"
-                )
+        bucket, problem = node.bucket(self._attempt.connection.bucket), None
+        entries = await self._runtime.call(bucket.scan, index_prefix("running"), limit=RUNNING_MAX)
+        running = await self._read(bucket, [entry.key[-32:].decode() for entry in entries])
+        if await self._lacks_slot(bucket, running, state):
+            problem = "every run that has a slot of its limit is waiting too: give it another limit"
+        elif await self._lacks_worker(node, running, state.queue):
+            problem = (
+                "every worker that could run it is waiting too: "
+                "use a workflow with context.start and context.result, which hold no worker"
             )
+        was_suspected, self._is_suspected = self._is_suspected, problem is not None
+        if was_suspected and self._is_suspected:
+            message = f"{self._attempt} waits for {state.name}[{self._id}], but {problem}"
+            raise self._attempt.final(huton.InvalidRequest(message))
 
     def end(self) -> None:
         """Withdraw the announcement in the background, because the caller may have been cancelled."""
@@ -62,14 +68,39 @@ class DeadlockCheck:
         if self._is_announced:
             start_thread(lambda: complete(self._attempt.commit(BLOCKING, withdraw)))
 
-    async def _is_stuck(self, node: Any, first_queue: str) -> bool:
+    async def _read(self, bucket: Any, ids: list[str]) -> dict[str, State]:
+        entries = await self._runtime.call(bucket.get_many, [keys_of(each)[1] for each in ids])
+        return {each: State.decode(entry.value) for each, entry in zip(ids, entries, strict=True) if entry}
+
+    async def _lacks_slot(self, bucket: Any, running: dict[str, State], awaited: State) -> bool:
+        """Return whether the caller has a slot of a full pool, whose holders all wait for runs that need one."""
+        limiter = Limiter.of(awaited)
+        if limiter is None or not awaited.is_in_wait_queue or not limiter.shared_slots(self._attempt.limiter):
+            return False
+        # A deployment may have changed the numbers since the run was enqueued.
+        declaration = Declaration.decode(await self._runtime.call(bucket.get, declaration_key(awaited.name)))
+        rules = ((declaration and declaration.gate) or limiter).rules
+        waits = {run_id: state.blocked_on[1] for run_id, state in running.items() if state.blocked_on}
+        targets = await self._read(bucket, list(dict.fromkeys(waits.values())))
+        unstarted = {
+            run_id: its.place
+            for run_id, state in targets.items()
+            if (its := Limiter.of(state)) and not its.has_started and not state.is_finished
+        }
+        places = {
+            run_id: (its.place, unstarted[target])
+            for run_id, target in waits.items()
+            if (its := Limiter.of(running[run_id])) and target in unstarted
+        }
+        for size, parts in ((rules.total, 2), (rules.per_key, 3)):  # The total ignores the key, which comes last.
+            stuck = [each for each, both in places.items() if all(it[:parts] == limiter.place[:parts] for it in both)]
+            if 0 < size <= len(stuck) and self._attempt.id in stuck:
+                return True
+        return False
+
+    async def _lacks_worker(self, node: Any, states: dict[str, State], first_queue: str) -> bool:
         """Return whether the queue's workers, and those that they wait for, all wait for each other."""
         call, bucket = self._runtime.call, node.bucket(self._attempt.connection.bucket)
-        ids = [
-            entry.key[-32:].decode() for entry in await call(bucket.scan, index_prefix("running"), limit=RUNNING_MAX)
-        ]
-        entries = await call(bucket.get_many, [keys_of(each)[1] for each in ids])
-        states = {each: State.decode(entry.value) for each, entry in zip(ids, entries, strict=True) if entry}
         waits = [(state.queue, *state.blocked_on) for state in states.values() if state.blocked_on]
         waiters, queues = Counter(queue for queue, _, _ in waits), [first_queue]
         for queue in queues:

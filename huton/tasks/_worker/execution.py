@@ -45,6 +45,9 @@ UNSTORABLE: Final = (TypeError, ValueError, RecursionError, huton.InvalidRequest
 EXCUSED_BLOCKING_S: Final = 1.0
 """If other tasks have blocked a task's event loop for this long, its own timeouts are not its fault."""
 
+UNKNOWN_TASK_GRACE_S: Final = 10.0
+"""For how long the run of an unknown task keeps others from overtaking it. A newer worker may be about to take it."""
+
 
 def execute(
     application: Application, supervisor: Supervisor, delivery: Delivery, check: Callable[[], None] = lambda: None
@@ -286,6 +289,8 @@ class _Execution:
                 delay = growing_delay(store.now - call.enqueued_at)
             elif verdict in ("legacy limiter", "old rate"):
                 delay = self._wait_for_old_rate(store, before, call)
+        elif store.now - max(call.enqueued_at, call.run_after or 0) >= UNKNOWN_TASK_GRACE_S:
+            store.yield_slots(self._id, state, delay)
         if delay is not None:
             store.next_turn(
                 self._id, before, state if state.waiting else state.ready(), delay, self._tries_left(state) + 1
