@@ -227,6 +227,10 @@ class Tasks:
         killed. The steps of a plain workflow run in the hook's thread. One that exceeds its own time limit keeps that
         thread until it ends, and the try continues with a replay in another one. If the replay needs a lock of that
         thread, it waits for the step, or the process pool kills the step.
+
+        That replay enters the hook again, and the worker logs a warning. The first call still ends without an error,
+        so that it commits what the finished steps have written. **Both calls can therefore commit**: make the hook's
+        own writes idempotent, for example with ``run.idempotency_key``.
         """
         check_hook("around", hook, "run")
         self._connection.hooks.around.append(hook)

@@ -133,6 +133,9 @@ class RegisteredTasks(Application):
             if not task.is_async and self._hooks.may_set_thread_locals:
                 attempt.watchdog = Watchdog(context._operations)
                 body = partial(attempt.watchdog.run, body)
+        if attempt.overrun is not None and self._hooks.around:
+            message = "%s enters its around hooks again after the step %r timed out, so they may commit twice"
+            log.warning(message, attempt, attempt.overrun.step)
         return Function(wrap(self._hooks.around, attempt, body, task.is_async), task.is_async, task.options.own_loop)
 
     def backoff(self, run_id: str, state: State, number: int) -> float:
