@@ -9,7 +9,14 @@ import attrs
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule, run_state_machine_as_test
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 
 from huton._runtime.shared.config import describe_deployment, describe_node, describe_restore, find_ignored
 from huton._runtime.shared.lifecycle import AskForSuccessor, Departure, Exit, Lifecycle, Phase, Tell
@@ -111,6 +118,14 @@ class Directory(RuleBasedStateMachine):
             self.is_told = True
         else:
             self.start_node(successor, is_first=False)
+
+    @initialize(first=st.sampled_from(["restore", "backups", "http"]))
+    def begin(self, first):
+        self.deploy({first}, stays=1, seconds=4)
+
+    @rule(stays=st.sampled_from([1, 2]))
+    def deploy_without_backups(self, stays):
+        self.deploy(self.switches & {"backups", "restore", "directory"}, stays, seconds=30)
 
     @rule(
         changes=st.sets(st.sampled_from(SWITCHES), max_size=2),
