@@ -45,7 +45,6 @@ from huton._api.transaction_bucket import TransactionBucket
 from huton._api.transactions import Transaction
 from huton._api.views import View
 from huton._api.watch import Watch
-from huton._api.within import AwaitedTransaction, BucketWithin
 from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.rpc.client_config import ClientConfig
 from huton.config import NO_ADDRESS, Config, DirectoryConfig
@@ -82,8 +81,6 @@ REFUSALS: Final[dict[type, tuple[str, str]]] = {
     Subscription: ("a subscription", "send the node, and call node.subscribe() in the other process"),
     Transaction: ("a transaction", "send the node, and call node.transact() in the other process"),
     TransactionBucket: ("a transaction's bucket", "send the node, and call node.transact() in the other process"),
-    BucketWithin: ("a transaction's bucket", "send the node, and call node.transact() in the other process"),
-    AwaitedTransaction: ("a part of a transaction", "send the node, and call node.transact() in the other process"),
     TransactionAccess: ("a transaction's collection", "send the node, and call node.transact() in the other process"),
     TransactionQueue: ("a transaction's queue", "send the node, and call node.transact() in the other process"),
     View: ("a view", "send the values that you read, or send the node and call node.view() in the other process"),
@@ -214,8 +211,6 @@ _unpickle.__module__ = "huton"
 
 def _node(runtime: str, backend: Any, loop: object) -> Any:
     """Return a node of the public module *runtime*. Buckets and other handles keep only its *backend* and *loop*."""
-    if isinstance(backend, AwaitedTransaction):
-        _refuse(backend)
     return Node(backend) if runtime == "huton" else import_module(runtime).Node(Node(backend), loop)
 
 
@@ -224,7 +219,8 @@ def _inner(handle: Any) -> Any:
 
 
 def _node_of(handle: Any) -> Any:
-    return _node(type(handle).__module__, _inner(handle)._backend, getattr(handle, "_loop", None))
+    loop = getattr(handle, "_loop", None)
+    return _node("huton" if loop is None else type(handle).__module__, _inner(handle)._backend, loop)
 
 
 def _bucket(node: Any, name: bytes, coder: Coder[Any, Any] | None) -> Any:
@@ -265,7 +261,7 @@ def _reduce_collection(method: str, collection: Any) -> _Call:
     elif isinstance(access.run, partial):  # asyncio uses the trio classes, and binds ``run`` to the node's loop.
         node = _node("huton.aio", access.backend, access.run.args[0])
     else:
-        node = _node("huton", access.backend, None)
+        node = Node(access.backend)
     arguments = {"ttl": _seconds(target.ttl_ns)} | ({"maxlen": target.maxlen} if method == "as_deque" else {})
     return methodcaller(method, target.key, **arguments), (_bucket(node, target.bucket, collection._coder),)
 

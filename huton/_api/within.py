@@ -97,6 +97,14 @@ class AwaitedTransaction:
 
     # ------------------------------------------------------------------ as a backend
 
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "cannot pickle a transaction's bucket or collection: "
+            "send the node, and call node.transact() in the other process"
+        )
+
+    pickled_handle = property(__reduce__)  # A bucket pickles as a call on its backend's node.
+
     async def checkpoint(self) -> None:
         await self._checkpoint()
         self.buffer.check_open()

@@ -133,7 +133,7 @@ def test_unsupported_calls_are_refused(run, backend, address):
             ]:
                 with pytest.raises(huton.InvalidRequest, match=message):
                     await call()
-            for handle in (joined, joined.as_dict("d")):
+            for handle in (joined, joined.as_dict("d"), node.bucket("raw").within(transaction)):
                 with pytest.raises(TypeError, match="transact"):
                     pickle.dumps(handle)
         for call in (partial(joined.set, "k", 1), partial(joined.get, "k"), partial(joined.set_many, {})):

@@ -16,7 +16,6 @@ from huton._api.bridge.trio_thread import GeneratorProxy, Loop, LoopCall
 from huton._api.bucket import Bucket
 from huton._api.locks import Lock, LockBlock, leadership_terms
 from huton._api.transactions import Transaction
-from huton._api.within import AwaitedTransaction
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.declined import DECLINED
 from huton.core.kv.queries import Query
@@ -134,6 +133,8 @@ def await_on_asyncio(transaction: Transaction, loop: Loop) -> None:
         return await call(loop, backend.query, query, revision) if found is DECLINED else found
 
     if transaction._awaited is None:
+        from huton._api.within import AwaitedTransaction  # Most programs that import this module never need it.
+
         transaction._awaited = AwaitedTransaction(transaction._buffer, asyncio.Lock(), checkpoint, query_at)
 
 

@@ -13,7 +13,6 @@ from contextlib import suppress
 from typing import Final
 
 import attrs
-import trio
 
 from huton._runtime.rpc.client_protocol import NOT_UPGRADED_MESSAGE, TIMED_OUT_SHARE
 from huton._runtime.rpc.errors import decode_error
@@ -286,10 +285,12 @@ class BlockingClient:
 
 
 def _in_event_loop() -> bool:
-    """Return whether the calling thread runs trio or asyncio."""
-    with suppress(KeyError, RuntimeError):
-        return bool(sys.modules["asyncio"].get_running_loop())  # Importing asyncio would be slow.
-    return trio.lowlevel.in_trio_run()
+    """Return whether the calling thread runs trio or asyncio. Importing either one would be slow."""
+    with suppress(KeyError, AttributeError, RuntimeError):  # AttributeError: another thread is importing it.
+        return bool(sys.modules["asyncio"].get_running_loop())
+    with suppress(KeyError, AttributeError):
+        return bool(sys.modules["trio"].lowlevel.in_trio_run())
+    return False
 
 
 def _receive_message(sock: socket.socket, reader: FrameReader, deadline: float) -> ClientMessage:
