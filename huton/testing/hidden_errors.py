@@ -22,7 +22,7 @@ from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.public import public
 from huton.errors import HutonError, LeaseLost, LockLost
-from huton.testing.calls import is_library_file, is_user_file
+from huton.testing.calls import current_call, is_library_file, is_user_file
 from huton.testing.event_log import FAULT_ERRORS
 from huton.testing.runtime.asyncio_sockets import is_serving
 from huton.testing.runtime.cooperative_thread import NotSimulated, current
@@ -151,7 +151,10 @@ class ProcessErrors:
         """Note a call that is not simulated. It causes a warning, unless *refusal* reaches the test."""
         if not (_is_terminating() or self._may_inspect):
             text = text if refusal is None else f"NotSimulated was caught, so the test skipped some code: {text}"
-            self._errors.unsimulated.append(_Unsimulated(text, *_user_line(extract_stack()), refusal))
+            filename, line = _user_line(extract_stack())
+            if not is_user_file(filename) and (call := current_call.get()) is not None and call.stack:
+                filename, line, _ = call.stack[-1]  # The node's own thread has refused the call.
+            self._errors.unsimulated.append(_Unsimulated(text, filename, line, refusal))
 
     def _add(self, error: BaseException, place: str, **details: Any) -> None:
         if _is_terminating():

@@ -290,6 +290,7 @@ class UserProcess:
             thread = CooperativeThread(
                 f"{self.program.name}, huton's loop", self._serve, lambda: self.simulation.world.now
             )
+            thread.is_daemon = True
             self._loop = SimulatedLoop(thread, self.main, None if self.member is None else self)
             self.threads.append(thread)
         return self._loop

@@ -321,6 +321,16 @@ def test_refusal_that_ends_no_program_warns_with_its_line(program):
     ]
 
 
+def test_refusal_of_a_node_warns_with_the_line_of_the_caller():
+    def program(node):
+        with suppress(Exception):
+            node.metrics()
+
+    with pytest.warns(NotSimulatedWarning, match="no metrics") as caught_warnings, open_cluster(nodes=1) as cluster:
+        cluster.start(program).wait()
+    assert [each.filename for each in caught_warnings] == [__file__]
+
+
 def test_failure_names_an_earlier_refusal():
     with pytest.raises(AssertionError, match=r"(?s)Before that.*a subprocess"), open_cluster(nodes=1) as cluster:
         cluster.start(caught).wait()

@@ -34,7 +34,7 @@ class _Watched:
         self._watcher = _own_watcher()
         self._is_reported = False
         process = simulated_process.get()
-        self._number = 0 if process is None else next(process.local(_serial_numbers))
+        self._number = object.__hash__(self) if process is None else next(process.local(_serial_numbers))
         super().__init__(*args, **kwargs)
 
     def __hash__(self) -> int:

@@ -136,7 +136,8 @@ def _start_trio_worker(
     thread: CooperativeThread, function: Callable[[], Any], deliver: Callable[[Any], object], name: Any = None
 ) -> None:
     """Replace ``trio.lowlevel.start_thread_soon``."""
-    _calling_process().start_thread(lambda: deliver(outcome.capture(function))).trio_parent = thread
+    worker = _calling_process().start_thread(lambda: deliver(outcome.capture(function)))
+    worker.trio_parent, worker.is_daemon = thread, True
 
 
 # ------------------------------------------------------------------ threading.Thread
