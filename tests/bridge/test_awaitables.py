@@ -290,8 +290,6 @@ def test_no_awaitable_blocks_the_loop(member, monkeypatch, backend, mode):
     finally:
         own_node.close()
 
-    if backend == "asyncio":  # The step's plain function runs in the loop, together with the read before it.
-        walk.blocked.pop("AsyncContext.transact", None)
     assert not walk.blocked, "\n".join(f"{name} blocked:\n{stack}" for name, stack in walk.blocked.items())
     assert public_awaitables(api) - walk.called == set(), "add these methods to the walk"
 

@@ -77,6 +77,7 @@ class RunStore:
 
     Attributes:
         positions: the position for the next job of each run that is being migrated.
+        fetched: entries that the caller has read in the transaction. They answer the first ``get`` of these keys.
     """
 
     def __init__(  # Any: the APIs are on higher layers
@@ -87,6 +88,7 @@ class RunStore:
         add_change: Callable[[Any, str, LimitChange], None] | None = None,
     ) -> None:
         self.positions: Final[dict[str, int]] = {}
+        self.fetched: Final[dict[tuple[str, ...], Sequence[Entry | None]]] = {}
         self._add_change: Final = add_change
         self.transaction: Final = transaction
         self.now: Final = now
@@ -108,7 +110,8 @@ class RunStore:
     # ------------------------------------------------------------------ reads
 
     def get(self, *keys: str) -> list[bytes | None]:
-        return [None if entry is None else entry.value for entry in self.bucket.get_many(keys)]
+        entries = self.fetched.pop(keys) if keys in self.fetched else self.bucket.get_many(keys)
+        return [None if entry is None else entry.value for entry in entries]
 
     def state(self, run_id: str) -> State | None:
         return self.states([run_id])[0]

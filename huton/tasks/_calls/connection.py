@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from functools import cache, partial
 from math import inf
 from pathlib import Path
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary
 
 import attrs
@@ -47,6 +47,7 @@ __all__ = [
     "Location",
     "Proposal",
     "SpeculativeTransaction",
+    "UserChange",
     "commit_proposal",
     "is_simulated",
     "worker_name",
@@ -100,6 +101,17 @@ class _Process:
     last_enqueue: tuple[float, float] = (0, 0)  # The clock's reading, and the result of ``enqueue_time``.
     # For each backend, its ``may_use_limiters``, and the time of that.
     limiters: WeakKeyDictionary[object, tuple[bool | None, float]] = attrs.Factory(WeakKeyDictionary)
+
+
+@attrs.frozen
+class UserChange(Generic[T]):
+    """A *change* that calls a user's function, and so must stay in asyncio's thread. Its first read is of *keys*."""
+
+    change: Callable[[RunStore], T]
+    keys: tuple[str, ...]
+
+    def __call__(self, store: RunStore) -> T:
+        return self.change(store)
 
 
 @attrs.define
@@ -256,11 +268,15 @@ class Connection:
                     known.forget()
 
         async def run_without_blocking(transaction: object) -> T:
-            return await runtime.offload(partial(change, self.store(transaction)))
+            store = self.store(transaction)
+            if not isinstance(change, UserChange):
+                return await runtime.offload(partial(change, store))
+            store.fetched[change.keys] = await node.bucket(self.bucket).within(transaction).get_many(change.keys)
+            result: T = change(store)
+            return result
 
-        # On trio, the whole transaction runs in a thread. On asyncio, a user's function must stay in the event loop.
-        may_call_user = holding is not None and known is None
-        may_block = runtime is ASYNCIO and backend_of(node).is_remote and not may_call_user
+        # On trio, the whole transaction runs in a thread.
+        may_block = runtime is ASYNCIO and backend_of(node).is_remote
         function = run_without_blocking if may_block else lambda each: change(self.store(each))
         result: T = await runtime.call(node.transact, function, holding=holding)
         return result

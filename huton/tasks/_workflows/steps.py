@@ -24,10 +24,11 @@ import trio
 import huton
 import huton.sync
 from huton._runtime.backend.simulation_hook import report_try
-from huton._runtime.runs.records import Call, Exact, State, Step, StepKind, describe_error, keys_of
+from huton._runtime.runs.records import Call, Exact, State, Step, StepKind, describe_error, keys_of, step_key
 from huton._runtime.runs.store import CANCELLED_ERROR, RunStore, Waits
 from huton._util.public import public
 from huton.tasks._calls.attempt import Attempt, report_error, running_step
+from huton.tasks._calls.connection import UserChange
 from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.retries import DeadlinePassed, StepTries, requested_retry
 from huton.tasks._calls.runtimes import BLOCKING, TRIO, Runtime, complete, current_runtime
@@ -356,7 +357,10 @@ class BaseContext:
             return step
 
         with nullcontext() if branches is None else branches.saving() as order:
-            return await attempt.commit_from_task(runtime, change, may_speculate=may_speculate)
+            if may_speculate:
+                return await attempt.commit_from_task(runtime, change)
+            first_keys = keys_of(self.id)[1], step_key(self.id, kind, name)
+            return await attempt.commit_from_task(runtime, UserChange(change, first_keys), may_speculate=False)
 
     def _is_progress(self, name: str) -> bool:
         """Return whether the step *name* follows all saved ones. If names change in each try, none does."""
