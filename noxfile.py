@@ -222,7 +222,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "random-programs": Check(
         "Replays random workflows that use the timeouts of asyncio and trio.",
         "python -m tests.tasks.native_programs",
-        nightly=Form(seeds(400), 1.5),
+        nightly=Form(seeds(500), 1),
     ),
     "random-workflows": Check(
         "Runs random workflows with a fault at each commit.",

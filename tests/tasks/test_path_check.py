@@ -22,6 +22,11 @@ def test_random_native_programs_keep_their_path(first):
     assert set(native_programs.check(range(first, first + 4)).values()) == {"same"}
 
 
+@pytest.mark.slow
+def test_a_timeout_that_expires_by_itself_in_a_replay_does_not_stop_the_run():
+    assert not native_programs.broken(native_programs.check([90, 184, 276]))
+
+
 def deploy(effects, calls, *, strict):
     """Return tasks whose workflow makes *calls*, each "METHOD NAME", and then waits twice."""
     tasks = Tasks("unused")

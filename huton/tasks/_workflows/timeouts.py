@@ -211,6 +211,8 @@ class Timeouts:
                 self._timers[timeout.subject] = _Timer(name, timeout, at, at, timeout.deadline(), is_obsolete)
                 self._attempt.matched_timeouts.add(name)
                 del stored[name]
+        if not snapshot.waits and order.phase == STEP:
+            return  # It may have expired by itself while a branch was busy. ``PathCheck`` notices another path.
         for name in stored:
             effect = self._replay_log.get(f"expiry/{name}")
             if effect is None and running:
