@@ -48,35 +48,44 @@ def run(address, backend, request):
 @on_both_loops
 def test_concurrent_calls_take_turns(run):
     async def main(node, bucket):
+        await bucket.as_deque("q").extend(range(10))
         async with node.transaction() as transaction, anyio.create_task_group() as group:
+            joined = bucket.within(transaction)
+            awaited = getattr(transaction, "_inner", transaction)._awaited
+            query_at, queries, popped = awaited._query_at, [], []
+
+            async def count(*args):
+                queries.append(args)
+                return await query_at(*args)
+
+            async def pop():
+                popped.append(await joined.as_deque("q").popleft())
+
+            awaited._query_at = count
             for _ in range(10):
-                group.start_soon(bucket.within(transaction).increment, "n")
-        assert await bucket.get("n") == 10
+                group.start_soon(pop)
+        assert popped == list(range(10))
+        assert len(queries) == 10  # No call had to begin again.
 
     run(main)
 
 
 @on_both_loops
-def test_plain_call_during_an_awaited_one_is_not_lost(run):
+def test_awaited_call_sees_a_plain_call_that_interrupts_it(run):
     async def main(node, bucket):
+        await bucket.as_deque("q").extend([1, 2])
         async with node.transaction() as transaction:
             joined = bucket.within(transaction)
-            plain = transaction.bucket(bucket.name)
             awaited = getattr(transaction, "_inner", transaction)._awaited
             query_at = awaited._query_at
 
-            async def interleave(*args):
+            async def interrupt(*args):
                 awaited._query_at = query_at
-                plain.increment("n", 10)
+                assert transaction.bucket(bucket.name).as_deque("q").popleft() == b"1"
                 return await query_at(*args)
 
-            awaited._query_at = interleave
-            assert await joined.delete("n", "m") == 1
-            assert await joined.increment("n") == 1
-
-            awaited._query_at = interleave
-            assert await joined.increment("o") == 1
-        assert [await bucket.get(key) for key in "no"] == [11, 1]
+            awaited._query_at = interrupt
+            assert await joined.as_deque("q").popleft() == 2
 
     run(main)
 
