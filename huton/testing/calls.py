@@ -17,19 +17,12 @@ from huton.sim.explain.recording import RecordedRequest
 
 STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib") + os.sep
 
-OWN_PACKAGE: Final = f"{Path(__file__).parents[1]}{os.sep}"
-
 
 @cache
 def is_library_file(filename: str) -> bool:
     """Return whether *filename* belongs to the standard library or to an installed package."""
     parts = PurePath(filename).parts
     return filename.startswith((STANDARD_LIBRARY, "<frozen ")) or "site-packages" in parts or "dist-packages" in parts
-
-
-def is_user_file(filename: str) -> bool:
-    """Return whether *filename* belongs neither to a library nor to huton, which may be an editable install."""
-    return not (is_library_file(filename) or filename.startswith(OWN_PACKAGE))
 
 
 class SourceLine(NamedTuple):

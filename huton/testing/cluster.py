@@ -37,7 +37,7 @@ from huton.config import Config
 from huton.core.kv.commands import check_bucket_name
 from huton.errors import InvalidRequest
 from huton.sim.model.member import SimMember
-from huton.testing.call_recorder import record_calls
+from huton.testing.call_recorder import calling_lines, record_calls
 from huton.testing.faults import generate_faults, parse_fault_kinds
 from huton.testing.handles import Programs, ProgramWait, SyncPrograms
 from huton.testing.runtime.cooperative_thread import DriverThread, NotSimulated
@@ -70,6 +70,7 @@ class BaseCluster(ABC, Generic[H]):
         self._process = process
         self._loop_kind = loop
         simulation.sockets.new_observer = partial(SocketCalls, simulation)
+        simulation.hidden_errors.calling_lines = calling_lines
 
     @property
     def names(self) -> tuple[str, ...]:

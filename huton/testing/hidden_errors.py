@@ -11,9 +11,9 @@ import errno
 import logging
 import sys
 import warnings
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from traceback import FrameSummary, extract_stack, extract_tb, format_exception
+from traceback import extract_tb, format_exception
 from typing import Any, Final
 
 import attrs
@@ -22,7 +22,7 @@ from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.public import public
 from huton.errors import HutonError, LeaseLost, LockLost
-from huton.testing.calls import current_call, is_library_file, is_user_file
+from huton.testing.calls import SourceLine, current_call, is_library_file
 from huton.testing.event_log import FAULT_ERRORS
 from huton.testing.runtime.asyncio_sockets import is_serving
 from huton.testing.runtime.cooperative_thread import NotSimulated, current
@@ -83,6 +83,7 @@ class HiddenErrors:
     def __init__(self) -> None:
         self.entries: Final[list[_Hidden]] = []
         self.unsimulated: Final[list[_Unsimulated]] = []
+        self.calling_lines: Callable[[], tuple[SourceLine, ...] | None] = lambda: None
 
     def find(self, error: BaseException) -> _Hidden | None:
         return next((entry for entry in reversed(self.entries) if entry.error is error), None)
@@ -151,9 +152,9 @@ class ProcessErrors:
         """Note a call that is not simulated. It causes a warning, unless *refusal* reaches the test."""
         if not (_is_terminating() or self._may_inspect):
             text = text if refusal is None else f"NotSimulated was caught, so the test skipped some code: {text}"
-            filename, line = _user_line(extract_stack())
-            if not is_user_file(filename) and (call := current_call.get()) is not None and call.stack:
-                filename, line, _ = call.stack[-1]  # The node's own thread has refused the call.
+            call = current_call.get()  # It has the user's lines if the node itself refuses a call.
+            lines = self._errors.calling_lines() or (() if call is None else call.stack)
+            filename, line = lines[-1][:2] if lines else ("<unknown>", 0)
             self._errors.unsimulated.append(_Unsimulated(text, filename, line, refusal))
 
     def _add(self, error: BaseException, place: str, **details: Any) -> None:
@@ -317,11 +318,7 @@ def _failures_in(error: BaseException) -> Iterator[BaseException]:
 
 def _warning_for(entry: _Hidden) -> tuple[str, str, int]:
     """Return the text, file and line of the warning. The text is the same in each run, so pytest shows it once."""
-    filename, line = _user_line(extract_tb(entry.error.__traceback__))
+    frames = extract_tb(entry.error.__traceback__)
+    own = [frame for frame in frames if not is_library_file(frame.filename)] or frames
+    filename, line = (own[-1].filename, own[-1].lineno or 0) if own else ("<unknown>", 0)
     return f"an assertion failed in a job or task, but {entry.excuse}", filename, line
-
-
-def _user_line(frames: Sequence[FrameSummary]) -> tuple[str, int]:
-    """Return the file and line of the innermost of *frames* that is in the user's code, or else of the innermost."""
-    own = [frame for frame in frames if is_user_file(frame.filename)] or frames
-    return (own[-1].filename, own[-1].lineno or 0) if own else ("<unknown>", 0)
