@@ -98,3 +98,9 @@ def test_omitted_backup_target_ends_with_a_final_backup_and_a_warning(caplog):
     assert "the node moves to a program without a backup target" in caplog.text
     with huton.sync.open("restored", restore="backups", shared=False, **PATIENT) as restored:
         assert restored.bucket("b").get("k") == b"last"
+
+
+def test_second_node_of_the_first_program_learns_that_its_restore_is_ignored(caplog):
+    Path("shop.backup").touch()
+    with huton.sync.open("data", **PATIENT), huton.sync.open("data", restore="shop.backup", **PATIENT):
+        assert "is not restored" in caplog.text

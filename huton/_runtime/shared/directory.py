@@ -156,7 +156,7 @@ class SharedDirectory:
                     f"the node process for {self.path} keeps exiting at startup: see {LOG_FILE} in that directory"
                 )
             self._launches += 1
-            find_reader(self.path / LOG_FILE).has_launched = True
+            find_reader(self.path / LOG_FILE).launched = fingerprint(config)
             reap_launched(self.launch(config, lock_fd, Role.FIRST))
         finally:
             os.close(lock_fd)

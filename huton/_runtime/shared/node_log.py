@@ -2,6 +2,9 @@
 
 The file is the channel because it outlives a crash or a handover, and the processes of every release write it. A record
 starts with its time, and its other lines are indented. Any other line is output of the interpreter, as in a crash.
+
+A link in place of the file is an operator's redirection, for example to ``/dev/stderr``. Its target may block a reader
+or hold the programs' own output, so huton neither reads nor empties it.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import errno
 import logging
 import os
 import re
+import stat
 import threading  # noqa: TID251  # never simulated
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -20,6 +24,8 @@ from huton._lmdb.permissions import inherit_access
 from huton._util.log_format import EscapingFormatter
 from huton._util.system.files import open_file
 from huton._util.system.forks import register_at_fork
+from huton._util.system.processes import open_log
+from huton._util.text import escape_controls
 
 LOG_BYTES_MAX: Final = 1 << 20
 """At this size, the records move to a second file, and replace its older ones."""
@@ -42,29 +48,54 @@ ENTRY: Final = re.compile(
 
 
 class LogWriter(logging.Handler):
-    """The handler of a node process, whose standard error is the file *path*."""
+    """The handler of a node process, whose descriptor *fd* is the file *path*."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, fd: int = 2) -> None:
         super().__init__()
-        self._path = path
+        self._path, self._fd = path, fd
+        self._directory: os.stat_result | None = None
+        with suppress(OSError):
+            self._directory = path.parent.stat()
         self.setFormatter(EscapingFormatter("%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s"))
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
             text = self.format(record)[:RECORD_CHARACTERS_MAX].replace("\n", f"\n{INDENT}")
             data = f"{text}\n".encode(errors="backslashreplace")
+            # A new file would make the deletion of the directory fail.
+            if record.levelno >= logging.WARNING and not getattr(record, "is_directory_gone", False):
+                self._reopen_if_replaced()
             rotate_if_full(self._path)
-            if not _append(data):
+            if not _append(self._fd, data) and _is_plain_file(self._path):
                 os.truncate(self._path, 0)  # On a full disk, the old records make room for the new ones.
-                _append(data)
+                _append(self._fd, data)
         except Exception:
             self.handleError(record)
 
+    def _reopen_if_replaced(self) -> None:
+        """Continue in a new file if the log was deleted, or renamed as by logrotate."""
+        path = self._path
+        with suppress(OSError):
+            if path.is_symlink() or (path.exists() and os.path.samestat(path.stat(), os.fstat(self._fd))):
+                return
+            if self._directory is not None and os.path.samestat(path.parent.stat(), self._directory):
+                fd = open_log(path)
+                os.dup2(fd, self._fd)
+                os.close(fd)
+                inherit_access(path, shared=True)
 
-def _append(data: bytes) -> bool:
-    """Write *data* to standard error. Return False if the disk is full."""
+
+def _is_plain_file(path: Path) -> bool:
     try:
-        return os.write(2, data) == len(data)
+        return stat.S_ISREG(path.lstat().st_mode)
+    except OSError:
+        return False
+
+
+def _append(fd: int, data: bytes) -> bool:
+    """Write *data* to *fd*. Return False if the disk is full."""
+    try:
+        return os.write(fd, data) == len(data)
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             raise
@@ -74,10 +105,13 @@ def _append(data: bytes) -> bool:
 def rotate_if_full(path: Path) -> None:
     """Empty a full log. It cannot be renamed, because it is the standard error of several processes."""
     with suppress(OSError):
-        if path.stat().st_size > LOG_BYTES_MAX:
-            with suppress(OSError), open(_older(path), "wb", opener=open_file) as copy:
-                inherit_access(_older(path), shared=True)
-                copy.write(path.read_bytes())
+        if (size := path.lstat().st_size) > LOG_BYTES_MAX and _is_plain_file(path):
+            with suppress(OSError):
+                _older(path).unlink(missing_ok=True)  # It could be a link to any file.
+                with path.open("rb") as file, open(_older(path), "xb", opener=open_file) as copy:
+                    inherit_access(_older(path), shared=True)
+                    file.seek(max(0, size - 2 * LOG_BYTES_MAX))  # Earlier releases had no limit.
+                    copy.write(file.read())
             os.truncate(path, 0)
 
 
@@ -89,29 +123,31 @@ class LogReader:
     """Follows the log *path* from its current end. All nodes of one process and directory share a reader.
 
     Attributes:
-        has_launched: whether this process has started a node process, whose first records it therefore sees.
+        launched: the ``fingerprint`` with which this process has started a node process, whose first records it sees.
         users: the number of open nodes.
     """
 
     def __init__(self, path: Path) -> None:
-        self.has_launched, self.users = False, 0
+        self.launched, self.users = "", 0
         self._path = path
         self._lock = threading.Lock()
         self._head, self._offset = b"", 0
         self._seen: tuple[int, int] | None = None
-        with suppress(OSError), path.open("rb") as file:
-            self._head, self._offset = file.read(HEAD_BYTES), file.seek(0, os.SEEK_END)
+        if _is_plain_file(path):
+            with suppress(OSError), path.open("rb") as file:
+                self._head, self._offset = file.read(HEAD_BYTES), file.seek(0, os.SEEK_END)
 
     def repeat(self) -> None:
         """Log the warnings and errors that were added since the last call. Without any, this is one system call."""
         data = b""
         with self._lock, suppress(OSError):
-            status = self._path.stat()
-            if (status.st_size, status.st_mtime_ns) != self._seen:
+            status = self._path.lstat()
+            if stat.S_ISREG(status.st_mode) and (status.st_size, status.st_mtime_ns) != self._seen:
                 self._seen, data = (status.st_size, status.st_mtime_ns), self._read_new_lines()
         for level, name, message, output in ENTRY.findall(data.decode(errors="replace").replace("\r\n", "\n")):
             if output:
-                logging.getLogger("huton.owner").warning("the node process printed: %s", output)
+                text = escape_controls(output[:RECORD_CHARACTERS_MAX], keep="\n\t")
+                logging.getLogger("huton.owner").warning("the node process printed: %s", text)
             elif level in ("WARNING", "ERROR", "CRITICAL") and name != START_LOGGER:
                 logging.getLogger(name).log(getattr(logging, level), "%s", message.replace(f"\n{INDENT}", "\n"))
 
@@ -120,7 +156,8 @@ class LogReader:
         with self._path.open("rb") as file:
             if not (head := file.read(HEAD_BYTES)).startswith(self._head):
                 with suppress(OSError):
-                    if (copy := _older(self._path).read_bytes()).startswith(self._head):
+                    copy = _older(self._path).read_bytes() if _is_plain_file(_older(self._path)) else b""
+                    if copy.startswith(self._head):
                         older = copy[self._offset :]
                 self._offset = 0
             file.seek(self._offset)

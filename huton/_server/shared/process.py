@@ -284,7 +284,7 @@ class _SharedNodeProcess:
                 check_directory()
             except StorageError as error:
                 # Closing the node would change files that the user is deleting. Clients find the cause themselves.
-                log.error("%s", error)
+                log.error("%s", error, extra={"is_directory_gone": True})
                 self._stop_standby()
                 exit_at_once()
 

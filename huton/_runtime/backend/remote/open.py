@@ -75,7 +75,7 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
                 settings = SettingsCheck(backend, config)
                 client.on_reconnected = partial(backend.start_soon, settings.rerun)
                 await settings.run()
-                if not reader.has_launched:
+                if reader.launched != fingerprint(config):
                     for warning in find_ignored_at_start(config, settings.running):
                         log.warning("%s", warning)
                 # An unpickled node knows only some of its sender's settings, and a reader could not start a node.
