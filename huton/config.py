@@ -692,6 +692,13 @@ def make_directory_config(path: str | os.PathLike[str], settings: Mapping[str, o
         defaults["expect"] = 1
     # An absolute path stays valid when the program changes its working directory.
     data_dir = _convert_path(path, "path").absolute()
+    for setting, convert in (
+        ("restore", _convert_restore),
+        ("cluster_key_file", _convert_cluster_key_file),
+        ("credentials_file", _convert_credentials_file),
+    ):
+        if isinstance(file := convert(given.get(setting)), Path):
+            given[setting] = file.absolute()
     config = DirectoryConfig(data_dir=data_dir, given=tuple(given), **defaults | given)
     for setting in ("advertise", "peers", "join"):
         if getattr(config, setting) and not config.listens:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import attrs
 import pytest
+import trustme
 
 from huton._runtime.shared.config import describe_deployment, describe_settings
 from huton._runtime.shared.deployments import RESTART_GRACE_S, SETTLE_S, DataVersionHold, Deployment, DeploymentChoice
 from huton._runtime.shared.legacy import inherit_settings
-from huton.config import make_directory_config
+from huton.config import load_tls, make_directory_config
 from huton.core.raft.types import DATA_VERSION
 from huton.errors import ConfigError
 
@@ -20,6 +23,10 @@ def deployment(installation: str = "old", **settings: object) -> Deployment:
 SHELL, NEW_SHELL = deployment(), deployment("new")
 WEB, NEW_WEB = deployment(http="127.0.0.1:1"), deployment("new", http="127.0.0.1:1")
 OTHER_PORT, SMALL = deployment(http="127.0.0.1:2"), deployment(max_value_bytes=1000)
+PATIENT_WEB, WORKER = (
+    deployment(http="127.0.0.1:1", request_timeout=30),
+    deployment(view_age_max=20, name="main", expect=1),
+)
 
 
 def first_move(choice: DeploymentChoice, *programs: Deployment, legacy: bool = False) -> tuple[Deployment, int] | None:
@@ -41,6 +48,7 @@ CASES = {
     "lower limit beside the default": (SHELL, [SHELL, SMALL], None),
     "explicit default": (SHELL, [deployment(view_age_max=10), deployment(view_age_max=20)], None),
     "code too old for the data": (NEW_WEB, [attrs.evolve(WEB, data_version=DATA_VERSION - 1)], None),
+    "other timeout beside a worker": (WEB, [PATIENT_WEB, WORKER], (PATIENT_WEB, SETTLE_S)),
     "no programs": (WEB, [], None),
 }
 
@@ -90,3 +98,42 @@ def test_successor_of_a_legacy_node_inherits_its_settings() -> None:
     assert describe_settings(inherit_settings(own, running)) == running
     with pytest.raises(ConfigError, match="password: the node has this secret"):
         inherit_settings(make_directory_config("data", {}), running)
+
+
+@pytest.mark.parametrize(
+    ("url", "variable", "counts"),
+    [
+        ("s3://b", "AWS_ACCESS_KEY_ID", True),
+        ("s3://b", "https_proxy", True),
+        ("s3://b", "SSL_CERT_FILE", True),
+        ("s3://b", "GOOGLE_MAPS_API_KEY", False),
+        ("s3://b", "AZURE_OPENAI_API_KEY", False),
+        ("gs://b", "GOOGLE_APPLICATION_CREDENTIALS", True),
+        ("gs://b", "AWS_PAGER", False),
+        ("az://b", "AZURE_STORAGE_ACCOUNT_KEY", True),
+    ],
+)
+def test_only_the_variables_of_the_backup_storage_count(url: str, variable: str, counts: bool, monkeypatch) -> None:
+    before = deployment(backup_url=url)
+    monkeypatch.setenv(variable, "changed")
+
+    assert (deployment(backup_url=url) != before) == counts
+
+
+def test_settings_do_not_change_with_the_working_directory(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path("ca.pem")
+    authority.issue_cert("main").private_key_and_cert_chain_pem.write_to_path("main.pem")
+    tls = load_tls(Path("main.pem"), Path("main.pem"), Path("ca.pem"))
+    settings = [
+        {"backup_dir": "b", "restore": "b"},
+        {"cluster_key_file": "key"},
+        {"credentials_file": "c"},
+        {"tls": tls},
+    ]
+    configs = [make_directory_config("data", each) for each in settings]
+    before = [describe_deployment(config, "old") for config in configs]
+    monkeypatch.chdir(tmp_path.parent)
+
+    assert [describe_deployment(config, "old") for config in configs] == before

@@ -13,7 +13,8 @@ from typing import Any, Final
 import attrs
 
 from huton._runtime.shared.deployments import ON_START, Deployment
-from huton._util.security.tls import Tls, load_tls
+from huton._util.object_url import parse_object_url
+from huton._util.security.tls import Tls, load_tls, source_of
 from huton._util.settings_table import SETTINGS, Kind, settings_of_kind
 from huton._util.system.permissions import effective_user
 from huton._util.version import DATA_VERSION
@@ -25,8 +26,11 @@ NO_PORT: Final = "no port"
 DOWNLOADED: Final = "downloaded"
 """Describes the ``restore`` of a node that has fetched its backup, and now knows only the local copy."""
 
-STORAGE_VARIABLES: Final = ("AWS_", "AZURE_", "GOOGLE_")
-"""The prefixes of the environment variables that configure object storage."""
+STORAGE_VARIABLES: Final = {"s3": "AWS_", "az": "AZURE_", "gs": "GOOGLE_"}
+"""For each scheme of ``backup_url``, the prefix of the environment variables that configure its storage."""
+
+NETWORK_VARIABLES: Final = ("ALL_PROXY", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "SSL_CERT_DIR", "SSL_CERT_FILE")
+"""The environment variables that decide how any object storage is reached."""
 
 
 def _identify_installation() -> str:
@@ -72,7 +76,8 @@ def _config_to_dict(config: Config) -> dict[str, Any]:  # Any: the fields have d
             value = str(value.absolute())
         settings[field.name] = value
     if config.tls is not None:
-        settings["tls"] = [None if path is None else str(path.absolute()) for path in config.tls.files or ()]
+        files = (source_of(config.tls) or config.tls).files  # The source's paths are absolute already.
+        settings["tls"] = [None if path is None else str(path.absolute()) for path in files or ()]
     return settings
 
 
@@ -100,7 +105,12 @@ def describe_inherited(config: Config) -> dict[str, str]:
     """Format what a node takes from the process that starts it, besides the result of ``describe_settings``."""
     inherited = {"user": effective_user(), "request_timeout": str(float(config.request_timeout))}
     if config.backup_url is not None:
-        variables = sorted(item for item in os.environ.items() if item[0].startswith(STORAGE_VARIABLES))
+        prefix = STORAGE_VARIABLES[parse_object_url(config.backup_url).bucket.partition(":")[0]]
+        variables = sorted(
+            (name, value)
+            for name, value in os.environ.items()
+            if name.startswith(prefix) or name.upper() in NETWORK_VARIABLES
+        )
         inherited["storage credentials"] = _hide(json.dumps(variables))
     return inherited
 

@@ -124,6 +124,10 @@ class DeploymentChoice:
         users = list(filter(running.matches, programs))
         if has_legacy_programs or users:
             candidates = [one for one in candidates if all(map(one.extends, [running, *users]))]
+        else:  # Another user, timeout or storage key does not cost a program the settings that it shares with the node.
+            heirs = list(filter(attrs.evolve(running, inherited={}).matches, programs))
+            if heirs:
+                candidates = [one for one in candidates if one in heirs or all(map(one.extends, heirs))]
         if candidates or users or has_legacy_programs or not programs:
             self._blocked_since = None
         elif self._blocked_since is None:
