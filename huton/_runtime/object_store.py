@@ -115,8 +115,10 @@ class ObjectStore:
             f"{path.rpartition('/')[2]}/" for path in listing["common_prefixes"]
         ]
 
-    async def sizes(self, folder: str, start: str = "", stop: str = "~") -> dict[str, int]:
-        """Implement ``huton.core.archive.prefix.Store``."""
+    async def sizes(
+        self, folder: str, start: str = "", stop: str = "~", *, may_be_partial: bool = False
+    ) -> dict[str, int]:
+        """Implement ``huton.core.archive.prefix.Store``. With *may_be_partial*, read only the first page."""
         prefix = self.url.prefix + folder
         # A failed iterator cannot continue, so each request takes it from here, and only a success puts it back.
         unfinished: list[Iterator[Sequence[obstore.ObjectMeta]]] = []
@@ -140,7 +142,7 @@ class ObjectStore:
             inside = [item for item in page if item["path"].startswith(prefix)]
             sizes |= {item["path"].removeprefix(prefix): item["size"] for item in inside}
             # Not every server lists in order. Given an offset, SeaweedFS can continue beyond the prefix.
-            if len(inside) < PAGE_OBJECTS:
+            if may_be_partial or len(inside) < PAGE_OBJECTS:
                 return {name: size for name, size in sizes.items() if start < name < stop}
             unfinished.append(pages)
 

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 import huton
+from huton._runtime.object_store import ObjectStore
 from tests.lifecycle.model import KEEP, Setup, read_state
 from tests.lifecycle.world import Machine
 
@@ -101,7 +102,7 @@ def test_a_copy_without_restore_on_start_backs_up_as_another_history(storage, lo
 
 @with_and_without_log
 def test_unreachable_storage_delays_a_start_briefly_and_is_checked_before_the_first_upload(log_interval, caplog):
-    async def hang(_):
+    async def hang(*_, **__):
         await trio.sleep(30)
         raise TimeoutError
 
@@ -111,7 +112,7 @@ def test_unreachable_storage_delays_a_start_briefly_and_is_checked_before_the_fi
         await run_job(copy_of(image), deployment.settings, "b")
         copy, started_at = copy_of(image), trio.current_time()
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("huton._runtime.object_store.ObjectStore.names", hang)
+            patch.setattr(ObjectStore, "_run", hang)
             await copy.start(**deployment.settings)
             assert trio.current_time() - started_at < 2
             assert "cannot check whether" in caplog.text
@@ -125,6 +126,111 @@ def test_unreachable_storage_delays_a_start_briefly_and_is_checked_before_the_fi
         copy.repair()
         assert "a restore cannot choose" in str(await copy.stop())
         assert await choices(deployment) == {frozenset("ab"), frozenset("axyz")}
+
+
+def slow_down(patch, seconds):
+    """Make each request to object storage take that much longer."""
+
+    async def run(*args, original=ObjectStore._run):
+        await trio.sleep(seconds)
+        return await original(*args)
+
+    patch.setattr(ObjectStore, "_run", run)
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_slow_storage_delays_only_the_start_of_an_outdated_directory(is_copy, monkeypatch):
+    @Setup().run
+    async def _(deployment):
+        monkeypatch.setattr("huton._runtime.object_store.PAGE_OBJECTS", 4)
+        await run_job(old := Machine(deployment.world), deployment.settings, "a")
+        await (new := copy_of(old) if is_copy else Machine(deployment.world)).start(**deployment.settings)
+        for key in "bcdefghi":
+            await put(new, key)
+            await trio.sleep(1.5)
+        await new.stop()
+        slow_down(monkeypatch, 1)
+
+        started_at = trio.current_time()
+        await new.start(**deployment.settings)
+        assert trio.current_time() - started_at < 2
+        await new.stop()
+        await old.start(**deployment.settings)
+        assert (await read_state(old.node)).keys == set("abcdefghi")
+
+
+def test_a_start_that_did_not_wait_for_slow_storage_warns_soon_afterwards(caplog, monkeypatch):
+    @Setup(log_interval=None).run
+    async def _(deployment):
+        settings = deployment.settings | {"restore": None}
+        await (old := Machine(deployment.world)).start(**settings)
+        await put(old, "a")
+        await trio.sleep(2)  # No backup is due for the rest of the day.
+        await old.stop()
+        await run_job(copy_of(old), settings, "b")
+        slow_down(monkeypatch, 1)
+
+        started_at = trio.current_time()
+        await old.start(**settings)
+        assert trio.current_time() - started_at < 2
+        await trio.sleep(10)
+        assert "this node's data is outdated" in caplog.text
+
+
+def test_a_member_that_started_without_its_storage_accepts_the_backups_of_members_that_joined():
+    @Setup(log_interval=None, interval=4).run
+    async def _(deployment):
+        first, second = Machine(deployment.world), Machine(deployment.world)
+        await run_job(first, deployment.settings, "a")
+        first.requests_left = 0
+        await deployment.start_member(first)
+        await deployment.start_member(second, name=second.name, join=first.address)
+        await put(first, "b")
+        await trio.sleep(15)
+        assert (await first.backup_status()).member == second.name
+        first.repair()
+        second.requests_left = 0
+        await put(first, "c")
+        await trio.sleep(15)
+
+        assert (await deployment.restore())[1].keys == set("abc")
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize(("storage", "log_interval"), [("directory", None), ("s3", 1)])
+def test_a_copy_backs_up_normally_once_the_other_backups_are_gone(storage, log_interval, is_running):
+    @Setup(storage=storage, log_interval=log_interval, interval=4).run
+    async def _(deployment):
+        settings = deployment.settings | {"restore": None}
+        await run_job(original := Machine(deployment.world), settings, "a")
+        copy = copy_of(original)
+        await run_job(original, settings, "b")
+        await copy.start(**settings)
+        await put(copy, "x")
+        await trio.sleep(5)
+        if not is_running:
+            await copy.stop()
+        shutil.rmtree(deployment.world.backups)
+        deployment.world.backups.mkdir()
+        if is_running:
+            await trio.sleep(9)
+            await copy.stop()
+
+        for key in "yz":
+            assert await run_job(copy, deployment.settings, key) is None
+        assert (await deployment.restore())[1].keys == set("axyz")
+
+
+def test_the_backups_of_an_idle_copy_do_not_make_the_original_outdated():
+    @Setup(log_interval=None, interval=4).run
+    async def _(deployment):
+        await run_job(original := Machine(deployment.world), deployment.settings, "a")
+        await (copy := copy_of(original)).start(**deployment.settings)
+        await trio.sleep(4 * (KEEP + 2))
+        await copy.stop()
+
+        assert await run_job(original, deployment.settings, "b") is None
+        assert (await deployment.restore())[1].keys == {"a", "b"}
 
 
 @with_and_without_log

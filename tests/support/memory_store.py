@@ -30,7 +30,7 @@ class MemoryStore:
     async def names(self) -> list[str]:
         return list({"".join(name.partition("/")[:2]) for name in self.objects.copy()})
 
-    async def sizes(self, folder: str, start: str = "", stop: str = "~") -> dict[str, int]:
+    async def sizes(self, folder: str, start: str = "", stop: str = "~", **_: bool) -> dict[str, int]:
         found = [item for item in self.objects.copy().items() if folder + start < item[0] < folder + stop]
         return {name.removeprefix(folder): len(content) for name, content in found}
 

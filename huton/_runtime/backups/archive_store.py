@@ -40,7 +40,9 @@ class DirectoryStore:
             lambda: [path.name + "/" * path.is_dir() for path in self.url.iterdir()], self._threads
         )
 
-    async def sizes(self, folder: str, start: str = "", stop: str = "~") -> dict[str, int]:
+    async def sizes(
+        self, folder: str, start: str = "", stop: str = "~", *, may_be_partial: bool = False
+    ) -> dict[str, int]:
         def scan(inside: str) -> Iterator[tuple[str, int]]:
             with suppress(FileNotFoundError), os.scandir(self.url / folder / inside) as entries:
                 for entry in entries:

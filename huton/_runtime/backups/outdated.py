@@ -19,30 +19,33 @@ from huton._lmdb.directory import PREVIOUS_DIRECTORY
 from huton._runtime.backend.local import LocalBackend
 from huton._runtime.backups.archive_store import Store, open_target
 from huton._runtime.eventloop.env import Env
+from huton._runtime.node.driver import ReplicaDriver
 from huton._runtime.node.recovery.rejoin import set_data_aside
 from huton._runtime.node.recovery.startup import verify_state
 from huton._runtime.node.restore import write_durably
 from huton._runtime.node.stopped_member import replay_sole_member
+from huton._util.system import files
 from huton.config import Config, restores_on_start
-from huton.core.archive.history import History, decode_history
+from huton.core.archive.catalog import SEGMENTS
+from huton.core.archive.history import TIMELINES, History, decode_history
 from huton.core.archive.plan import choices
 from huton.core.archive.prefix import survey_prefix
 from huton.core.archive.standing import LocalData, Standing, find_standing
-from huton.core.archive.survey import Survey
+from huton.core.archive.survey import Position, Survey
 from huton.core.kv.timeline import read_timeline
 from huton.core.raft.types import Entry, Index
 from huton.core.replica.revisions import Revisions
 from huton.core.statemachine import StateReader
 from huton.core.storage.interface import Storage
-from huton.errors import ConfigError, CorruptRecord, FormatTooNew
+from huton.errors import ConfigError, CorruptRecord, FormatTooNew, HutonError
 
 log: Final = logging.getLogger("huton.backup")
 
 RESPONSE_WAIT_S: float = 1.5
-"""How long a start waits for the first response of the storage."""
+"""How long a start waits for the comparison."""
 
 SURVEY_WAIT_S: float = 20.0
-"""How long it then waits for the listing of a large prefix."""
+"""How much longer a restore on start waits once it has seen that another instance has stored data."""
 
 ALIAS_FILE: Final = "diverged"
 
@@ -77,17 +80,22 @@ async def check_at_start(config: Config, env: Env, storage: Storage) -> tuple[St
     # An explicit restore is about to wait for the storage. A restore on start reports its failures itself.
     if local is None and (storage.cluster_info is not None or config.restore is None or restores_on_start(config)):
         return storage, StartCheck()
+    is_reachable = False
     try:
-        with trio.fail_after(RESPONSE_WAIT_S):
-            await store.names()
-        if local is None:
-            return storage, StartCheck()
-        with trio.fail_after(SURVEY_WAIT_S):
+        with trio.fail_after(RESPONSE_WAIT_S) as scope:
+            if local is None:
+                await store.names()
+                return storage, StartCheck()
+            if await _has_later_data(store, local.history, storage.log_bounds.last_index) and restores_on_start(config):
+                scope.deadline += SURVEY_WAIT_S
+            is_reachable = True
             survey, standing = await _compare(store, local)
     except (OSError, FormatTooNew, trio.TooSlowError) as error:
         reason = getattr(error, "strerror", None) or str(error) or "the storage did not respond in time"
         log.warning("cannot check whether %s is older than its backups in %s: %s", config.data_dir, store.url, reason)
-        return storage, StartCheck(is_reachable=False, unconfirmed=None if local is None else local.highest)
+        return storage, StartCheck(is_reachable, unconfirmed=None if local is None else local.highest)
+    if local.has_diverged and not standing.is_copy:
+        await _forget_alias(config, env)
     if not standing.is_outdated:
         return storage, StartCheck()
     outdated = f"{config.data_dir} is outdated, because the backups in {store.url} have writes that it lacks"
@@ -111,6 +119,13 @@ def _find_obstacle(config: Config, survey: Survey, standing: Standing) -> str | 
     if len(found := choices(survey)) > 1:
         return f"they belong to {len(found)} clusters, of which you must restore one by name"
     return None if config.cluster_id is None else "cluster_id forbids the new cluster that a restore creates"
+
+
+async def _has_later_data(store: Store, history: History | None, last_index: int) -> bool:
+    """Return whether one request shows data beyond *last_index* in the timeline of *history*, or in a later one."""
+    start = "" if history is None else f"{history.timeline.folder}{SEGMENTS}{last_index + 1:020}"
+    paths = await store.sizes(TIMELINES, start.removeprefix(TIMELINES), may_be_partial=True)
+    return any(not path.endswith((".claim", ".history")) for path in paths)
 
 
 async def _compare(store: Store, local: LocalData) -> tuple[Survey, Standing]:
@@ -157,6 +172,10 @@ async def _has_entry(read_entry: ReadEntry, last_index: Callable[[], int], index
     return True  # The log is compacted, so the member has run on for long.
 
 
+async def _has_running_entry(driver: ReplicaDriver, index: int, stamp: int) -> bool:
+    return await _has_entry(driver.disk.read_entry, lambda: driver.replica.raft.log.last_index, index, stamp)
+
+
 async def _assume_entry(_index: int, _stamp: int) -> bool:
     return True
 
@@ -167,6 +186,12 @@ async def _read_alias(config: Config, env: Env, cluster_id: str) -> str:
         owner, _, alias = content.decode("ascii", "replace").partition(" ")
         return alias if owner == cluster_id else ""
     return ""
+
+
+async def _forget_alias(config: Config, env: Env) -> None:
+    """Call this once the other copy's backups are gone. This member's next ones would be mistaken for them."""
+    with suppress(OSError):
+        await env.offload.run_sync(partial(files.remove_file, config.data_dir / ALIAS_FILE))
 
 
 class CopyGuard:
@@ -188,6 +213,7 @@ class CopyGuard:
         self._standing = Standing()
         # New writes soon exceed the other copy's revisions, so the first comparison uses those from the start.
         self._highest_at_start = start.unconfirmed
+        self._positions: list[Position] = []
         self._checking = trio.Lock()
 
     @property
@@ -216,6 +242,12 @@ class CopyGuard:
             f"are named huton-{self.alias}-*. Restore one backup by name, or give this node a new place for its backups"
         )
 
+    async def finish_start_check(self) -> None:
+        """Make the comparison for which the start did not wait. After a failure, the first upload tries again."""
+        if not self._is_checked:
+            with suppress(OSError, HutonError, trio.ClosedResourceError):
+                await self._refresh()
+
     async def require_original(self) -> None:
         """Raise ``OSError`` unless the member may use the archive of its cluster id."""
         if self.may_be_copy:
@@ -242,10 +274,15 @@ class CopyGuard:
         self._highest_at_start = None
         return True
 
-    async def last_entry(self) -> tuple[int, int] | None:
-        """Return the index and the cluster time of a sole member's last applied entry, if its log still has it."""
+    async def find_entry(self, timeline: str, revision: int) -> tuple[int, int] | None:
+        """Return the index and the cluster time of an entry by which a sole member had applied *revision*, if any."""
         driver = self._backend.core.driver
         if driver is not None and self.is_alone:
+            # The entries of an idle copy differ from the original's, although its data does not.
+            for each in self._positions:
+                is_same = (each.timeline, each.revision) == (timeline, revision)
+                if is_same and await _has_running_entry(driver, *each.entry):
+                    return each.entry
             index = driver.replica.raft.applied
             with suppress(LookupError, CorruptRecord):
                 return index, (await driver.disk.read_entry(Index(index)))[0].stamp
@@ -260,6 +297,8 @@ class CopyGuard:
             cluster_id = self._backend.status().cluster_id or ""
             alias = await _read_alias(self._config, core.env, cluster_id)
             survey = await survey_prefix(self._store, self._read_running(cluster_id, alias).history)
+            if alias != self.alias and not self.is_alone and alias not in survey.last_writes():
+                alias = ""  # The cluster has a new place for its backups, which other members may have used already.
             standing = await find_standing(survey, local := self._read_running(cluster_id, alias))
             if standing.is_copy and not self.is_alone:
                 await driver.confirm_read()  # The member may only lag behind its leader.
@@ -269,15 +308,19 @@ class CopyGuard:
                     "this node's data is outdated: the backups in %s have writes that it lacks", self._store.url
                 )
             self._standing, self._is_checked, self.alias = standing, True, alias if standing.is_copy else ""
+            self._positions = survey.positions
             if not standing.is_copy:
                 self._highest_at_start = None
+                if alias:
+                    await _forget_alias(self._config, core.env)
             return survey, local
 
     def _read_running(self, cluster_id: str, alias: str) -> LocalData:
         driver = self._backend.core.driver
         assert driver is not None, "the caller has waited for the driver"
         replica = driver.replica
-        has_entry = partial(_has_entry, driver.disk.read_entry, lambda: replica.raft.log.last_index)
-        local = _local_data(cluster_id, replica.state, replica.revisions, has_entry if self.is_alone else _assume_entry)
-        highest = local.highest if self._highest_at_start is None else self._highest_at_start
+        has_entry = partial(_has_running_entry, driver) if self.is_alone else _assume_entry
+        local = _local_data(cluster_id, replica.state, replica.revisions, has_entry)
+        # Members that have joined since the start back up this member's later writes.
+        highest = local.highest if self._highest_at_start is None or not self.is_alone else self._highest_at_start
         return attrs.evolve(local, highest=highest, has_diverged=bool(alias))

@@ -117,6 +117,7 @@ class NodeBackups:
         """Write the scheduled backups until the node stops."""
         with suppress(trio.ClosedResourceError):
             await self._backend.wait_ready()
+            self._backend.start_soon(self._guard.finish_start_check)
             await self._get_scheduler().run()
 
     async def finish(self) -> None:

@@ -104,7 +104,9 @@ class StoredBackups:
 
     async def _store_position(self, timeline: Timeline, backup: BackupFile) -> None:
         is_idle = not timeline.counts_as_write and backup.revision <= timeline.floor  # All copies have that state.
-        if self._guard is not None and not is_idle and (entry := await self._guard.last_entry()):
+        if self._guard is None or is_idle:
+            return
+        if entry := await self._guard.find_entry(timeline.name, backup.revision):
             position = Position(timeline.name, backup.written_ns // 10**9, backup.revision, entry)
             await self._store.create_empty(position.path)
 
