@@ -30,7 +30,7 @@ PORTABLE_NAMES: Final = {
     "mmap": "mmap|ACCESS_READ|PAGESIZE",
     "os": "PathLike|path|pathsep|sep|devnull|environ|fs(path|encode|decode)|getpid|urandom|cpu_count|strerror|_exit"
     "|access|[RWX]_OK|f?stat|stat_result|listdir|scandir|walk|times|f?truncate|close|dup2?|fdopen|isatty|pipe|read|write"
-    "|curdir|O_(RDONLY|WRONLY|RDWR|CREAT|EXCL|TRUNC|APPEND)",
+    "|curdir|SEEK_END|O_(RDONLY|WRONLY|RDWR|CREAT|EXCL|TRUNC|APPEND)",
     "signal": "(?!SIG|ITIMER|pthread|alarm|[gs]etitimer|pause|sig(?!nal)).*|SIG(INT|TERM|_DFL|_IGN)",
     "socket": "(?![A-Z]+_|sendmsg|recvmsg|.*_fds).*|AF_(INET6?|UNSPEC)|SOCK_(STREAM|DGRAM)|SHUT_.*|IPPROTO_TCP"
     "|TCP_NODELAY|SOL_SOCKET|SO_REUSEADDR|MSG_PEEK",
