@@ -46,6 +46,7 @@ from huton._api.bridge.asyncio import (
     TaskBlock,
     call,
     checkpoint,
+    commit,
     current_task,
     exit_lock_block,
     iterate,
@@ -1571,7 +1572,7 @@ class Transaction:
     Reads see a consistent state, no older than the start of the block, plus the transaction's own writes. Writes are
     buffered, and commit atomically at the end of the block. If anything that the transaction read has changed, the
     commit or an earlier read raises ``Conflict``, and nothing is written. A block that raises an exception writes
-    nothing.
+    nothing. Once the block has ended, calls from other tasks raise ``Closed``. Entering it again starts afresh.
 
     Entering the block can raise the errors of a linearizable read, or ``NotUpgraded`` if a member runs an older
     version. Leaving it can raise the errors of a write.
@@ -1716,7 +1717,7 @@ class Transaction:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> Literal[False]:
         if error is None:
-            await call(self._loop, self._inner.__aexit__, None, None, None)
+            await commit(self._inner, self._loop)
         self.close()
         return False
 
@@ -3307,7 +3308,8 @@ class CodedWatch(Generic[V, K]):
         self._raw.close()
 
     async def __aenter__(self) -> CodedWatch[V, K]:
-        return CodedWatch(await self._raw.__aenter__(), self._coder)
+        await self._raw.__aenter__()
+        return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -3315,7 +3317,8 @@ class CodedWatch(Generic[V, K]):
         return await self._raw.__aexit__(kind, error, traceback)
 
     def __aiter__(self) -> CodedWatch[V, K]:
-        return CodedWatch(self._raw.__aiter__(), self._coder)
+        self._raw.__aiter__()
+        return self
 
     async def __anext__(self) -> Batch[V, K]:
         return self._coder.decode_batch(await self._raw.__anext__())

@@ -197,7 +197,7 @@ def coded_body(owner: str, method: Function, arguments: list[str]) -> tuple[str,
 
     if name in OPERATORS:
         return returns.replace("bytes", "V"), OPERATORS[name]
-    if returns == owner and returns not in RESULTS:
+    if returns == owner and name != "within":
         return f"Coded{owner}[V, K]", f"{call(name, *arguments)}\nreturn self"
     if returns.startswith("bytes |"):
         return returns.replace("bytes", "V"), (

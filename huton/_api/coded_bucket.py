@@ -740,7 +740,8 @@ class CodedWatch(Generic[V, K]):
         self._raw.close()
 
     async def __aenter__(self) -> CodedWatch[V, K]:
-        return CodedWatch(await self._raw.__aenter__(), self._coder)
+        await self._raw.__aenter__()
+        return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -748,7 +749,8 @@ class CodedWatch(Generic[V, K]):
         return await self._raw.__aexit__(kind, error, traceback)
 
     def __aiter__(self) -> CodedWatch[V, K]:
-        return CodedWatch(self._raw.__aiter__(), self._coder)
+        self._raw.__aiter__()
+        return self
 
     async def __anext__(self) -> Batch[V, K]:
         return self._coder.decode_batch(await self._raw.__anext__())

@@ -43,7 +43,7 @@ class Transaction:
     Reads see a consistent state, no older than the start of the block, plus the transaction's own writes. Writes are
     buffered, and commit atomically at the end of the block. If anything that the transaction read has changed, the
     commit or an earlier read raises ``Conflict``, and nothing is written. A block that raises an exception writes
-    nothing.
+    nothing. Once the block has ended, calls from other tasks raise ``Closed``. Entering it again starts afresh.
 
     Entering the block can raise the errors of a linearizable read, or ``NotUpgraded`` if a member runs an older
     version. Leaving it can raise the errors of a write.

@@ -26,6 +26,7 @@ from huton._api.bridge.asyncio import (
     TaskBlock,
     call,
     checkpoint,
+    commit,
     current_task,
     exit_lock_block,
     iterate,
@@ -371,7 +372,7 @@ class Transaction(Block):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> Literal[False]:
         if error is None:
-            await call(self._loop, self._inner.__aexit__, None, None, None)
+            await commit(self._inner, self._loop)
         self.close()
         return False
 

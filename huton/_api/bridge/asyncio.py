@@ -25,6 +25,7 @@ __all__ = [
     "TaskBlock",
     "call",
     "checkpoint",
+    "commit",
     "current_task",
     "exit_lock_block",
     "iterate",
@@ -136,6 +137,14 @@ def await_on_asyncio(transaction: Transaction, loop: Loop) -> None:
         from huton._api.within import AwaitedTransaction  # Most programs that import this module never need it.
 
         transaction._awaited = AwaitedTransaction(transaction._buffer, asyncio.Lock(), checkpoint, query_at)
+
+
+async def commit(transaction: Transaction, loop: Loop) -> None:
+    """Commit and close *transaction* in the trio thread *loop*."""
+    if isinstance(loop, NodeLoop) and loop.attachment.is_shared:
+        # Its calls run in this thread, so another task could change the writes while the commit reads them.
+        transaction._buffer.end_calls()
+    await call(loop, transaction.__aexit__, None, None, None)
 
 
 def _resolve(future: asyncio.Future[None]) -> None:

@@ -211,6 +211,11 @@ class BlockingClusterClient(BlockingClient):
             connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return connection
 
+    def query(self, query: bytes, since: int | None, min_version: int = 1) -> bytes:
+        if self.is_busy:
+            self._find_blocked()  # The query may take another connection, and then skips ``_before_request``.
+        return super().query(query, since, min_version)
+
     def _before_request(self, *, pinned: bool) -> None:
         self._blocked = self._find_blocked()
         self._tried, self._rounds = [*self._blocked], 0

@@ -97,18 +97,23 @@ class TransactionBuffer:
 
     Attributes:
         revision: the commit revision; None before the commit, or if nothing was written.
-        is_open: whether reads and writes are allowed. The caller checks this.
+        is_open: whether the transaction can commit. Before each read or write, the caller must call ``check_open``.
         changed: the key or range whose change caused a ``Conflict``, if any.
         call_count: increases with each write and each plain read. Suspended ``Steps`` are then out of date.
     """
 
     def __init__(self, backend: TransactionBackend, fence_condition: Fence | None) -> None:
-        self.revision: int | None = None
         self._backend = backend
         self._fence_condition = fence_condition
-        self.is_open = False
-        self.changed: Subject | None = None
+        self._finishing: Lease | None = None
         self.call_count = 0
+        self._reset()
+
+    def _reset(self) -> None:
+        """Forget all reads and writes."""
+        self.revision: int | None = None
+        self.is_open = self._has_ended = False
+        self.changed: Subject | None = None
         # A point at which all reads so far were valid.
         self._read_point: ReadPoint = (0, 0)
         self._conditions: list[AtRevision | RangeUnchanged] = []
@@ -129,8 +134,9 @@ class TransactionBuffer:
         # A key that has such an operation is in neither ``_writes`` nor ``_new_ttls``.
         self._pending = PendingOperations()
         self._queue_operations: list[QueueOperation] = []
-        self._finishing: Lease | None = None
         self._write_count = 0
+        if self._finishing is not None:
+            self.finish_job(self._finishing)
 
     @property
     def value_bytes_max(self) -> int:
@@ -143,8 +149,7 @@ class TransactionBuffer:
             raise NotUpgraded(
                 "a cluster member runs an older version that does not support transactions: upgrade it first"
             )
-        self._read_point = (await self._backend.query(TransactionQuery()))[0]
-        self.is_open = True
+        self._open((await self._backend.query(TransactionQuery()))[0])
 
     def try_begin(self, read_point: ReadPoint, call_soon: Callable[[Callable[[], None]], object]) -> bool:
         """Like ``begin`` in any thread, given the latest committed state. Return False if that needs the event loop.
@@ -153,8 +158,13 @@ class TransactionBuffer:
         """
         if self._finishing is not None or self._backend.data_version < TransactionCommand.since:
             return False
-        self._read_point, self.is_open = read_point, True
+        self._open(read_point)
         return True
+
+    def _open(self, read_point: ReadPoint) -> None:
+        if self._has_ended:  # Otherwise this block would commit the writes of the previous one.
+            self._reset()
+        self._read_point, self.is_open = read_point, True
 
     @property
     def needs_loop(self) -> bool:
@@ -171,11 +181,16 @@ class TransactionBuffer:
 
     def close(self) -> None:
         """Close the transaction without committing."""
-        self.is_open = False
+        self.is_open, self._has_ended = False, True
+
+    def end_calls(self) -> None:
+        """Refuse further reads and writes, including suspended ones. The transaction can still commit."""
+        self._has_ended = True
+        self.call_count += 1
 
     def check_open(self) -> None:
         """Raise ``Closed`` unless reads and writes are allowed."""
-        if not self.is_open:
+        if self._has_ended or not self.is_open:
             # Imported here, because the simulator runs this module without trio.
             from huton._runtime.eventloop.thread_guard import Closed
 
@@ -191,7 +206,7 @@ class TransactionBuffer:
         """
         if not self._write_count or not self.is_open:
             return
-        self.is_open = False
+        self.close()
         versions = [operation.since for operation in (*self._pending, *self._queue_operations)]
         await require_version(self._backend, max(versions, default=0))
         lease = self._finishing
