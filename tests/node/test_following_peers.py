@@ -55,7 +55,7 @@ def test_every_program_is_told_that_it_runs_alone(
             pass
 
     with sync.open(tmp_path, **settings) as node:
-        assert caplog.text.count(f"{ALONE} ({peer})") == 1
+        assert caplog.text.count(f"{ALONE} ({peer}) until they join it") == 1
         if not shared:
             node.close()
         anyio.run(reopen, huton, backend="trio")

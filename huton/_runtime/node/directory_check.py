@@ -62,8 +62,9 @@ def warn_of_running_alone(config: Config) -> None:
     """Warn if *config* names other nodes. The caller has found that the node is the only member of its cluster."""
     if peers := find_wanted_peers(config):
         log.warning(
-            "%s is a cluster of one node, and shares no data with its peers (%s). Start them with join set to this "
-            "node's address. To join their cluster instead, start this node with a new data directory once they run",
+            "%s is a cluster of one node, and shares no data with its peers (%s) until they join it. New peers "
+            "do so if they have no expect, or have join set to this node's address. If they already have a cluster, "
+            "start this node with a new data directory while they run",
             config.data_dir,
             ", ".join(peers),
         )
