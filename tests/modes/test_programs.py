@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
+import ssl
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+import trustme
 
 import huton
 from huton._runtime.shared.directory import LOG_FILE, SharedDirectory
-from huton.config import make_directory_config
+from huton.config import load_tls, make_directory_config
 from tests.modes.cases import PATIENT, address
 from tests.modes.test_parity import other_program
 from tests.rpc.test_shared import owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
+from tests.workers.server import node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
@@ -104,3 +109,33 @@ def test_second_node_of_the_first_program_learns_that_its_restore_is_ignored(cap
     Path("shop.backup").touch()
     with huton.sync.open("data", **PATIENT), huton.sync.open("data", restore="shop.backup", **PATIENT):
         assert "is not restored" in caplog.text
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="finds the standby in /proc")
+def test_standby_takes_over_with_the_last_valid_certificate(tmp_path):
+    authority, bind, file = trustme.CA(), address(), Path("main.pem")
+    authority.cert_pem.write_to_path("ca.pem")
+    client = ssl.create_default_context(cafile="ca.pem")
+    authority.issue_cert("client").configure_cert(client)
+
+    def renew():
+        authority.issue_cert("main").private_key_and_cert_chain_pem.write_to_path(file)
+
+    def read_serial():
+        host, port = bind.split(":")
+        with client.wrap_socket(socket.create_connection((host, int(port))), server_hostname="main") as connection:
+            return connection.getpeercert()["serialNumber"]
+
+    renew()
+    with huton.sync.open("data", bind=bind, tls=load_tls(file, file, Path("ca.pem")), **PATIENT) as node:
+        first, old = set(node_processes(tmp_path)), read_serial()
+        renew()
+        wait_until(lambda: set(node_processes(tmp_path)) - first)
+        new = read_serial()
+        sleep_at_least(10)  # The new standby loads the files.
+        file.write_text("invalid")
+        os.kill(owner_pid(Path("data")), signal.SIGKILL)
+        node.bucket("b").increment("n")
+
+        assert read_serial() == new != old

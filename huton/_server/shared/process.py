@@ -49,6 +49,7 @@ from huton._runtime.shared.node_log import START_LOGGER, LogWriter
 from huton._server.process_tuning import exit_at_once, tune_interpreter
 from huton._server.shared.handover import AttachedPrograms, Predecessor, Successor, wait_for_handover
 from huton._server.shared.watchdog import Heartbeat, Watchdog, load_timeout
+from huton._util.security.tls import FileSignatures, source_of
 from huton._util.system.files import remove_file
 from huton._util.system.local_sockets import Listener, count_hung_up, for_trio
 from huton._util.system.processes import ForkedProcess, can_fork_safely, descriptor_of, fork, kill_group
@@ -137,6 +138,8 @@ class _SharedNodeProcess:
         # This process shares the standby's lock with its standby, so that no client can start another one.
         self._standby_lock: int | None = None
         self._standby: subprocess.Popen[bytes] | ForkedProcess | None = None
+        # The TLS files that the standby has loaded.
+        self._standby_tls = self._loaded_tls()
         self._sockets: list[Listener] = []
         # The clients that wait for this process to exit.
         self._releases: list[socket.socket] = []
@@ -486,9 +489,17 @@ class _SharedNodeProcess:
     def _has_standby(self) -> bool:
         return (standby := self._standby) is not None and standby.poll() is None
 
+    def _loaded_tls(self) -> FileSignatures:
+        source = None if self._config.tls is None else source_of(self._config.tls)
+        return () if source is None else source.signatures
+
     def _ensure_standby(self) -> None:
         """Keep a standby process running, which takes over the node if this process is killed or hangs."""
         self._heartbeat.request_successor()
+        if (loaded := self._loaded_tls()) != self._standby_tls:
+            # If the files were invalid at a takeover, that standby would return to old certificates and revocations.
+            self._standby_tls = loaded
+            self._stop_standby()
         if self._has_standby():
             return
         if self._standby_lock is not None and not self._directory.is_standby_lock(self._standby_lock):
