@@ -126,6 +126,7 @@ async def open_embedded(
             if start_check is not None:
                 from huton._runtime.backups.service import NodeBackups
 
+                local_node.is_state_verified = start_check.is_state_verified
                 backups = NodeBackups(backend, config, origin, start_check)
             prepare(local_node)
             async with (

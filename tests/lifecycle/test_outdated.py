@@ -8,6 +8,7 @@ import pytest
 import trio
 
 import huton
+from huton._lmdb.storage import LmdbStorage
 from huton._runtime.object_store import ObjectStore
 from tests.lifecycle.model import KEEP, Setup, read_state
 from tests.lifecycle.world import Machine
@@ -126,6 +127,20 @@ def test_unreachable_storage_delays_a_start_briefly_and_is_checked_before_the_fi
         copy.repair()
         assert "a restore cannot choose" in str(await copy.stop())
         assert await choices(deployment) == {frozenset("ab"), frozenset("axyz")}
+
+
+def test_a_start_with_backups_verifies_the_state_once(monkeypatch):
+    checks = []
+
+    def check_state(*args, original=LmdbStorage.check_state):
+        checks.append(original(*args))
+
+    @Setup().run
+    async def _(deployment):
+        await run_job(machine := Machine(deployment.world), deployment.settings, "a")
+        monkeypatch.setattr(LmdbStorage, "check_state", check_state)
+        await machine.start(**deployment.settings)
+        assert len(checks) == 1
 
 
 def slow_down(patch, seconds):

@@ -63,10 +63,12 @@ class StartCheck:
 
     Attributes:
         unconfirmed: the ``LocalData.highest`` of a sole member that is outdated, or could not be compared.
+        is_state_verified: whether the storage has passed ``verify_state``, which the node then need not repeat.
     """
 
     is_reachable: bool = True
     unconfirmed: int | None = None
+    is_state_verified: bool = False
 
 
 async def check_at_start(config: Config, env: Env, storage: Storage) -> tuple[Storage, StartCheck]:
@@ -76,7 +78,17 @@ async def check_at_start(config: Config, env: Env, storage: Storage) -> tuple[St
         ConfigError: the node has restore on start, and its directory is outdated but cannot be replaced.
         StorageError: the disk failed.
     """
-    local, store = await _read_stopped(config, env, storage), open_target(config)
+    local, is_verified = None, False
+    if storage.cluster_info is not None:
+        with suppress(CorruptRecord):  # The node reports that when it starts.
+            await verify_state(env, storage)
+            local, is_verified = await _read_stopped(config, env, storage), True
+    checked, result = await _check(config, env, storage, local)
+    return checked, attrs.evolve(result, is_state_verified=is_verified and checked is storage)
+
+
+async def _check(config: Config, env: Env, storage: Storage, local: LocalData | None) -> tuple[Storage, StartCheck]:
+    store = open_target(config)
     # An explicit restore is about to wait for the storage. A restore on start reports its failures itself.
     if local is None and (storage.cluster_info is not None or config.restore is None or restores_on_start(config)):
         return storage, StartCheck()
@@ -137,20 +149,18 @@ async def _compare(store: Store, local: LocalData) -> tuple[Survey, Standing]:
 
 
 async def _read_stopped(config: Config, env: Env, storage: Storage) -> LocalData | None:
-    """Return what *storage* has, or None unless it belongs to an intact sole member."""
+    """Return what *storage* has, or None unless it belongs to a sole member."""
 
     async def read_entry(index: Index) -> tuple[Entry, ...]:
         return await env.offload.run_sync(partial(storage.read_log, index, index, 1))
 
-    if storage.cluster_info is not None:
-        with suppress(CorruptRecord):  # The node reports that when it starts.
-            await verify_state(env, storage)
-            if applied := await env.offload.run_sync(partial(replay_sole_member, storage)):
-                has_entry = partial(_has_entry, read_entry, lambda: storage.log_bounds.last_index)
-                cluster_id = storage.cluster_info.cluster_id.hex()
-                local = _local_data(cluster_id, applied.overlay, applied.revisions, has_entry)
-                return attrs.evolve(local, has_diverged=bool(await _read_alias(config, env, cluster_id)))
-    return None
+    applied = await env.offload.run_sync(partial(replay_sole_member, storage))
+    if applied is None or storage.cluster_info is None:
+        return None
+    has_entry = partial(_has_entry, read_entry, lambda: storage.log_bounds.last_index)
+    cluster_id = storage.cluster_info.cluster_id.hex()
+    local = _local_data(cluster_id, applied.overlay, applied.revisions, has_entry)
+    return attrs.evolve(local, has_diverged=bool(await _read_alias(config, env, cluster_id)))
 
 
 def _local_data(

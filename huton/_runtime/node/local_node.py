@@ -105,6 +105,7 @@ class LocalNode:
         credentials: the clients' named credentials, if the node has a credentials file.
         serve_rpc_client: serves a remote client that connects to the peer port.
         check_directory: raises ``StorageError`` if the data directory is no longer at its path. Set it before ``run``.
+        is_state_verified: whether the caller of ``run`` has just run ``verify_state``.
         is_handing_over: whether the node closes only so that another process can open it at once.
         ship_log: runs beside each replica, and ends before its storage is closed. Set it before ``run``.
         shipper: the continuous backup that ``ship_log`` runs, if any.
@@ -138,6 +139,7 @@ class LocalNode:
         self.is_broker = False  # Whether this node's Redis port is in broker mode.
         self.serve_rpc_client: ServeRpcClient | None = None
         self.check_directory: Callable[[], None] = lambda: None
+        self.is_state_verified = False
         self.is_handing_over = False
         self.ship_log: Callable[[ReplicaDriver, Storage], Awaitable[None]] | None = None
         self.shipper: Shipper | None = None
@@ -526,13 +528,15 @@ class LocalNode:
 
     async def _start_or_repair(self) -> None:
         """Start the replica, or a repair if the stored state is quarantined or corrupt."""
+        is_verified, self.is_state_verified = self.is_state_verified, False
         if self._storage.quarantined_at is not None:
             log.error("%s; the old state will move to %s", QUARANTINED, self.config.data_dir / QUARANTINE_DIRECTORY)
             self._set_refusal(QUARANTINED)
             self._start_repair()
             return
         try:
-            await verify_state(self.env, self._storage)
+            if not is_verified:
+                await verify_state(self.env, self._storage)
         except CorruptRecord as error:
             if not self._bootstrap.protocol.peers():
                 raise  # There is no peer to repair from.
