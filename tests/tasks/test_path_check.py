@@ -27,6 +27,23 @@ def test_a_timeout_that_expires_by_itself_in_a_replay_does_not_stop_the_run():
     assert not native_programs.broken(native_programs.check([90, 184, 276]))
 
 
+@simulated
+def test_a_timeout_around_steps_alone_expires_in_every_replay(tasks):
+    seen = []
+
+    @tasks.workflow(strict=True)
+    async def flow(context):
+        check = asyncio.create_task(context.step("check", time.sleep, 1))
+        seen.append(len((await asyncio.wait([check], timeout=0.5))[0]))
+        await check
+        await context.sleep("pause", 0.1)
+
+    start_worker(tasks)
+    flow.enqueue().result(5)
+
+    assert seen == [0, 0]
+
+
 def deploy(effects, calls, *, strict):
     """Return tasks whose workflow makes *calls*, each "METHOD NAME", and then waits twice."""
     tasks = Tasks("unused")
