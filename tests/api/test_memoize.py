@@ -158,6 +158,34 @@ def test_an_async_function_can_use_a_blocking_bucket_and_survives_cancellation(a
     assert any_cache.count() == 0
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("has_old_result", [False, True])
+def test_a_miss_that_is_cancelled_at_any_moment_leaves_no_key(huton_cluster, has_old_result) -> None:
+    """An unreadable old result makes the caller write its marker separately."""
+
+    async def program(node) -> None:
+        started = []
+
+        @node.bucket("cache", codec="json").memoize(ttl=600, name="report")
+        async def report(number):
+            started.append(number)
+            return await trio.sleep(60)
+
+        if has_old_result:
+            keys = report.__memoize_keys__
+            for number in range(40):
+                await node.bucket("cache").set(keys.key((number,), {}, keys.identity()), b"not JSON")
+        for number in range(40):
+            with trio.move_on_after(0.0001 * 1.25**number):
+                await report(number)
+        await trio.sleep(5)
+        assert 0 < len(started) < 40
+        assert await node.bucket("cache").count() == 40 * has_old_result
+
+    huton_cluster.start(program, on=huton_cluster.names[0])
+    huton_cluster.finished()
+
+
 @pytest.mark.real_time
 def test_a_waiter_times_out_and_a_call_does_not_wait_for_itself(cache) -> None:
     @cache.memoize(ttl=600, timeout=0.01, name="report")

@@ -19,7 +19,7 @@ Except for ``ResultStore.try_get``, everything in this module runs in the node's
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -36,7 +36,7 @@ from huton._runtime.backend.leases.lock_lease import LockLease
 from huton._runtime.backend.parts import check_fits, read_value, write_parts
 from huton._runtime.backend.submit import put, submit, submit_transaction
 from huton._runtime.backend.write_behind import PENDING_MAX, VALUE_BYTES_MAX
-from huton._runtime.eventloop.thread_guard import ThreadGuard
+from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
 from huton._util.text import quote_bytes
 from huton.core.kv.commands import (
     ChangeResult,
@@ -186,6 +186,7 @@ class Computation:
         self._lease: LockLease | None = None
         self._guard: ThreadGuard | None = None
         self._marker_revision = 0
+        self._marker_written: trio.Event | None = None
         self._has_result = False
         self._has_ended = self._is_saving = False
         self._stepped_aside: Final = trio.Event()
@@ -255,8 +256,7 @@ class Computation:
                 self._has_timed_out = True
                 raise self._timeout_error() from None
             has_waited = is_tired = True
-        if self._lease is not None and self._lease.transaction_revision == self._lock.fence:
-            self._marker_revision = self._lock.fence
+        if self._marker_revision:
             self._backend.start_soon(self._step_aside_if_slow, self._lock)
             return None
         data = await self._read()
@@ -271,10 +271,7 @@ class Computation:
             self._marker_revision = left_revision
         else:
             self._has_unlocked_marker = self._is_unlocked
-            value, lock = (UNLOCKED, None) if self._is_unlocked else (b"", self._lock)
-            self._marker_revision = await put(
-                self._backend, self._bucket, {self._marker: value}, MARKER_TTL_NS, holding=lock
-            )
+            await self._write_marker(self._put_marker)
         if self._is_unlocked:
             await self._lock.release()
         self._backend.start_soon(self._step_aside_if_slow, self._lock)
@@ -305,14 +302,51 @@ class Computation:
 
         The first request also writes the marker, if neither a result nor a marker exists.
         """
-        bucket, task = self._bucket, trio.lowlevel.current_task()
+        with suppress(LockTaken):
+            await self._write_marker(partial(self._acquire_and_mark, lock))
+            return False
+        self._lease = await lock._acquire_in_task(
+            LockAcquisition(trio.lowlevel.current_task(), self._remaining_s(started))
+        )
+        return True
+
+    async def _acquire_and_mark(self, lock: Lock) -> None:
+        bucket = self._bucket
         both_absent = AtRevision(bucket, self._key, (0,)), AtRevision(bucket, self._marker, (0,))
         mark = TransactionCommand(both_absent, (SetWithOptions(bucket, ((self._marker, b""),), MARKER_TTL_NS),))
-        with suppress(LockTaken):
-            self._lease = await lock._acquire_in_task(LockAcquisition(task, 0, mark))
-            return False
-        self._lease = await lock._acquire_in_task(LockAcquisition(task, self._remaining_s(started)))
-        return True
+        self._lease = await lock._acquire_in_task(LockAcquisition(trio.lowlevel.current_task(), 0, mark))
+        if self._lease.transaction_revision == lock.fence:
+            self._marker_revision = lock.fence
+
+    async def _put_marker(self) -> None:
+        value, lock = (UNLOCKED, None) if self._is_unlocked else (b"", self._lock)
+        items = {self._marker: value}
+        self._marker_revision = await put(self._backend, self._bucket, items, MARKER_TTL_NS, holding=lock)
+
+    async def _write_marker(self, write: Callable[[], Awaitable[None]]) -> None:
+        """Run *write* in the background, so that ``_release`` learns of the marker even if the caller is cancelled."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if self._has_ended:
+            return
+        self._backend.guard.check_task()
+        self._backend.held_leases.check_open()
+        written = trio.Event()
+        errors: list[Exception] = [Closed("this node is closed")]
+
+        async def run() -> None:
+            try:
+                await write()
+                errors.clear()
+            except Exception as error:
+                errors.append(error)
+            finally:
+                written.set()
+
+        self._backend.start_soon(run)
+        self._marker_written = written
+        await written.wait()
+        if errors:
+            raise errors.pop()
 
     async def save(self, data: bytes) -> None:
         """Store the result *data*, unless the lock was lost, the key was invalidated, or the cluster cannot take it."""
@@ -396,6 +430,8 @@ class Computation:
             self._backend.start_soon(self._release, self._lock)
 
     async def _release(self, lock: Lock) -> None:
+        if self._marker_written is not None:
+            await self._marker_written.wait()
         with suppress(trio.ClosedResourceError):
             if self._marker_revision and not self._has_result:
                 with suppress(RequestError):
