@@ -25,6 +25,7 @@ from huton._api.values.edits import apply_to_text
 from huton._api.values.exact import find_patch, warn_of_hidden_fields
 from huton._api.values.patches import Patcher, essential, quick_diff, restore_given
 from huton._api.values.pydantic_models import SECRET_MASK, dump_model, is_model, load_model, parse_model
+from huton._api.values.redaction import redact
 from huton._api.values.waivers import waiving
 from huton._util.stored_patches import STAMP, append_patch, appended_patch, inserted_patch
 
@@ -94,6 +95,8 @@ class TypedCodec:
         """Encode *value*. *select* can reduce its patch."""
         if type(value) is not self._class:
             self._check_class(value)
+        if self._is_plain:
+            value = redact(value)
         data = self._encode_native(value)
         base = self._decode(data)  # msgspec checks types only when it decodes.
         if self._is_plain:
@@ -138,12 +141,12 @@ class TypedCodec:
     def encode_canonical(self, value: object) -> bytes:
         """Encode without a patch, sort dicts and sets, and convert each part to its declared type, such as 1 to 1.0."""
         self._check_class(value)
-        return self._encode_sorted(self._decode(self._encode(value)))
+        return self._encode_sorted(self._decode(self._encode(redact(value) if self._is_plain else value)))
 
     def encode_new_member(self, value: object) -> bytes:
         """Like ``encode_canonical``, but refuse a value that would not be read back equal."""
         self._check_class(value)
-        base = self._decode(self._encode(value))
+        base = self._decode(self._encode(redact(value) if self._is_plain else value))
         if not self._is_plain and not _is_plainly_equal(value, base):
             problem = "as a member, it would not be read back equal: declare its exact type, or add its data instead"
             Patcher(self._type).refuse_loss(find_patch(value, base, Patcher(self._type)), base, problem)

@@ -13,6 +13,7 @@ from huton._api.values.classes import CLASSES_MAX, Unstorable, class_name
 from huton._api.values.declared_types import conform, from_json, load_json, to_json
 from huton._api.values.patches import Patcher, quick_diff, to_scalar
 from huton._api.values.pydantic_models import dump_model, is_model
+from huton._api.values.redaction import redact
 from huton._api.values.task_edits import apply_to_task_value
 from huton._api.values.waivers import waiving
 
@@ -66,7 +67,7 @@ def _dump(value: object, patcher: Patcher, mode: Mode) -> tuple[Any, list[Any] |
 
 def dump_plain(value: object, kind: Any, mode: Mode = "typed") -> tuple[Any, list[Any] | None]:
     """Like ``dump_exact``, but make no patch. The value comes back as its JSON decodes."""
-    _check_json(dumped := (to_json(value), None if mode == "typed" else [mode, None]))
+    _check_json(dumped := (to_json(redact(value)), None if mode == "typed" else [mode, None]))
     load_exact(*dumped, kind)
     return dumped
 
