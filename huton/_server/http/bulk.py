@@ -10,16 +10,25 @@ import msgspec
 import trio
 
 from huton._runtime.backend.server_context import ServerContext
-from huton._runtime.backend.submit import put
+from huton._runtime.backend.submit import WriteBackend, put, submit_transaction, supports_transactions
 from huton._runtime.backend.ttl import ttl_ns
 from huton._runtime.eventloop.slices import TaskRunner
 from huton._server.common.paging import KeyRange, read_page
 from huton._server.common.reply_budget import get_reply_budget
 from huton._server.http.messages import HttpProblem, Request, Response, json_response
-from huton._util.pacing import pace
+from huton._util.pacing import pace, paced
 from huton._util.text import bytes_to_json_field
-from huton.core.kv.commands import KEYS_MAX, check_bucket_name, check_items
+from huton.core.kv.commands import (
+    KEYS_MAX,
+    SetWithOptions,
+    TransactionCommand,
+    check_bucket_name,
+    check_items,
+    encode_command,
+    v9_refusal,
+)
 from huton.core.kv.keyspace import KeyValue, get_record, value_size
+from huton.core.kv.limits import RAISED_LIMITS_SINCE
 from huton.core.kv.trees.pages import LAST_NUMBER_KEY
 from huton.core.statemachine import StateReader
 from huton.errors import InvalidRequest, OutcomeUnknown, RequestError
@@ -102,23 +111,51 @@ class JsonEntry(msgspec.Struct, frozen=True):
 
 _ENTRY_DECODER: Final = msgspec.json.Decoder(JsonEntry)
 
+_ItemsByTtl = dict[int | None, dict[bytes, bytes]]
+
 
 async def put_keys(context: ServerContext, request: Request) -> Response:
-    """Set the keys that the request body lists. Keys that have the same TTL are set together, in one atomic write."""
+    """Set the keys that the request body lists, in one atomic write."""
     (name,) = request.path_parameters
     request.query.reject_unknown()
     bucket, entries = check_bucket_name(name), await TaskRunner().run(lambda: _parse_entries(request.body))
     # Validate all entries before writing any.
     check_items({key: value for key, (value, _) in entries.items()}, context.backend.value_bytes_max)
-    by_ttl: dict[int | None, dict[bytes, bytes]] = {}
+    by_ttl: _ItemsByTtl = {}
     for key, (value, ttl) in entries.items():
         by_ttl.setdefault(ttl, {})[key] = value
+    backend, transaction = context.backend, None
+    if len(by_ttl) > 1 and await supports_transactions(backend):
+        transaction = await TaskRunner().run(lambda: _as_transaction(bucket, by_ttl, backend.data_version))
+    if transaction is None:
+        revision = await _put_each(backend, bucket, by_ttl)
+    else:
+        revision = (await submit_transaction(backend, transaction)).revision
+    return Response(204, ((b"X-Huton-Mod-Revision", b"%d" % revision),))
+
+
+def _as_transaction(bucket: bytes, by_ttl: _ItemsByTtl, data_version: int) -> TransactionCommand | None:
+    """Return the transaction that writes all items, or None if it exceeds a limit.
+
+    It repeats the bucket's name for each TTL, so it can be longer than the request.
+    """
+    writes = [SetWithOptions(bucket, tuple(items.items()), ttl) for ttl, items in paced(by_ttl.items())]
+    transaction = TransactionCommand((), tuple(writes))
+    try:
+        encode_command(transaction)
+    except InvalidRequest:
+        return None
+    return None if data_version < RAISED_LIMITS_SINCE and v9_refusal(transaction) else transaction
+
+
+async def _put_each(backend: WriteBackend, bucket: bytes, by_ttl: _ItemsByTtl) -> int:
+    """Write the items of each TTL with a command of their own, and return the last revision."""
     revisions: list[int] = []
     errors: list[RequestError] = []
 
     async def write(ttl: int | None, items: dict[bytes, bytes]) -> None:
         try:
-            revisions.append(await put(context.backend, bucket, items, ttl))
+            revisions.append(await put(backend, bucket, items, ttl))
         except RequestError as error:
             errors.append(error)
 
@@ -131,7 +168,7 @@ async def put_keys(context: ServerContext, request: Request) -> Response:
         raise OutcomeUnknown(f"some keys were written, and the others may not have been: {errors[0]}") from errors[0]
     if errors:
         raise next((error for error in errors if isinstance(error, OutcomeUnknown)), errors[0])
-    return Response(204, ((b"X-Huton-Mod-Revision", b"%d" % max(revisions)),))
+    return max(revisions)
 
 
 def _parse_entries(body: bytes) -> dict[bytes, tuple[bytes, int | None]]:

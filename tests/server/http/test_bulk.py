@@ -8,13 +8,12 @@ from math import inf
 from pathlib import Path
 
 import pytest
-import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
 from huton._runtime.backend.submit import ReadWriteBackend
 from huton._server.http import bulk
-from huton._server.http.messages import HttpProblem, QueryParameters, Request
+from huton._server.http.messages import HttpProblem
 from huton.errors import NoLeader, OutcomeUnknown, RequestError
 from tests.server.harness import open_servers
 from tests.server.http.test_server import Client, key_path, run_with_client
@@ -104,7 +103,7 @@ async def test_invalid_bulk_write_changes_nothing(body: bytes, code: str, messag
 async def test_partial_bulk_write_reports_outcome_unknown(
     failing: list[int | None], outcome: type[RequestError], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Keys with different TTLs are separate commands, so some can fail."""
+    """Before transactions, keys with different TTLs are separate commands, so some can fail."""
 
     async def put(_backend: ReadWriteBackend, _bucket: bytes, items: dict[bytes, bytes], ttl: int | None) -> int:
         if ttl in failing:
@@ -112,11 +111,31 @@ async def test_partial_bulk_write_reports_outcome_unknown(
         return len(items)
 
     monkeypatch.setattr(bulk, "put", put)
-    body = b'{"key":"k","value":"v"}\n{"key":"l","value":"v","ttl":5}'
-    context = type("Context", (), {"backend": type("Backend", (), {"value_bytes_max": 10})})
 
     with pytest.raises(outcome, match="no leader"):
-        await bulk.put_keys(context, Request((b"b",), QueryParameters({}), [], body, trio.sleep_forever))  # type: ignore[arg-type]  # A stand-in.
+        await bulk._put_each(None, b"b", {None: {b"k": b"v"}, 5 * 10**9: {b"l": b"v"}})
+
+
+async def test_bulk_write_with_several_ttls_is_atomic(tmp_path: Path) -> None:
+    def ask(client: Client) -> None:
+        for size, is_written in ((20_000, False), (1, True)):
+            lines = [{"key": "k", "value": "v", "ttl": 600}, {"key": "l", "value": "x" * size, "ttl": 900}]
+            status = client.request("PUT", LIST, "\n".join(map(json.dumps, lines)).encode())[0]
+            entries = json.loads(client.request("GET", LIST)[2])["entries"]
+            assert (status == 204, len(entries)) == (is_written, 2 * is_written)
+        assert entries[0]["mod_revision"] == entries[1]["mod_revision"]
+        assert entries[1]["ttl"] - entries[0]["ttl"] == pytest.approx(300)
+
+    async with open_servers(tmp_path) as servers:
+        await servers.node.bucket("users").set_size_limit(10_000)
+        await run_with_client(servers, ask)
+
+
+@pytest.mark.parametrize(("data_version", "mebibytes", "fits"), [(9, 15, True), (9, 16, False), (12, 32, False)])
+def test_bulk_write_is_a_transaction_only_if_that_fits(data_version: int, mebibytes: int, fits: bool) -> None:
+    value = bytes(1 << 20)
+    by_ttl = {number + 1: {b"%d" % number: value} for number in range(mebibytes)}
+    assert (bulk._as_transaction(b"b", by_ttl, data_version) is not None) == fits
 
 
 @given(st.binary(max_size=60))
