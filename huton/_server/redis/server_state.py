@@ -17,6 +17,7 @@ from huton._server.redis.deliveries import CallLater, Deliveries
 from huton._server.redis.discovery import Discovery
 from huton._server.redis.resp import DISCONNECT, ErrorReply
 from huton._server.redis.slow_log import SlowLog
+from huton._server.redis.ttl_counts import TtlCounts
 from huton._server.redis.watch_tracking import KeyWatches
 from huton._util.system.process_usage import ProcessUsage
 from huton.core.access.credentials import Credentials
@@ -209,6 +210,7 @@ class ServerState:
         self.commands_processed = 0
         self.read_usage = read_usage
         self.slow_log = SlowLog()
+        self.ttl_counts = TtlCounts(backend, call_later)
         self.hits = 0
         self.misses = 0
         # When the current period without a leader began. Nothing commits without a leader, so a different commit index

@@ -8,10 +8,11 @@ from collections.abc import Mapping
 from typing import Final
 
 from huton._server.redis.command_spec import ADMIN, ALWAYS, CONNECTION, GENERIC, HIDDEN, SERVER, LocalCommand
-from huton._server.redis.commands.info import DATABASES, REDIS_VERSION, eviction_settings, redis_role
+from huton._server.redis.commands.info import REDIS_VERSION, eviction_settings, redis_role
 from huton._server.redis.numbers import parse_integer
 from huton._server.redis.resp import OK, Command, ErrorReply, Reply
 from huton._server.redis.session import RedisSession
+from huton._server.redis.ttl_counts import DATABASES
 from huton.core.access.policy import DATA_ACCESS, REDIS_RULES
 from huton.core.kv.redis.patterns import compile_pattern
 from huton.errors import InvalidRequest

@@ -13,6 +13,7 @@ from huton._server.redis.command_spec import ADMIN, SERVER, LocalCommand
 from huton._server.redis.resp import Command, Reply
 from huton._server.redis.server_state import ServerState
 from huton._server.redis.session import RedisSession
+from huton._server.redis.ttl_counts import DATABASE_BUCKETS
 from huton.core.access.policy import Role
 from huton.core.kv.buckets import BucketUsage, bucket_usage
 from huton.core.kv.keyspace import count_keys
@@ -22,12 +23,6 @@ from huton.errors import NoLeader
 
 REDIS_VERSION: Final = "7.0.0"
 """The Redis version that huton's commands follow. Clients use it to detect features."""
-
-DATABASES: Final = 16
-"""The number of Redis databases that clients expect.
-
-huton maps each database number to a bucket (a key namespace), and also allows buckets with any other name.
-"""
 
 
 @SERVER.register(b"INFO", LocalCommand, -1, "Describe this node", ADMIN)
@@ -200,8 +195,13 @@ def _keyspace_section(server: ServerState) -> Mapping[str, object]:
         state = server.backend.state()
     except NoLeader:
         return {}  # The node is not in a cluster yet.
-    counts = {number: count_keys(state, b"%d" % number) for number in range(DATABASES)}
-    return {f"db{number}": f"keys={keys}" for number, keys in counts.items() if keys}
+    server.ttl_counts.refresh()
+    lines: dict[str, object] = {}
+    for bucket in DATABASE_BUCKETS:
+        if keys := count_keys(state, bucket):
+            expires, average_ms = server.ttl_counts.get(bucket)
+            lines[f"db{bucket.decode()}"] = f"keys={keys},expires={min(expires, keys)},avg_ttl={average_ms}"
+    return lines
 
 
 def _huton_section(server: ServerState) -> Mapping[str, object]:

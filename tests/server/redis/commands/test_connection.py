@@ -9,7 +9,9 @@ from pathlib import Path
 import pytest
 import redis
 
+from huton._server.redis import ttl_counts
 from tests.server.harness import in_thread, open_servers
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -24,8 +26,32 @@ async def test_info_counts_the_keys_of_each_database(tmp_path: Path) -> None:
                 client.mset({"a": 1, "b": 2})
                 client.execute_command("SELECT", "12")
                 client.set("c", 3)
-                assert client.info("keyspace") == {"db0": {"keys": 2}, "db12": {"keys": 1}}
-                assert client.info()["db0"] == {"keys": 2}
+                assert client.info("keyspace") == {"db0": {"keys": 2} | no_ttls, "db12": {"keys": 1} | no_ttls}
+                assert client.info()["db0"] == {"keys": 2} | no_ttls
+
+        no_ttls = {"expires": 0, "avg_ttl": 0}
+        await in_thread(ask)
+
+
+@pytest.mark.parametrize("step_entries", [100, 3])
+async def test_info_counts_the_keys_with_a_ttl(tmp_path: Path, monkeypatch, step_entries: int) -> None:
+    """Cleared keys and other databases do not count. A long index is counted in several steps."""
+    monkeypatch.setattr(ttl_counts, "STEP_ENTRIES", step_entries)
+    async with open_servers(tmp_path) as servers:
+
+        def ask() -> None:
+            with servers.redis() as client:
+                client.set("cleared", 1, ex=10**7)
+                client.flushdb()
+                client.set("endless", 1)
+                for number in range(5):
+                    client.set(number, 1, ex=10**5 * (number + 1))
+                client.move(4, 1)
+                wait_until(lambda: client.info("keyspace")["db1"]["expires"] == 1)
+                line = client.info("keyspace")["db0"]
+                assert (line["keys"], line["expires"], round(line["avg_ttl"], -7)) == (5, 4, 250_000_000)
+                client.persist(0)
+                wait_until(lambda: client.info("keyspace")["db0"]["expires"] == 3)
 
         await in_thread(ask)
 
