@@ -20,10 +20,7 @@ FRAGMENTS: Final = ("huey.storage:LEASE_LUA", "huey.storage:pop_lua", "huey.stor
 """Lua that runs only as a part of other scripts."""
 
 HUEY_TEMPLATES: Final = {"huey.storage:LEASE_RESERVE_LUA": "pop_lua", "huey.storage:DLQ_REQUEUE_LUA": "push_lua"}
-"""The attribute of ``RedisStorage`` that completes each script.
-
-The variants of ``PriorityRedisStorage`` are left out: huton refuses them, because they use ``struct``.
-"""
+"""The attribute of a storage class that completes each script. A second variant has the suffix ``:priority``."""
 
 
 def find_scripts(package: str) -> Iterator[tuple[str, bytes]]:
@@ -48,7 +45,9 @@ def _scripts_in_module(module: str, tree: ast.Module) -> Iterator[tuple[str, byt
                 continue
             text = getattr(import_module(module), variable) if node in tree.body else _evaluate(node.value)
             if name in HUEY_TEMPLATES:
-                text %= getattr(import_module(module).RedisStorage, HUEY_TEMPLATES[name])
+                storage, attribute = import_module(module), HUEY_TEMPLATES[name]
+                yield f"{name}:priority", (text % getattr(storage.PriorityRedisStorage, attribute)).encode()
+                text %= getattr(storage.RedisStorage, attribute)
             yield name, text if isinstance(text, bytes) else text.encode()
     assert not unclaimed, f"{module} has Lua outside an assignment, at line {min(node.lineno for node in unclaimed)}"
 

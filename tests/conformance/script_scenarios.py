@@ -248,18 +248,28 @@ def huey_schedule(random: Random) -> Steps:
 
 @scenario(clock_tolerance=2_000_000)
 def huey_leases(random: Random) -> Steps:
+    yield from _huey_leases(random, "")
+
+
+@scenario(clock_tolerance=2_000_000)
+def huey_priority_leases(random: Random) -> Steps:
+    yield from _huey_leases(random, ":priority")
+
+
+def _huey_leases(random: Random, variant: str) -> Steps:
     keys = [f"huey.{name}.app" for name in ("redis", "wake", "lease_items", "leases", "dlq")]
     queue, _, items, leases, dead = keys
     for script, arguments in (
-        ("LEASE_RESERVE_LUA", (random.choice("abcd"), 300_000)),
+        (f"LEASE_RESERVE_LUA{variant}", (random.choice("abcd"), 300_000)),
         ("LEASE_TOUCH_LUA", (random.choice("abcd"), 600_000)),
         ("LEASE_SWEEP_LUA", ()),
-        ("DLQ_REQUEUE_LUA", random.choice(([0], [1], [0, random.choice("abcd")]))),
+        (f"DLQ_REQUEUE_LUA{variant}", random.choice(([0], [1], [0, random.choice("abcd")]))),
     ):
         yield "ZADD", leases, "XX", random.randrange(9), random.choice("abcd")
         yield Run(f"huey.storage:{script}", keys, arguments)
     if random.randrange(2):
-        yield "LPUSH", queue, _payload(random)
+        payload = _payload(random)
+        yield ("ZADD", queue, random.choice(("-3", "0", "2.5")), payload) if variant else ("LPUSH", queue, payload)
     for receipt in random.sample("abcd", 2):
         yield from (("HDEL", items, receipt), ("ZREM", leases, receipt), ("ZREM", dead, receipt))
 

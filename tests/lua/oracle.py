@@ -15,7 +15,7 @@ from huton.core.lua import LuaError, LuaSyntaxError, Runtime, compile_chunk, sta
 from huton.errors import CommandFailed
 from tests.conformance.servers import open_redis
 from tests.kv.scripts.harness import Scripts
-from tests.lua.programs import Generator, cmsgpack_program, mutate
+from tests.lua.programs import Generator, cmsgpack_program, mutate, struct_program
 
 DRIVER = """
 while true do
@@ -113,6 +113,7 @@ def main(first: int, seeds: int) -> None:
     with open_redis() as address, redis.Redis(address.host, address.port, protocol=2) as client:
         programs = [Generator(seed, for_redis=True).program() for seed in chosen]
         differences += redis_differences(client, [*REDIS_CASES, *programs, *map(cmsgpack_program, chosen)])
+        differences += redis_differences(client, list(map(struct_program, chosen)))
     click.echo("\n".join([*differences, f"{len(differences)} differences"]))
     raise SystemExit(bool(differences))
 

@@ -298,3 +298,34 @@ def mutate(source: bytes, random: Random) -> bytes:
         at = random.randrange(len(source))
         source = source[:at] + random.choice(pieces) + source[at + random.randint(0, 4) :]
     return source
+
+
+_STRUCT_NUMBERS = "0 1 -1 3 255 256 -129 1.9 -1.9 0.1 2^31 2^53 2^63 -2^63 2^63+2048 2^64 -1e30 1e39 1/0 -1/0 '7'"
+_STRUCT_STRINGS = r"'' 'a' 'abc' 'a\0b' '\255\254\253\252\251' 12"
+
+
+def struct_program(seed: int) -> bytes:
+    """Return a script that packs, measures and unpacks random formats. Its reply has every result and error."""
+    random, lines = Random(seed), []
+    for _ in range(10):
+        text, values = "", []
+        for _ in range(random.randrange(7)):
+            code = random.choice("bBhHlLTiIiIfdccsx <>!" + "z7?" * (random.random() < 0.2))
+            text += code
+            if code in "iIc!" and random.randrange(3):
+                text += str(random.choice([0, 1, 2, 3, 4, 8, 9, 16, 32] * 3 + [33, 2**31]))
+            if code not in "x <>!" and random.randrange(40):
+                is_string = (code in "cs") == bool(random.randrange(30))
+                values.append(random.choice((_STRUCT_STRINGS if is_string else _STRUCT_NUMBERS).split()))
+        data = "".join(f"\\{random.choice([0, 1, 2, 128, 255, random.randrange(256)])}" for _ in range(40))
+        lines += [
+            f"show(pcall(struct.size, '{text}'))",
+            f"local ok, packed = pcall(struct.pack, {', '.join([repr(text), *values])}) show(ok, packed)",
+            f"if ok then show(pcall(struct.unpack, '{text}', packed)) end",
+            f"show(pcall(struct.unpack, '{text}', '{data}', {random.choice([1, 1, 2, 3, 9, 39, 41, 42, 0, -1])}))",
+        ]
+    # Under pcall, only huton knows the function's name in an error message.
+    show = """local out = {} local function show(...) for _, v in ipairs({...}) do
+        if type(v) == 'number' then v = v ~= v and 'nan' or ('%.17g'):format(v) end
+        out[#out + 1] = tostring(v):gsub("^(bad argument #%d+) to '[%w?]+'", '%1') end end"""
+    return "\n".join([show, *lines, "return out"]).encode()

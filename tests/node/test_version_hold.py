@@ -202,6 +202,7 @@ def test_a_revised_command_asks_for_its_version(held, monkeypatch):
     [
         (b"return 1", [b"SETBIT"], 0),
         (b"return cmsgpack.pack(1)", [], 10),
+        (b"return struct.size('d')", [], 12),
         (b'redis.pcall("BitOp", "NOT", "a", "b")', [], 11),
         (b"redis.call(unpack(ARGV))", [b"setbit", b"k"], 11),
         (b"redis.call([[getbit]], 'k', 1)", [], 11),

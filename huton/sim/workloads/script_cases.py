@@ -131,13 +131,21 @@ EXTENDED_API_STEPS: Final = (
 )
 """These steps need ``EXTENDED_API_SINCE``."""
 
+STRUCT_STEPS: Final = (
+    _eval("return struct.pack('>hd<Bi3s', -2, 1.5, 257, 1, 'x')", b"\xff\xfe\x3f\xf8\0\0\0\0\0\0\1\1\0\0x\0"),
+    _eval(r"return {struct.unpack('>hBc0s', '.\255\254\2abc\0', 2)}", [-2, b"ab", b"c", 9]),
+    _eval("return struct.size('!bd')", 16),
+    _eval("return struct.unpack('d', 'short')", _error("data string too short")),
+)
+"""These steps need ``STRUCT_SINCE``."""
+
 REFUSALS: Final = (
     _eval("redis.pcall('GET', ('k'):rep(9e3))", _error("expected a key")),
     _eval("pcall(redis.call, 'SETRANGE', 'k', 2^24, 'v')", _error("exceeds maximum allowed size")),
     _on(_SET, "redis.pcall('SRANDMEMBER', 'k', -2000001)", _error("a reply is limited to 2000000")),
     _eval("redis.pcall('PUBLISH', ('c'):rep(401), 'm')", _error("expected a channel")),
     _eval("redis.pcall('SORT', 'k')", _error("does not support SORT")),
-    _eval("pcall(function() return struct end)", _error("not implemented")),
+    _eval("pcall(function() return coroutine end)", _error("not implemented")),
     _eval("redis.set_repl(redis.REPL_NONE)", _error("only REPL_ALL")),
     _eval("local t = {} t[1] = t return t", _error("nested tables")),
     _eval("return {ok = ('x'):rep(4097)}", _error("expected a status reply")),

@@ -16,7 +16,7 @@ from huton.core.kv.redis.replies import FailureReply, decode_reply, error_text
 from huton.core.kv.results import RESULT_TOO_LONG, CallResult, FailureResult, TransactionResult
 from huton.core.kv.scripts.cursors import NUMERIC_CURSORS_SINCE
 from huton.core.kv.scripts.operation import NO_SCRIPT, ScriptCall
-from huton.core.kv.scripts.redis_api import EXTENDED_API_SINCE
+from huton.core.kv.scripts.redis_api import EXTENDED_API_SINCE, STRUCT_SINCE
 from huton.core.kv.scripts.store import digest
 from huton.core.replica import Overtaken
 from huton.errors import CommandFailed, command_failed
@@ -31,6 +31,7 @@ from huton.sim.workloads.script_cases import (
     LOADED_SCRIPT,
     REFUSALS,
     SCAN_STEPS,
+    STRUCT_STEPS,
     Step,
 )
 
@@ -102,6 +103,8 @@ class ScriptClient(LoopingClient):
             steps += SCAN_STEPS
         if backend.data_version >= EXTENDED_API_SINCE:
             steps += EXTENDED_API_STEPS
+        if backend.data_version >= STRUCT_SINCE:
+            steps += STRUCT_STEPS
         transaction = self._transaction(steps)
         try:
             results = (await submit(backend, transaction, TransactionResult)).results

@@ -56,6 +56,9 @@ RUNAWAYS = {
     "long json": b"return cjson.decode('[' .. ('1,'):rep(2^22) .. '1]')",
     "exponential msgpack": b"local t = {} for i = 1, 9 do t[i] = t end return cmsgpack.pack(t)",
     "long msgpack": rb"return #cmsgpack.unpack('\221\0\64\0\0' .. ('\1'):rep(2^22))",
+    "long format": b"return struct.size(('b'):rep(2^23))",
+    "repeated struct string": BIG + b"while true do struct.pack('ssss', s, s, s, s) end",
+    "unfinished struct string": BIG + b"while true do pcall(struct.unpack, 's', s) end",
     "deep msgpack": rb"return pcall(cmsgpack.unpack, ('\145'):rep(9999))",
 }
 QUICK_RUNAWAYS = ("loop", "recursion", "protected recursion", "metamethods", "callbacks", "huge string", "cyclic reply")
@@ -225,6 +228,13 @@ def test_limited_credential_must_declare_a_scope_within_its_buckets() -> None:
 def test_cmsgpack_needs_data_version_10() -> None:
     assert Scripts(10).eval(b"return cmsgpack.pack({1})") == b"\x91\x01"
     assert "nonexistent global variable 'cmsgpack'" in Scripts(9).eval(b"return cmsgpack.pack({1})").value
+
+
+def test_struct_needs_data_version_12() -> None:
+    source = b"return {struct.pack('>hd', -2, 0/0), struct.unpack('>d', struct.pack('>d', -3))}"
+    assert Scripts(12).eval(source) == [b"\xff\xfe\xff\xf8" + bytes(6), -3, 9]
+    with pytest.raises(CommandFailed, match="'struct', which is not implemented"):
+        Scripts(11).eval(source)
 
 
 def test_cmsgpack_packs_every_nan_alike() -> None:

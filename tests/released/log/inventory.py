@@ -10,11 +10,12 @@ import attrs
 
 import huton
 from huton.core.kv.limits import Limits
-from huton.core.kv.scripts.redis_api import EXTENDED_API_SINCE, REDIS
+from huton.core.kv.scripts.redis_api import EXTENDED_API_SINCE, REDIS, STRUCT_SINCE
 from huton.core.lua.library.builtin import Builtin
 from huton.core.lua.library.cjson_settings import CONFIGURABLE_CJSON
 from huton.core.lua.library.cmsgpack import CMSGPACK
 from huton.core.lua.library.globals import standard_globals
+from huton.core.lua.library.structs import STRUCT
 from huton.core.lua.values import Table
 from tests.support.files import find_files
 
@@ -27,6 +28,8 @@ def lua_functions(version: int) -> dict[str, Builtin]:
     found = {name.decode(): value for name, value in standard_globals().items()} | {"redis": REDIS.table}
     if version >= EXTENDED_API_SINCE:
         found |= {"cjson": CONFIGURABLE_CJSON, "cmsgpack": CMSGPACK.table}
+    if version >= STRUCT_SINCE:
+        found["struct"] = STRUCT.table
     for library, table in list(found.items()):
         if isinstance(table, Table):
             found |= {f"{library}.{name.decode()}": value for name, value in table.items()}

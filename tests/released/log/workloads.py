@@ -331,6 +331,8 @@ LUA_ARGUMENTS = (
     expressions="CALL_FUEL",
     maths="_RANDOM_MAX",
     cmsgpack="VALUE_FUEL",
+    structs="CHARACTER_FUEL INTEGER_BYTES_MAX",
+    redis_api="STRUCT_SINCE",
 )
 def lua_libraries(log: Recorder) -> None:
     functions = lua_functions(DATA_VERSION)
@@ -348,7 +350,9 @@ def lua_libraries(log: Recorder) -> None:
         # A refusal ends the whole script, so each case also runs alone.
         if has_failed(log.add(script(source, name))):
             log.add(*[script(source.replace(attempts, f"try({arguments})"), name) for arguments in LUA_ARGUMENTS])
-    for library in ("string", "table", "math", "bit", "cjson", "cmsgpack", "redis", "_G"):
+    log.add(script("return {struct.unpack('>!hBc0sfd', struct.pack('>!hBc0sfd', -2, 1, 'a', 'b', 2, 0/0))}"))
+    log.add(*[script(f"return struct.size('i{size}')") for size in (32, 33)])
+    for library in ("string", "table", "math", "bit", "cjson", "cmsgpack", "struct", "redis", "_G"):
         log.add(script(f"local r = {{}} for k, v in pairs({library}) do r[#r + 1] = k .. tostring(v) end return r"))
 
 

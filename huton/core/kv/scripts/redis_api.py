@@ -26,12 +26,16 @@ from huton.core.lua.library.builtin import Builtin, Library
 from huton.core.lua.library.cjson_settings import CONFIGURABLE_CJSON
 from huton.core.lua.library.cmsgpack import CMSGPACK
 from huton.core.lua.library.globals import with_global_table
+from huton.core.lua.library.structs import STRUCT
 from huton.core.lua.operators import to_number, to_string
 from huton.core.lua.values import CHUNK_NAME, show
 from huton.errors import CommandFailed
 
 EXTENDED_API_SINCE: Final = 10
 """The data version from which scripts have ``_G``, ``cmsgpack``, the settings of ``cjson``, and WAIT."""
+
+STRUCT_SINCE: Final = 12
+"""The data version from which scripts have ``struct``."""
 
 NEEDS_SPACE: Final = "needs-space"
 """The error ``code`` of a script that may only free space, and has tried another write."""
@@ -107,6 +111,8 @@ class ScriptRun:
         """
         meter, limits = self._environment.meter, self._environment.limits
         shared = _EXTENDED_GLOBALS if self._is_extended else _GLOBALS
+        if self._environment.context.version >= STRUCT_SINCE:
+            shared = _STRUCT_GLOBALS
         variables = {**shared, b"KEYS": Table(list(keys)), b"ARGV": Table(list(arguments))}
         seed = self._environment.random_below(1 << 48)
         runtime = Runtime(variables, 0, seed=seed, host=self)
@@ -365,3 +371,4 @@ def _protected_call(runtime: Runtime, function: Value, *arguments: Value) -> lis
 
 _GLOBALS: Final = {**standard_globals(), b"redis": REDIS.table, b"pcall": Builtin("pcall", "v*v", _protected_call)}
 _EXTENDED_GLOBALS: Final = with_global_table({**_GLOBALS, b"cjson": CONFIGURABLE_CJSON, b"cmsgpack": CMSGPACK.table})
+_STRUCT_GLOBALS: Final = with_global_table({**_EXTENDED_GLOBALS, b"struct": STRUCT.table})

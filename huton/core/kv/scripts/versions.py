@@ -11,9 +11,9 @@ from functools import lru_cache
 from typing import Final
 
 from huton.core.kv.redis.command_table import TABLE
-from huton.core.kv.scripts.redis_api import EXTENDED_API_SINCE
+from huton.core.kv.scripts.redis_api import EXTENDED_API_SINCE, STRUCT_SINCE
 
-GLOBALS_SINCE: Final = {b"cmsgpack": EXTENDED_API_SINCE}
+GLOBALS_SINCE: Final = {b"cmsgpack": EXTENDED_API_SINCE, b"struct": STRUCT_SINCE}
 """The libraries that scripts have only from a data version on."""
 
 _NAME: Final = re.compile(rb"\w+")
