@@ -52,3 +52,14 @@ def test_older_data_version_still_refuses(command: str) -> None:
     with pytest.raises(CommandFailed, match="does not support"):
         Scripts(10).eval(script)
     assert Scripts(11).eval(script) == 1
+
+
+@pytest.mark.parametrize(
+    ("version", "fields", "is_touched"),
+    [(12, b"SET u8 0 1 SET u8 0 97", True), (11, b"SET u8 0 1 SET u8 0 97", False), (12, b"SET u8 0 353", False)],
+)
+def test_restoring_bits_touches_the_key_from_data_version_12(version: int, fields: bytes, is_touched: bool) -> None:
+    scripts = Scripts(version)
+    scripts.run(b"SET", b"k", b"a")
+    scripts.run(b"BITFIELD", b"k", *fields.split())
+    assert len(scripts.context.changes) == is_touched

@@ -146,7 +146,7 @@ def collections(log: Recorder) -> None:
         log.add(PutBack(BUCKET, Popped(b"source", (b"moved",), (), False, key, False)))
 
 
-@section(bits="BITS_SINCE CHUNK_BYTES FIELD_WORK")
+@section(bits="BITS_SINCE RESTORED_BITS_SINCE CHUNK_BYTES FIELD_WORK")
 def bitmaps(log: Recorder) -> None:
     for beyond in (0, 1):
         log.add(Set(BUCKET, b"long", FILLER * (65_536 + beyond)))
@@ -154,6 +154,7 @@ def bitmaps(log: Recorder) -> None:
             log.each_way(*text.split())
         # Redis accepts the first offset, so it is a refusal, which aborts a transaction or script.
         log.each_way("SETBIT", "k", 8 * 512 * MIB - 1 + beyond, 1)
+    log.add(*[call("BITFIELD", "k", "INCRBY", "u1", 7, 1, "INCRBY", "u1", 7, 1)] * 2)
     log.row_limit(lambda n: ("BITFIELD", "k", "INCRBY", f"i{n}", 3, -1), 64)
     log.row_limit(lambda n: ("BITFIELD", "k", "INCRBY", f"u{n}", 3, -1), 63)
     log.row_limit(lambda n: ("GETBIT", "k", n), 8 * 512 * MIB - 1)

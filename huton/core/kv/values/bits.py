@@ -24,6 +24,9 @@ from huton.core.kv.work import BYTES_PER_UNIT
 
 BITS_SINCE: Final = 11
 
+RESTORED_BITS_SINCE: Final = 12
+"""From this data version, a BITFIELD that changes bits and then restores them touches its key, as in Redis."""
+
 CHUNK_BYTES: Final = 1 << 16
 """A long string is processed in chunks of this size, between which the node can do other work."""
 
@@ -70,22 +73,22 @@ class _FieldAccess(NamedTuple):
     is_signed: bool = False
     overflow: bytes = b"WRAP"
 
-    def apply(self, value: bytearray) -> int | None:
-        """Read or change the field in *value*, and return the reply."""
+    def apply(self, value: bytearray) -> tuple[int | None, bool]:
+        """Read or change the field in *value*. Return the reply, and whether the field has changed."""
         size = 1 << self.width
         low = -size // 2 if self.is_signed else 0
         old = (_read_bits(value, self.offset, self.width) - low) % size + low
         if self.action == b"GET":
-            return old
+            return old, False
         if self.action == b"INCRBY":
             new = old + self.operand
         else:
             new = self.operand if self.is_signed else self.operand % (1 << 64)  # Redis casts the operand.
         if self.overflow == b"FAIL" and not low <= new < low + size:
-            return None
+            return None, False
         new = min(max(new, low), low + size - 1) if self.overflow == b"SAT" else (new - low) % size + low
         _write_bits(value, self.offset, self.width, new)
-        return new if self.action == b"INCRBY" else old
+        return new if self.action == b"INCRBY" else old, new != old
 
 
 @command("bitmap", b"GETBIT", 3, "Return a bit", READ, since=BITS_SINCE)
@@ -104,7 +107,15 @@ def set_bit(call: CallContext, words: Words) -> Reply:
     return _access_fields(call, words, [_FieldAccess(b"SET", offset, 1, int(words[3]))])[0]
 
 
-@command("bitmap", b"BITFIELD", -2, "Read and change integers in a string", WRITE, since=BITS_SINCE)
+@command(
+    "bitmap",
+    b"BITFIELD",
+    -2,
+    "Read and change integers in a string",
+    WRITE,
+    since=BITS_SINCE,
+    revised=RESTORED_BITS_SINCE,
+)
 @command("bitmap", b"BITFIELD_RO", -2, "Read integers in a string", READ, since=BITS_SINCE)
 def bit_field(call: CallContext, words: Words) -> Reply:
     """``BITFIELD key [GET type offset | SET type offset value | INCRBY type offset amount | OVERFLOW mode] ...``."""
@@ -150,10 +161,10 @@ def _access_fields(call: CallContext, words: Words, accesses: list[_FieldAccess]
     length = max([(each.offset + each.width + 7) // 8 for each in paced(accesses) if each.action != b"GET"], default=0)
     _check_length(call, length)
     value = bytearray(old.ljust(length, b"\0"))
-    replies = [access.apply(value) for access in paced(accesses)]
-    if value != old:
+    results = [access.apply(value) for access in paced(accesses)]
+    if value != old or (call.data_version >= RESTORED_BITS_SINCE and any(is_changed for _, is_changed in results)):
         SetWithOptions(call.bucket.name, ((words[1], bytes(value)),), keep_ttl=True).apply(call.bucket)
-    return replies
+    return [reply for reply, _ in results]
 
 
 # ------------------------------------------------------------------------- ranges

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from huton.core.kv.values.bits import RESTORED_BITS_SINCE
 from huton.sim.workloads.datatypes.store import NEVER, ModelCall, Value, at_least, models
 
 
@@ -54,6 +55,7 @@ def _bit(call: ModelCall, key: bytes, offset: bytes, *bit: bytes) -> object:
 def _fields(call: ModelCall, key: bytes, *arguments: bytes) -> list[int | None]:
     digits, words, mode = _digits(call, key), [word.decode().upper() for word in arguments], "WRAP"
     replies: list[int | None] = []
+    is_touched = False
     while words:
         action, kind = words.pop(0), words.pop(0)
         if action == "OVERFLOW":
@@ -74,10 +76,13 @@ def _fields(call: ModelCall, key: bytes, *arguments: bytes) -> list[int | None]:
         if _number(field, kind) != wanted and mode == "SAT":
             is_high = wanted > 0 or (action, kind[0]) == ("SET", "U")
             field = "01"[is_high == (kind[0] == "U")].ljust(width, "01"[is_high])
+        is_touched |= call.version >= RESTORED_BITS_SINCE and field != digits[start : start + width]
         digits = digits[:start] + field + digits[start + width :]
         replies.append(old if action == "SET" else _number(field, kind))
-    if digits != _digits(call, key):
+    if is_touched or digits != _digits(call, key):
         _put(call, key, digits, value.expiry if (value := call.find(key)) else NEVER)
+    if is_touched:
+        call.touch(key)
     return replies
 
 

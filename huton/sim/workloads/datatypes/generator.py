@@ -49,6 +49,7 @@ _RANGE: Final = (
 )
 _TTL: Final = "EX seconds | PX milliseconds | EXAT unix_seconds | PXAT unix_milliseconds"
 _TRIM: Final = "(MAXLEN [= | ~] length | MINID [= | ~] id | (MAXLEN ~ length | MINID [~] id) LIMIT count)"
+_FIELDS: Final = "{GET encoding field | [OVERFLOW (WRAP | SAT | FAIL)] (SET | INCRBY) encoding field operand}"
 _WHEN: Final = "[NX | XX] [GT | LT]"
 
 SYNTAX: Final[Mapping[str, Mapping[str, str]]] = {
@@ -172,7 +173,7 @@ SYNTAX: Final[Mapping[str, Mapping[str, str]]] = {
         "BITCOUNT": "key [index index [BYTE | BIT]]",
         "BITPOS": "key (0 | 1) [index | index index [BYTE | BIT]]",
         "BITOP": "(NOT key key | AND key more_keys | OR key more_keys | XOR key more_keys)",
-        "BITFIELD": "key {GET encoding field | [OVERFLOW (WRAP | SAT | FAIL)] (SET | INCRBY) encoding field operand}",
+        "BITFIELD": f"key ({_FIELDS} | {_FIELDS} | {_FIELDS} | INCRBY u1 7 1 INCRBY u1 7 1)",
         "BITFIELD_RO": "key {GET encoding field}",
     },
 }

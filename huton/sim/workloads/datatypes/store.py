@@ -192,6 +192,11 @@ class ModelCall:
             old = self.store.find(bucket, key, self.time)
             self.store.buckets[bucket][key] = attrs.evolve(value, modified=old.modified if old else 0)
 
+    def touch(self, key: bytes) -> None:
+        """Require a new revision for the existing *key*, even if its data is as before."""
+        values = self.store.buckets[self.bucket]
+        values[key] = attrs.evolve(values[key], modified=0)
+
     def replace(self, key: bytes, type: str, data: Any) -> int:
         """Store the result of a command such as SUNIONSTORE without a TTL, and return its length."""
         if data:
