@@ -173,14 +173,14 @@ def test_a_miss_that_is_cancelled_at_any_moment_leaves_no_key(huton_cluster, has
 
         if has_old_result:
             keys = report.__memoize_keys__
-            for number in range(40):
+            for number in range(80):
                 await node.bucket("cache").set(keys.key((number,), {}, keys.identity()), b"not JSON")
-        for number in range(40):
-            with trio.move_on_after(0.0001 * 1.25**number):
+        for number in range(80):
+            with trio.move_on_after(0.0005 * 1.08**number):
                 await report(number)
         await trio.sleep(5)
-        assert 0 < len(started) < 40
-        assert await node.bucket("cache").count() == 40 * has_old_result
+        assert 0 < len(started) < 80
+        assert await node.bucket("cache").count() == 80 * has_old_result
 
     huton_cluster.start(program, on=huton_cluster.names[0])
     huton_cluster.finished()
