@@ -204,7 +204,8 @@ def show(client: NodeClient, id: str, bucket: str | None, as_json: bool) -> None
         "time limit": _format_seconds(run["timeout"]),
         "result": run["result"],
     }
-    _print_table([(label, text) for label, text in fields.items() if text])
+    warnings = [("warning", text) for text in run.get("warnings", ())]
+    _print_table([*((label, text) for label, text in fields.items() if text), *warnings])
     steps = [
         (
             _format_time(step["at"]),

@@ -250,6 +250,18 @@ async def test_monitor_sees_only_counts_and_a_credential_stays_in_its_buckets(tm
             assert (await http(servers, secret("write-own"), "PUT", target))[0] == status
 
 
+@pytest.mark.slow
+async def test_show_has_the_warning_of_a_run(tmp_path):
+    async with open_servers(tmp_path) as servers:
+        run_id = await add(servers, 1)
+        for number, value in enumerate([{"warning": ["another\npath", None]}, {"warning": []}, 7]):
+            page = Step(kind="sleep", name=str(number), at=1e9, value=value)
+            await servers.node.bucket("tasks").set(f"{run_id}/sleep/{number}", page.encode())
+
+        assert json.loads((await run(servers, "show", run_id, "--json")).stdout)["warnings"] == ["another\npath"]
+        assert re.search(r"^warning +another.+path$", (await run(servers, "show", run_id)).stdout, re.MULTILINE)
+
+
 async def test_stored_text_cannot_control_a_terminal(tmp_path):
     async with open_servers(tmp_path) as servers:
         run_id = await add_markup_run(servers)

@@ -36,6 +36,7 @@ from huton._runtime.runs.records import (
     keys_of,
     pause_key,
     schedule_key,
+    warnings_in,
 )
 from huton.core.access.policy import Permissions, Role
 from huton.core.kv.keyspace import bucket_counts, get_record, record_value, scan_range
@@ -431,9 +432,10 @@ async def describe_run(
         return None
     call, state = _decode(Call, call_record), _shown_state(get_state(), bucket, run_id, state_record)
     steps: list[dict[str, Any]] = []
+    warnings: list[str] = []
     start = None
     for _ in range(STEP_SLICES_MAX):
-        if (start := _add_steps(steps, get_state(), bucket, run_id, start)) is None:
+        if (start := _add_steps(steps, get_state(), bucket, run_id, start, warnings=warnings)) is None:
             break
         await trio.lowlevel.checkpoint()
     steps.sort(key=itemgetter("at"))
@@ -457,13 +459,20 @@ async def describe_run(
         "steps": steps,
         "steps_omitted": start is not None,
         "tracebacks": [_cut(text, TEXT_CHARACTERS) for _, text in state.errors],
+        "warnings": warnings,
     }
 
 
 def _add_steps(
-    steps: list[dict[str, Any]], reader: StateReader, bucket: str, run_id: str, start: bytes | None
+    steps: list[dict[str, Any]],
+    reader: StateReader,
+    bucket: str,
+    run_id: str,
+    start: bytes | None,
+    *,
+    warnings: list[str],
 ) -> bytes | None:
-    """Add a slice of the run's steps to *steps*, and return the start of the next slice."""
+    """Add a slice of the run's steps to *steps*, and its warnings to *warnings*. Return the start of the next slice."""
     size, records = 0, scan_range(reader, bucket.encode(), f"{run_id}/".encode(), start, None, reverse=False)
     for number, (key, record) in enumerate(records):
         if number == SLICE_RECORDS or size >= SLICE_BYTES:
@@ -471,6 +480,8 @@ def _add_steps(
         if key.count(b"/") > 1:
             step, size = _decode(Step, record), size + len(record)
             if is_replay_log(step):
+                with suppress(LookupError, TypeError):  # The page is damaged.
+                    warnings += [_cut(str(text), TEXT_CHARACTERS) for text in warnings_in([step])]
                 continue
             steps.append(
                 {

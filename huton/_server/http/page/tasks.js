@@ -112,6 +112,7 @@ function drawRun(bucket, run) {
     Limit: run.limit_name, "Limit key": run.limit_key,
     Enqueued: time(run.enqueued_at), "Not before": time(run.run_after), Started: time(run.started_at), Finished: time(run.finished_at),
     Time: formatSeconds(run.duration), "Time limit": formatSeconds(run.timeout), Result: code(run.result),
+    Warning: run.warnings?.join("; "),
   };
   updateRows("run-facts", Object.entries(facts).filter(([, value]) => value).map(([name, value]) =>
     makeRow(createElement("th", "", name), createElement("td", "", value))));
