@@ -134,9 +134,10 @@ def test_a_timeout_that_expires_between_steps_is_noticed(tasks, strict):
     assert (len(effects), len(run.info().errors), len(run.info().warnings)) == ((1, 1, 0) if strict else (2, 0, 1))
 
 
+@pytest.mark.parametrize("strict", [False, True])
 @simulated
-def test_a_strict_run_waits_for_a_branch_that_is_on_its_way_to_a_saved_step(tasks):
-    @tasks.workflow(strict=True)
+def test_a_branch_that_is_on_its_way_to_a_saved_step_raises_no_alarm(tasks, strict):
+    @tasks.workflow(strict=strict)
     async def flow(context):
         async def slow():
             await asyncio.sleep(0.2)
@@ -152,7 +153,29 @@ def test_a_strict_run_waits_for_a_branch_that_is_on_its_way_to_a_saved_step(task
     run = flow.enqueue()
     run.result(5)
 
-    assert not run.info().errors
+    assert (run.info().errors, run.info().warnings) == ([], [])
+
+
+@pytest.mark.slow
+@simulated
+def test_a_branch_that_is_always_busy_does_not_hide_a_second_path(tasks):
+    names = ["accept", "reject"]
+
+    @tasks.workflow(backoff=0)
+    async def flow(context):
+        busy = asyncio.create_task(asyncio.sleep(100))
+        try:
+            await context.step(names.pop(), int)
+            if names:
+                raise ConnectionError
+        finally:
+            busy.cancel()
+
+    start_worker(tasks)
+    run = flow.enqueue()
+    run.result(5)
+
+    assert "the saved step 'reject'" in run.info().warnings[0]
 
 
 @pytest.mark.parametrize("reaction", ["step", "enqueue"])

@@ -307,10 +307,14 @@ class Branches:
             if (order := self._history.first(each)[0]) is not None:
                 self._queue(event, order)
 
+    def has_busy(self) -> bool:
+        """Return whether a branch is busy outside steps."""
+        return self._has_work(self._coroutines())
+
     async def yield_to_busy(self) -> bool:
         """Give the branches that are busy outside steps a moment, up to ``BUSY_S`` in all. Return False if none is."""
         self._yielding_since = min(self._yielding_since, now := time.monotonic())
-        if now >= self._yielding_since + BUSY_S or not self._has_work(self._coroutines()):
+        if now >= self._yielding_since + BUSY_S or not self.has_busy():
             return False
         with self.working():
             await self._runtime.sleep(BUSY_POLL_S)

@@ -231,10 +231,12 @@ class BaseContext:
                 await branches.turn(LAST, within=blocks, is_step=True)
             elif blocks and (block := first_due(blocks)):
                 self._blocks.unwind(block)
-            # A busy branch may be on its way to the saved step.
-            if attempt.is_strict and branches and self._path.skipped(name) and await branches.yield_to_busy():
+            # A busy branch may be on its way to the saved step. A strict run waits, and another one checks later.
+            is_doubtful = branches is not None and self._path.skipped(name) is not None and branches.has_busy()
+            if is_doubtful and attempt.is_strict and branches and await branches.yield_to_busy():
                 continue
-            self._path.check(name)
+            if attempt.is_strict or not is_doubtful:
+                self._path.check(name)
             if attempt.new_steps is not None:
                 attempt.new_steps.append(name)
                 if branches is not None:
