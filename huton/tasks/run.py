@@ -89,7 +89,8 @@ class Run(Generic[R_co]):
             TaskCancelled: it was cancelled.
             UnknownRun: it does not exist.
             InvalidRequest: the caller is a task, and every worker or every slot of a limit that this run needs belongs
-                to a task that waits in the same way. This takes about 10 seconds to detect.
+                to a task that waits in the same way. This takes about 10 seconds to detect. If one of several slots
+                may still come free at a timeout, as that of an async task can, the worker only logs a warning.
             TimeoutError: it has not finished within *timeout*, and continues. In an outage, the call can take the
                 node's ``request_timeout`` longer.
         """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 from collections import Counter
@@ -479,6 +480,25 @@ def test_a_replay_does_not_repeat_enqueue_many(tasks):
     tasks.work(burst=True)
 
     assert [info.status for info in tasks.runs()] == ["successful"] * 3
+
+
+@simulated
+def test_a_task_may_wait_for_a_slot_that_a_timeout_will_free(tasks, caplog):
+    api = tasks.limit("api", total=2)
+    inner = tasks.task(lambda: "done", name="inner", limit=api)
+    waits = tasks.task(lambda: inner.enqueue().result(), name="waits", limit=api)
+
+    @tasks.task(limit=api)
+    async def gives_up():
+        await asyncio.wait([waiter := asyncio.create_task((await inner.aenqueue()).aresult())], timeout=17)
+        return waiter.cancel()
+
+    bounded, run = gives_up.enqueue(), waits.enqueue()
+    start_worker(tasks, concurrency=4)
+
+    assert run.result(40) == "done"
+    assert "is waiting too" in caplog.text
+    assert bounded.result(5)
 
 
 @simulated

@@ -114,6 +114,7 @@ OPTIONAL_FIELDS: Final = (
     "has_progressed",
     "handled",
     "blocked_on",
+    "is_wait_endless",
     "duration",
     "waiting_for",
 )
@@ -389,6 +390,7 @@ class State(_Record):
         has_progressed: whether the latest try, which was not the first, has saved a step.
         handled: "KIND/STEP" for each failure to which a finished workflow has reacted.
         blocked_on: the queue and the id of the run for whose result the running function is waiting.
+        is_wait_endless: with ``blocked_on``, whether no timeout can end that wait.
         limit: a copy of the call's, so that other runs need no further read. Version 0.4 may have dropped it.
         gate: the fields of a ``huton._runtime.runs.limiters.Limiter``, in place of *limit*.
         on_failure: the tasks to enqueue if the run fails.
@@ -427,6 +429,7 @@ class State(_Record):
     has_progressed: bool | None = None
     handled: list[str] | None = None
     blocked_on: list[str] | None = None
+    is_wait_endless: bool | None = None
     waiting_for: list[Any] | None = None
     on_failure: list[str] | None = None
     gate: list[Any] | None = None

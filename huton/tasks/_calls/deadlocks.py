@@ -16,6 +16,8 @@ from huton.tasks._calls.runtimes import BLOCKING, Runtime, complete, start_threa
 
 RUNNING_MAX: Final = 10_000
 
+NO_SLOT: Final = "every run that has a slot of its limit is waiting too: give it another limit"
+
 
 class DeadlockCheck:
     """Watches the wait of *attempt* for the run *run_id*. The attempt's state shows that wait to other workers."""
@@ -26,6 +28,7 @@ class DeadlockCheck:
         self._id: Final = run_id
         self._is_announced = False
         self._is_suspected = False
+        self._checks_without_slot = 0
 
     async def check(self, node: Any, state: State) -> None:  # Any: see ``Runtime.adapt``
         """Raise ``InvalidRequest`` if this call and the previous one find a deadlock. *state* is the awaited one."""
@@ -40,13 +43,17 @@ class DeadlockCheck:
             message = f"{self._attempt} waits for {state.name}[{self._id}], which has the same limit and needs its slot"
             raise self._attempt.final(huton.InvalidRequest(message))
         if not self._is_announced:
-            await self._attempt.update(self._runtime, blocked_on=[state.queue, self._id])
+            # An async task may have a timeout around its wait, and a process is killed at its time limit.
+            is_endless = self._runtime is BLOCKING and not (self._attempt.is_killable and await self._is_timed(node))
+            await self._attempt.update(self._runtime, blocked_on=[state.queue, self._id], is_wait_endless=is_endless)
             self._is_announced = True
         bucket, problem = node.bucket(self._attempt.connection.bucket), None
         entries = await self._runtime.call(bucket.scan, index_prefix("running"), limit=RUNNING_MAX)
         running = await self._read(bucket, [entry.key[-32:].decode() for entry in entries])
-        if await self._lacks_slot(bucket, running, state):
-            problem = "every run that has a slot of its limit is waiting too: give it another limit"
+        lacks_slot = await self._lacks_slot(bucket, running, state)
+        endless = {run_id: each for run_id, each in running.items() if each.is_wait_endless}
+        if lacks_slot and await self._lacks_slot(bucket, endless, state):
+            problem = NO_SLOT
         elif await self._lacks_worker(node, running, state.queue):
             problem = (
                 "every worker that could run it is waiting too: "
@@ -56,6 +63,9 @@ class DeadlockCheck:
         if was_suspected and self._is_suspected:
             message = f"{self._attempt} waits for {state.name}[{self._id}], but {problem}"
             raise self._attempt.final(huton.InvalidRequest(message))
+        self._checks_without_slot = self._checks_without_slot + 1 if lacks_slot else 0
+        if self._checks_without_slot == 2:
+            self._attempt.logger.warning("%s waits for %s[%s], but %s", self._attempt, state.name, self._id, NO_SLOT)
 
     def end(self) -> None:
         """Withdraw the announcement in the background, because the caller may have been cancelled."""
@@ -63,7 +73,7 @@ class DeadlockCheck:
         def withdraw(store: RunStore) -> None:
             state = self._attempt.own(store.state(self._attempt.id))
             if state.blocked_on and state.blocked_on[1] == self._id:
-                store.save(self._attempt.id, state, attrs.evolve(state, blocked_on=None))
+                store.save(self._attempt.id, state, attrs.evolve(state, blocked_on=None, is_wait_endless=None))
 
         if self._is_announced:
             start_thread(lambda: complete(self._attempt.commit(BLOCKING, withdraw)))
@@ -71,6 +81,11 @@ class DeadlockCheck:
     async def _read(self, bucket: Any, ids: list[str]) -> dict[str, State]:
         entries = await self._runtime.call(bucket.get_many, [keys_of(each)[1] for each in ids])
         return {each: State.decode(entry.value) for each, entry in zip(ids, entries, strict=True) if entry}
+
+    async def _is_timed(self, node: Any) -> bool:
+        """Return whether the caller has a time limit."""
+        own = await self._read(node.bucket(self._attempt.connection.bucket), [self._attempt.id])
+        return any(state.timeout is not None for state in own.values())
 
     async def _lacks_slot(self, bucket: Any, running: dict[str, State], awaited: State) -> bool:
         """Return whether the caller has a slot of a full pool, whose holders all wait for runs that need one."""
