@@ -11,10 +11,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+import trio
 import trustme
 
 import huton
-from huton._runtime.shared.directory import LOG_FILE, SharedDirectory
+from huton._runtime.backend.remote.open import release_directory
+from huton._runtime.shared.directory import LOG_FILE, SOCKET_FILE, SharedDirectory
 from huton.config import load_tls, make_directory_config
 from tests.modes.cases import PATIENT, address
 from tests.modes.test_parity import other_program
@@ -109,6 +111,58 @@ def test_second_node_of_the_first_program_learns_that_its_restore_is_ignored(cap
     Path("shop.backup").touch()
     with huton.sync.open("data", **PATIENT), huton.sync.open("data", restore="shop.backup", **PATIENT):
         assert "is not restored" in caplog.text
+
+
+def test_restore_on_start_is_refused_only_for_the_backups_of_other_clusters():
+    Path("backups").mkdir()
+    with huton.sync.open("data", backup_dir="backups", **PATIENT) as first:
+        wait_until(lambda: first.metrics().backups.file)
+        huton.sync.open("data", backup_dir="backups", restore="backups", **PATIENT).close()
+
+        Path("backups", "huton-00000000-20260101T000000Z-1.backup").touch()
+        with pytest.raises(huton.ConfigError, match="is not restored"):
+            huton.sync.open("data", backup_dir="backups", restore="backups", **PATIENT)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="kills a process group")
+def test_close_backs_up_after_the_node_and_its_standby_were_killed():
+    Path("backups").mkdir()
+    settings = {"backup_dir": "backups", "restore": "backups", **PATIENT}
+
+    async def write():
+        async with huton.open("data", **settings) as node:
+            await node.bucket("b").set("k", b"last")
+            os.killpg(os.getpgid(owner_pid(Path("data"))), signal.SIGKILL)
+
+    trio.run(write)
+    assert not Path("data", SOCKET_FILE).exists()
+    with huton.sync.open("restored", shared=False, **settings) as restored:
+        assert restored.bucket("b").get("k") == b"last"
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="moves an open directory")
+def test_close_reports_that_a_lost_directory_has_no_final_backup(caplog):
+    Path("backups").mkdir()
+    with huton.sync.open("data", backup_dir="backups", restore="backups", **PATIENT) as node:
+        node.bucket("b").set("k", b"last")
+        Path("data").rename("moved")
+
+    assert "there is no final backup" in caplog.text
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="deletes the working directory")
+def test_node_restarts_after_the_working_directory_is_deleted(monkeypatch, tmp_path):
+    monkeypatch.syspath_prepend("")
+    Path("release").mkdir()
+    config = huton.Config(name="a", data_dir="data", bind=address(), expect=1, shared=True, **PATIENT)
+    with huton.sync.open_node(config) as node:
+        node.bucket("b").increment("n")
+        monkeypatch.chdir("release")
+        (tmp_path / "release").rmdir()
+        os.killpg(os.getpgid(owner_pid(tmp_path / "data")), signal.SIGKILL)
+        assert node.bucket("b").increment("n") == 2
+    monkeypatch.chdir(tmp_path)
+    trio.run(release_directory, config)
 
 
 @pytest.mark.long

@@ -8,7 +8,7 @@ import attrs
 import pytest
 import trustme
 
-from huton._runtime.shared.config import describe_deployment, describe_settings
+from huton._runtime.shared.config import describe_deployment, describe_settings, node_environment
 from huton._runtime.shared.deployments import RESTART_GRACE_S, SETTLE_S, DataVersionHold, Deployment, DeploymentChoice
 from huton._runtime.shared.legacy import inherit_settings
 from huton.config import load_tls, make_directory_config
@@ -137,3 +137,16 @@ def test_settings_do_not_change_with_the_working_directory(tmp_path, monkeypatch
     monkeypatch.chdir(tmp_path.parent)
 
     assert [describe_deployment(config, "old") for config in configs] == before
+
+
+def test_relative_credentials_name_the_same_file_in_the_node_process(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", name := f"{tmp_path.name}.json")
+    before = deployment(backup_url="gs://b")
+    monkeypatch.chdir(tmp_path.parent)
+    assert deployment(backup_url="gs://b") == before
+
+    inherited = node_environment()["GOOGLE_APPLICATION_CREDENTIALS"]
+    monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", inherited)
+    assert Path(inherited) == tmp_path / name
+    assert deployment(backup_url="gs://b") == before

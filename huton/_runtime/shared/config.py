@@ -7,6 +7,8 @@ import json
 import os
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -32,6 +34,18 @@ STORAGE_VARIABLES: Final = {"s3": "AWS_", "az": "AZURE_", "gs": "GOOGLE_"}
 NETWORK_VARIABLES: Final = ("ALL_PROXY", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "SSL_CERT_DIR", "SSL_CERT_FILE")
 """The environment variables that decide how any object storage is reached."""
 
+PATH_VARIABLES: Final = (
+    "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AZURE_FEDERATED_TOKEN_FILE",
+    "GOOGLE_APPLICATION_CREDENTIALS",
+    "GOOGLE_SERVICE_ACCOUNT",
+    "GOOGLE_SERVICE_ACCOUNT_PATH",
+    "SSL_CERT_DIR",
+    "SSL_CERT_FILE",
+)
+"""The variables of an object storage that name files. A node process has another working directory than its program."""
+
 
 def _identify_installation() -> str:
     module = Path(__file__).resolve()
@@ -48,6 +62,28 @@ class _HiddenBytes(bytes):
 
     def __repr__(self) -> str:
         return "<hidden>"
+
+
+def with_absolute_paths(config: Config) -> Config:
+    """Return *config* with paths that stay valid when the program changes its working directory."""
+    values = {field.name: getattr(config, field.name) for field in attrs.fields(Config)}
+    # Any: the fields have different types.
+    changes: dict[str, Any] = {
+        name: path.absolute() for name, path in values.items() if isinstance(path, Path) and not path.is_absolute()
+    }
+    return attrs.evolve(config, **changes) if changes else config
+
+
+def node_environment() -> dict[str, str]:
+    """Return this process's environment, with absolute paths in ``PATH_VARIABLES``."""
+    return {name: _locate(value) if name in PATH_VARIABLES else value for name, value in os.environ.items()}
+
+
+@cache  # A later change of the working directory must not look like new credentials.
+def _locate(paths: str) -> str:
+    with suppress(FileNotFoundError):  # The working directory is deleted.
+        return os.pathsep.join(path and str(Path(path).absolute()) for path in paths.split(os.pathsep))
+    return paths
 
 
 def encode_settings(config: Config, lock_fd: int) -> bytes:
@@ -108,7 +144,7 @@ def describe_inherited(config: Config) -> dict[str, str]:
         prefix = STORAGE_VARIABLES[parse_object_url(config.backup_url).bucket.partition(":")[0]]
         variables = sorted(
             (name, value)
-            for name, value in os.environ.items()
+            for name, value in node_environment().items()
             if name.startswith(prefix) or name.upper() in NETWORK_VARIABLES
         )
         inherited["storage credentials"] = _hide(json.dumps(variables))

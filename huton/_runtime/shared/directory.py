@@ -27,6 +27,7 @@ import socket
 import stat
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path
@@ -35,7 +36,7 @@ from typing import Final
 import attrs
 
 from huton._lmdb.permissions import SHARED_MARKER_FILE, inherit_access
-from huton._runtime.shared.config import INSTALLATION, encode_settings, fingerprint
+from huton._runtime.shared.config import INSTALLATION, encode_settings, fingerprint, node_environment
 from huton._runtime.shared.node_log import find_reader, rotate_if_full
 from huton._util.system import local_sockets
 from huton._util.system.child_reaper import reap_launched, reap_peer
@@ -135,8 +136,8 @@ class SharedDirectory:
         """
         return (self.path / AGENT_FILE).exists()
 
-    def ensure_process(self, config: Config) -> None:
-        """Start a process to run the shared node, unless a standby process is already waiting to take over.
+    def ensure_process(self, config: Config) -> bool:
+        """Start a process to run the shared node. Return False if a standby process is already waiting to take over.
 
         Raises:
             StorageError: the directory can't be used.
@@ -149,7 +150,7 @@ class SharedDirectory:
             advice = "; to only read the directory, pass read_only=True" if is_write_protected(self.path) else ""
             raise StorageError(f"{error.filename or self.path}: {error.strerror or error}{advice}") from error
         if lock_fd is None:
-            return  # A standby exists, or another client is starting one.
+            return False  # A standby exists, or another client is starting one.
         try:
             if self._launches >= LAUNCHES_MAX:
                 raise StorageError(
@@ -160,6 +161,7 @@ class SharedDirectory:
             reap_launched(self.launch(config, lock_fd, Role.FIRST))
         finally:
             os.close(lock_fd)
+        return True
 
     def launch_successor(self, config: Config, role: Role) -> bool:
         """Start a process that takes the node over from its owner. Return False if one is starting already."""
@@ -183,7 +185,7 @@ class SharedDirectory:
             lock_fd: the file lock that allows only one standby or successor at a time. The new process inherits it.
             heartbeats: for a standby, the pipe with this process's heartbeats, and the silence that counts as a hang.
         """
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
+        environment = node_environment() | {"PYTHONPATH": os.pathsep.join(_import_paths())}
         if role is not Role.STANDBY:
             environment[FINGERPRINT_VARIABLE] = fingerprint(config)
         # The operator's take_over applies only to the first start.
@@ -283,6 +285,12 @@ class SharedDirectory:
     def listen(self, name: str = SOCKET_FILE) -> local_sockets.Listener:
         """Listen on the socket *name*. Only users with write access to the directory can connect."""
         return local_sockets.listen(self.path / name, _share_socket)
+
+
+def _import_paths() -> Iterator[str]:
+    for path in sys.path:
+        with suppress(FileNotFoundError):  # The path is relative, and a deployment has deleted the working directory.
+            yield os.path.abspath(path)  # noqa: PTH100  # links stay as they are
 
 
 def _share_file(path: Path) -> None:

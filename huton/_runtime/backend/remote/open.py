@@ -23,7 +23,13 @@ from huton._runtime.rpc.client_protocol import ROLLED_BACK_MESSAGE
 from huton._runtime.rpc.endpoints import ClientConfig, make_clients
 from huton._runtime.rpc.mapped_reader import MappedReader
 from huton._runtime.rpc.thread_writes import ThreadWriter
-from huton._runtime.shared.config import check_cluster, check_name, find_ignored_at_start, fingerprint
+from huton._runtime.shared.config import (
+    check_cluster,
+    check_name,
+    find_ignored_at_start,
+    fingerprint,
+    with_absolute_paths,
+)
 from huton._runtime.shared.deployments import ON_START, find_backup_target
 from huton._runtime.shared.directory import (
     AGENT_FILE,
@@ -65,9 +71,11 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
     Raises:
         HutonError: see ``open_node``.
     """
+    config = with_absolute_paths(config)
     directory = SharedDirectory(config.data_dir)
     is_from_handle = isinstance(config, DirectoryConfig) and config.is_from_handle
     settings: SettingsCheck | None = None
+    loss = ""
     with following(directory.path / LOG_FILE) as reader:
         try:
             async with _connect_shared(config, directory, reader) as (client, backend):
@@ -81,13 +89,21 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
                 # An unpickled node knows only some of its sender's settings, and a reader could not start a node.
                 if not is_from_handle and not client.write_refusal:
                     backend.start_soon(offer_deployment, backend, config, directory)
-                yield backend, settings.running
+                try:
+                    yield backend, settings.running
+                finally:
+                    try:
+                        client.check_directory()
+                    except DirectoryGone as error:
+                        loss = str(error)
         finally:
             running = {} if settings is None else settings.running
             # A pool's worker leaves the backup to the program that has sent it the node.
             has_written = settings is not None and client.calls.has_written and not is_from_handle
             flush = restores_on_start(config) or (has_written and running.get("restore") == ON_START)
-            await _leave(config, directory, running, release=release, flush=flush and settings is not None)
+            if flush and loss:
+                log.error("there is no final backup, so the last writes may be lost: %s", loss)
+            await _leave(config, directory, running, release=release, flush=flush and settings is not None and not loss)
 
 
 @asynccontextmanager
@@ -159,7 +175,7 @@ async def _leave(
         if release:
             failure = await _request(directory, RELEASE_FILE)  # The node has logged this failure.
         if flush and not failure and not directory.is_agent_owned:
-            reason = await _flush(directory, expects_socket=restores_on_start(config))
+            reason = await _flush(config, directory, release=release)
     if waiting.cancelled_caught and (restores_on_start(config) or running.get("restore") == ON_START):
         reason = f"it has not finished within {seconds:g} seconds: see {directory.path / LOG_FILE}"
     if reason:
@@ -169,13 +185,25 @@ async def _leave(
         raise StorageError(failure)
 
 
-async def _flush(directory: SharedDirectory, *, expects_socket: bool) -> str:
+async def _flush(config: Config, directory: SharedDirectory, *, release: bool) -> str:
     """Return the reason for a failure, or "". The socket remains in a handover or a crash, but not after an exit."""
-    while (directory.path / STOPPING_FILE).exists():
+    has_crashed, path = False, directory.path / STOPPING_FILE
+    while path.exists():
         if reply := await _request(directory, STOPPING_FILE):
+            if has_crashed and release:
+                await _request(directory, RELEASE_FILE)
             return reply.strip()
+        if (connection := directory.connect(STOPPING_FILE)) is not None:
+            connection.close()
+        elif path.exists() and restores_on_start(config):  # The standby may have been killed too.
+            try:
+                has_crashed |= directory.ensure_process(config)
+            except HutonError as error:
+                return str(error)
         await trio.sleep(FLUSH_RETRY_S)
-    if expects_socket and (directory.path / SOCKET_FILE).exists():
+    if has_crashed:
+        return f"the node has crashed, and did not start again: see {directory.path / LOG_FILE}"
+    if restores_on_start(config) and (directory.path / SOCKET_FILE).exists():
         log.warning("%s has no final backup, because its node continues without restore on start", directory.path)
     return ""
 
