@@ -77,11 +77,11 @@ class AwaitedTransaction:
 
         A plain call cannot wait for its turn. If another task makes one meanwhile, the steps begin again.
         """
-        buffer = self.buffer
+        buffer, block_number = self.buffer, self.buffer.block_number
         await self.checkpoint()
         async with self._lock:
             while True:
-                buffer.check_open()
+                buffer.check_open(block_number)
                 steps, call_count = call(*args), buffer.call_count
                 resume: Callable[[], tuple[Query[Any], int]] = steps.__next__
                 while buffer.is_open and buffer.call_count == call_count:

@@ -122,3 +122,34 @@ def test_busy_client_does_not_wait_for_a_member_in_its_own_loop(tmp_path):
                 await trio.to_thread.run_sync(client.close)
 
     trio.run(main)
+
+
+@pytest.mark.parametrize("is_waiting_for_reply", [False, True])
+def test_call_from_an_earlier_block_does_not_join_the_next_one(member, is_waiting_for_reply):
+    """``asyncio.gather`` leaves its other calls running after a conflict, while a loop enters the block again."""
+
+    async def main():
+        async with huton.aio.connect(member.address, request_timeout=DEADLINE_S) as node:
+            bucket, transaction = node.bucket(f"earlier {is_waiting_for_reply}"), node.transaction()
+            is_waiting, may_continue = asyncio.Event(), asyncio.Event()
+            async with transaction:
+                joined, awaited = bucket.within(transaction), transaction._inner._awaited
+                name = "_query_at" if is_waiting_for_reply else "_checkpoint"
+                original = getattr(awaited, name)
+
+                async def delayed(*args):
+                    is_waiting.set()
+                    await may_continue.wait()
+                    return await original(*args)
+
+                setattr(awaited, name, delayed)
+                task = asyncio.create_task(joined.increment("earlier"))
+                await is_waiting.wait()
+            async with transaction:
+                may_continue.set()
+                with pytest.raises(huton.Closed):
+                    await task
+                await joined.increment("next")
+            assert [key async for key in bucket] == [b"next"]
+
+    asyncio.run(main())

@@ -264,3 +264,18 @@ def test_plain_read_avoids_a_member_in_its_own_loop(tmp_path, monkeypatch, has_o
         finally:
             is_done.set()
     assert own.port not in dialed
+
+
+@on_both_loops
+def test_entry_shows_the_ttl_that_a_write_has_kept(run):
+    async def main(node, bucket):
+        await bucket.set_many({"a": 0, "b": 0}, ttl=3600)
+        async with node.transaction() as transaction:
+            joined = bucket.within(transaction)
+            await joined.set_many({"a": 1, "b": 1, "new": 1}, ttl="keep")
+            entries = [*await joined.get_many(["a", "new"]), *await joined.scan("b")]
+            assert [0 < entry.ttl <= 3600 for entry in entries] == [True, False, True]
+            await bucket.set("a", 2)  # The transaction has not read the value, so it does not conflict.
+        assert await bucket.get("a") == 1
+
+    run(main)

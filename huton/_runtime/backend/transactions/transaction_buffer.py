@@ -100,13 +100,14 @@ class TransactionBuffer:
         is_open: whether the transaction can commit. Before each read or write, the caller must call ``check_open``.
         changed: the key or range whose change caused a ``Conflict``, if any.
         call_count: increases with each write and each plain read. Suspended ``Steps`` are then out of date.
+        block_number: increases each time the transaction is entered again.
     """
 
     def __init__(self, backend: TransactionBackend, fence_condition: Fence | None) -> None:
         self._backend = backend
         self._fence_condition = fence_condition
         self._finishing: Lease | None = None
-        self.call_count = 0
+        self.call_count = self.block_number = 0
         self._reset()
 
     def _reset(self) -> None:
@@ -163,6 +164,8 @@ class TransactionBuffer:
 
     def _open(self, read_point: ReadPoint) -> None:
         if self._has_ended:  # Otherwise this block would commit the writes of the previous one.
+            self.block_number += 1
+            self.call_count += 1
             self._reset()
         self._read_point, self.is_open = read_point, True
 
@@ -188,9 +191,9 @@ class TransactionBuffer:
         self._has_ended = True
         self.call_count += 1
 
-    def check_open(self) -> None:
-        """Raise ``Closed`` unless reads and writes are allowed."""
-        if self._has_ended or not self.is_open:
+    def check_open(self, block_number: int | None = None) -> None:
+        """Raise ``Closed`` unless reads and writes are allowed. A call that has waited passes its *block_number*."""
+        if self._has_ended or not self.is_open or block_number not in (None, self.block_number):
             # Imported here, because the simulator runs this module without trio.
             from huton._runtime.eventloop.thread_guard import Closed
 
@@ -320,6 +323,7 @@ class TransactionBuffer:
                 (entry,) = yield from self.get(bucket, (key,))
                 result = None if entry is None else entry.value
             case EntriesQuery(bucket, keys):
+                yield from self._fetch_kept_ttls(bucket, keys)
                 result = yield from self.get(bucket, keys)
             case ScanQuery(bucket, prefix, start, stop, limit, reverse):
                 result = yield from self.scan(bucket, prefix, start=start, stop=stop, limit=limit, reverse=reverse)
@@ -409,6 +413,15 @@ class TransactionBuffer:
         (entry,) = yield from self.get(bucket, (key,))
         return None if entry is None else entry.ttl
 
+    def _fetch_kept_ttls(self, bucket: bytes, keys: Sequence[bytes]) -> Steps[None]:
+        """Fetch the stored TTLs that the buffered writes of *keys* keep. The keys do not count as read."""
+        writes = self._writes.get(bucket, {})
+        kept = [key for key in keys if (put := writes.get(key)) is not None and put.keep_ttl]
+        if unknown := tuple([key for key in kept if (bucket, key) not in self._stored_ttls]):
+            entries, _ = yield from self._read(EntriesQuery(bucket, unknown))
+            for key, entry in zip(unknown, entries, strict=True):
+                self._stored_ttls[bucket, key] = inf if entry is None else entry.ttl
+
     def _with_own_writes(
         self, bucket: bytes, keys: Iterable[bytes], stored: Mapping[bytes, KeyValue | None]
     ) -> Steps[list[KeyValue | None]]:
@@ -431,8 +444,8 @@ class TransactionBuffer:
         pending = writes[key]
         if pending is None:
             return None
-        ttl = self._stored_ttls.get((bucket, key), inf) if pending.keep_ttl else _ttl_seconds(pending.ttl)
-        return KeyValue(key, pending.value, 0, 0, 0, ttl)
+        stored_ttl = self._stored_ttls.get((bucket, key), inf) if stored is None else stored.ttl
+        return KeyValue(key, pending.value, 0, 0, 0, stored_ttl if pending.keep_ttl else _ttl_seconds(pending.ttl))
 
     def _merge(
         self, bucket: bytes, stored: Iterable[KeyValue], written: Iterable[bytes], *, reverse: bool
