@@ -29,7 +29,7 @@ from huton.core.kv.commands import (
     check_revision,
 )
 from huton.core.kv.machine import KeyValue
-from huton.core.kv.queries import TtlQuery, ValueQuery
+from huton.core.kv.queries import TtlQuery
 from huton.core.kv.values.strings import add_integer
 from huton.errors import CompareFailed
 
@@ -178,10 +178,10 @@ class TransactionBucket(BucketView):
     def _increment(self, key: Key, amount: int, ttl: Seconds | None, only_if: OnlyIf | None) -> Steps[int]:
         checked, amount = check_key(key_bytes(key)), check_amount(amount)
         duration_ns = None if ttl is None else ttl_ns(ttl)
-        old = yield from self._transaction.evaluate(ValueQuery(self._name, checked))
-        exists = old is not None
+        entry = yield from self._entry(checked)
+        exists = entry is not None
         check_presence(check_only_if(only_if), exists=exists)
-        number = add_integer(old, amount)
+        number = add_integer(None if entry is None else entry.value, amount)
         self._buffer().set(self._name, checked, b"%d" % number, None if exists else duration_ns, keep_ttl=exists)
         return number
 

@@ -279,3 +279,17 @@ def test_entry_shows_the_ttl_that_a_write_has_kept(run):
         assert await bucket.get("a") == 1
 
     run(main)
+
+
+@on_both_loops
+def test_increment_checks_its_condition_before_the_type_of_the_key(run):
+    async def main(node, bucket):
+        await bucket.as_set("s").add(1)
+        async with node.transaction() as transaction:
+            for each in (bucket, bucket.within(transaction)):
+                with pytest.raises(huton.CompareFailed):
+                    await each.increment("s", only_if="absent")
+                with pytest.raises(huton.WrongType):
+                    await each.increment("s", only_if="present")
+
+    run(main)
