@@ -106,7 +106,8 @@ class BaseCluster(ABC, Generic[H]):
         ``StorageFull`` or ``OutcomeUnknown``. Any other exception fails the test.
 
         After *function* has returned or called ``sys.exit(0)``, the program waits for its threads that are not daemons.
-        ``os._exit(0)`` ends it at once. Any other exit status fails the test.
+        If they outlast the *within* of ``finished`` or ``wait``, that call returns with a ``NotSimulatedWarning``.
+        ``os._exit(0)`` ends the program at once. Any other exit status fails the test.
 
         The test's random faults, which are generated from its seed, begin when the first program starts.
 
@@ -140,7 +141,7 @@ class BaseCluster(ABC, Generic[H]):
         together with the member.
         """
         _check_call(main, args, str(len(args)))
-        return self._start_programs(main, on, self._loop_kind_for(main, loop), partial(_call, main, args))
+        return self._start_programs(main, on, self._loop_kind_for(main, loop), partial(_without_node, main, args))
 
     def start_fake(
         self, host: str, main: Callable[[*Ts], object], *args: *Ts, loop: Literal["trio", "asyncio"] | None = None
@@ -175,7 +176,7 @@ class BaseCluster(ABC, Generic[H]):
         function: Callable[..., object],
         on: MemberSelector,
         loop_kind: LoopKind,
-        run: Callable[[], Awaitable[object]],
+        run: Callable[[Callable[[object], None]], Awaitable[None]],
     ) -> H:
         simulation = self._simulation
         results: dict[str, Any] = {}
@@ -188,7 +189,11 @@ class BaseCluster(ABC, Generic[H]):
             if member in started:
                 simulation.event_log.record(simulation.world.now, "note", name, "starts again from the beginning")
             started.add(member)
-            results[member] = await run()
+
+            def on_return(result: object) -> None:
+                results[member], process.has_returned = result, True
+
+            await run(on_return)
 
         for member in self._members(on):
             simulation.fault_plan.start()
@@ -586,18 +591,27 @@ def _without_waiting(check: Callable[[], object], name: str) -> Callable[[], obj
     return evaluate
 
 
-async def _with_node(function: Callable[..., object], args: tuple[object, ...], loop_kind: LoopKind) -> object:
-    """Open a node, wait until it is ready, and return the result of calling *function* with the node and *args*."""
+async def _with_node(
+    function: Callable[..., object], args: tuple[object, ...], loop_kind: LoopKind, on_return: Callable[[object], None]
+) -> None:
+    """Open a node, wait until it is ready, call *function* with the node and *args*, and pass on its result."""
     config = Config(name="simulated", data_dir="simulated", expect=1)
     if loop_kind == "plain":
         with sync.open_node(config) as sync_node:
             sync_node.wait_ready()
-            result = await _call(function, (sync_node, *args))
+            on_return(await _call(function, (sync_node, *args)))
             cast("UserProcess", simulated_process.get()).join_threads()  # They may still use the node.
-            return result
+        return
     async with open_node(config) if loop_kind == "trio" else aio.open_node(config) as node:
         await node.wait_ready()
-        return await _call(function, (node, *args))
+        result = await _call(function, (node, *args))
+    on_return(result)
+
+
+async def _without_node(
+    function: Callable[..., object], args: tuple[object, ...], on_return: Callable[[object], None]
+) -> None:
+    on_return(await _call(function, args))
 
 
 async def _call(function: Callable[..., object], args: tuple[object, ...]) -> object:
@@ -629,7 +643,7 @@ def open_cluster(*, nodes: int = 3, seed: int = 1, faults: str = "", lasting: Se
 @contextmanager
 def drive_cluster(seed: int, **options: Any) -> Iterator[SyncCluster]:
     """Like ``open_cluster``, with the *options* of ``Simulation``."""
-    with patch_stdlib(), record_calls():
+    with patch_stdlib(keeps_travel=True), record_calls():
         simulation = Simulation(seed, **options)
         driver = DriverThread("the test", lambda: simulation.world.now, simulation.drive)
         try:

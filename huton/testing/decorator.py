@@ -76,10 +76,12 @@ def simulate(
     ``cluster.start``. Faults begin when the first program starts. When the test function returns, any remaining
     programs are terminated.
 
-    With *faults*, the test first runs once without faults, to find the lines that call huton. That run has seed 0, and
-    must pass too. The other runs aim faults at those lines. With all kinds of fault, one pass takes 11 seeds for each
-    line that writes, and 5 for each line that reads. Some runs get further faults at random calls or times, which also
-    reach error handlers.
+    With *faults*, the test first runs once without faults, to find the lines that call huton. The other runs aim faults
+    at those lines. With all kinds of fault, one pass takes 11 seeds for each line that writes, and 5 for each line that
+    reads. Some runs get further faults at random calls or times, which also reach error handlers.
+
+    If only the run without faults fails, the test passes with a ``FailedAssertionWarning``, because it may expect a
+    fault. But if a repetition of that run passes, the test fails: state that survives a run has hidden the failure.
 
     A fault lasts up to 20 seconds. If a member's programs have set a TTL of up to 120 seconds, a pause is extended
     until that TTL has expired. The extra time does not count toward the *within* of ``finished`` and ``wait``, nor

@@ -20,7 +20,8 @@ class ProgramWait:
     """One wait until all of ``programs()`` have returned.
 
     The time by which a pause is extended to outlast a TTL does not count toward *within*. Both methods raise
-    ``TestFailed`` if a program has not returned after *within* virtual seconds.
+    ``TestFailed`` if a program has not returned after *within* virtual seconds. Threads that outlast it only cause a
+    warning.
     """
 
     def __init__(self, simulation: Simulation, programs: Callable[[], Sequence[UserProgram]], within: Seconds) -> None:
@@ -28,6 +29,8 @@ class ProgramWait:
         self._programs = programs
         self._within: Final = to_seconds(within)
         self._deadline_ns: Final = simulation.world.now + self._within * 1e9
+        # Waiting for threads must not use up the time limit of the run.
+        self._threads_deadline_ns: Final = (simulation.world.now + simulation.time_limit_s * 1e9) / 2
 
     async def wait(self, loop_kind: LoopKind) -> None:
         while self._must_wait():
@@ -46,14 +49,25 @@ class ProgramWait:
         return all(program.ended for program in self._programs())
 
     def _is_due(self) -> bool:
-        extension_ns = self._simulation.fault_plan.aimed_faults.extension_ns
-        return self._has_ended() or self._simulation.world.now >= self._deadline_ns + extension_ns
+        now, extension_ns = self._simulation.world.now, self._simulation.fault_plan.aimed_faults.extension_ns
+        if now >= self._threads_deadline_ns and all(program.has_returned for program in self._programs()):
+            return True
+        return self._has_ended() or now >= self._deadline_ns + extension_ns
 
     def _must_wait(self) -> bool:
-        if self._is_due() and not self._has_ended():
+        if not self._is_due():
+            return True
+        if not all(program.has_returned for program in self._programs()):
             programs = self._simulation.describe_programs()
             raise TestFailed(f"not finished within {self._within:g} virtual seconds: {programs}")
-        return not self._has_ended()
+        for program in self._programs():
+            if not program.ended:
+                program.ended = True
+                self._simulation.hidden_errors.warn(
+                    f"{program.name} has returned, but the test stopped waiting for its threads. A real process "
+                    "would still be running: stop them, make them daemons, or wait longer"
+                )
+        return False
 
 
 class BasePrograms:
@@ -67,7 +81,7 @@ class BasePrograms:
     @property
     def done(self) -> bool:
         """Whether all of the programs have returned."""
-        return all(program.ended for program in self._programs)
+        return all(program.has_returned for program in self._programs)
 
     def _new_wait(self, within: Seconds) -> ProgramWait:
         return ProgramWait(self._simulation, lambda: self._programs, within)

@@ -36,12 +36,20 @@ CONNECTION_ERRORS: Final = (ConnectionResetError, BrokenPipeError, asyncio.Incom
 
 @public("huton.testing")
 class FailedAssertionWarning(UserWarning):
-    """An assertion failed in a simulated job or task, but a retry succeeded or the test read the failure."""
+    """Something failed that a correct test may expect.
+
+    An assertion failed in a job or task, but a retry succeeded or the test read the failure; a server of the test
+    caught its own assertion; or the test passed with all its faults, but failed without them.
+    """
 
 
 @public("huton.testing")
 class NotSimulatedWarning(UserWarning):
-    """A simulated program caught ``NotSimulated``, a worker retried after it, or a library used a real connection."""
+    """A simulated test passed, but a real process would have behaved differently.
+
+    A program caught ``NotSimulated``, a worker retried after it, a library used a real connection, a signal went to the
+    test runner, or the test stopped waiting for a program's threads.
+    """
 
 
 @attrs.frozen
@@ -87,6 +95,13 @@ class HiddenErrors:
 
     def find(self, error: BaseException) -> _Hidden | None:
         return next((entry for entry in reversed(self.entries) if entry.error is error), None)
+
+    def warn(self, text: str, refusal: NotSimulated | None = None) -> None:
+        """Issue a ``NotSimulatedWarning`` for the calling line, if the test passes."""
+        call = current_call.get()  # It has the user's lines if the node itself refuses a call.
+        lines = self.calling_lines() or (() if call is None else call.stack)
+        filename, line = lines[-1][:2] if lines else ("<unknown>", 0)
+        self.unsimulated.append(_Unsimulated(text, filename, line, refusal))
 
     def conclude(self, error: BaseException | None) -> None:
         """Judge the errors after a test has ended with *error*. If it has passed, raise the first, or else warn."""
@@ -152,10 +167,7 @@ class ProcessErrors:
         """Note a call that is not simulated. It causes a warning, unless *refusal* reaches the test."""
         if not (_is_terminating() or self._may_inspect):
             text = text if refusal is None else f"NotSimulated was caught, so the test skipped some code: {text}"
-            call = current_call.get()  # It has the user's lines if the node itself refuses a call.
-            lines = self._errors.calling_lines() or (() if call is None else call.stack)
-            filename, line = lines[-1][:2] if lines else ("<unknown>", 0)
-            self._errors.unsimulated.append(_Unsimulated(text, filename, line, refusal))
+            self._errors.warn(text, refusal)
 
     def _add(self, error: BaseException, place: str, **details: Any) -> None:
         if _is_terminating():
@@ -187,7 +199,7 @@ class ProcessErrors:
         for each in () if _is_terminating() else _failures_in(error):
             entry = self._errors.find(each)
             # ``gather(return_exceptions=True)`` must not hide a program's assertion.
-            if entry is not None and entry.is_stored and (is_raised or self._may_inspect or not _is_assertion(each)):
+            if entry is not None and entry.is_stored and (is_raised or self._is_test or not _is_assertion(each)):
                 self._errors.entries.remove(entry)
 
     def on_dropped(self, error: BaseException) -> None:
@@ -232,6 +244,8 @@ class ProcessErrors:
             if isinstance(value, BaseException):
                 for each in filter(_is_assertion, _with_causes(value)):
                     self._add(each, "and only logged it")
+                    if self._is_test and (entry := self._errors.find(each)) is not None and entry.work is None:
+                        entry.excuse = "" if _is_caught_by_library(value) else "its own code caught it"
 
     def on_call(self) -> BaseException | None:
         """Note and return the assertion that the caller of huton is handling, for example while it leaves a lock.
@@ -239,7 +253,7 @@ class ProcessErrors:
         A crash or an error in the call would replace it. Pass it to ``on_received`` if the call returns.
         """
         error = sys.exception()
-        if error is None or self._may_inspect:
+        if error is None or self._is_test:
             return None
         assertion = next(filter(_is_assertion, _with_causes(error)), None)
         if assertion is not None:
@@ -286,7 +300,11 @@ def _is_harmless_disconnect(error: BaseException) -> bool:
     """Return whether *error* is from a broken connection, and has ended only a server's handler or a library's task."""
     if _is_assertion(error) or not any(map(_is_disconnect, _with_causes(error))):
         return False
-    return is_serving.get() or all(is_library_file(frame.filename) for frame in extract_tb(error.__traceback__, 1))
+    return is_serving.get() or _is_caught_by_library(error)
+
+
+def _is_caught_by_library(error: BaseException) -> bool:
+    return all(is_library_file(frame.filename) for frame in extract_tb(error.__traceback__, 1))
 
 
 def _is_disconnect(error: BaseException) -> bool:
@@ -321,4 +339,5 @@ def _warning_for(entry: _Hidden) -> tuple[str, str, int]:
     frames = extract_tb(entry.error.__traceback__)
     own = [frame for frame in frames if not is_library_file(frame.filename)] or frames
     filename, line = (own[-1].filename, own[-1].lineno or 0) if own else ("<unknown>", 0)
-    return f"an assertion failed in a job or task, but {entry.excuse}", filename, line
+    place = "a server" if entry.work is None else "a job or task"
+    return f"an assertion failed in {place}, but {entry.excuse}", filename, line

@@ -207,7 +207,7 @@ def _due_time(thread: CooperativeThread, stack: list[FrameType]) -> int:
 @contextmanager
 def open_tasks() -> Iterator[SimulatedTasks]:
     leases = mock.patch.object(task, "LEASE_MIN_S", LEASE_S)
-    with patch_stdlib(), leases, mock.patch.object(job_ledger, "RENEWAL_MAX_NS", RENEWAL_NS):
+    with patch_stdlib(keeps_travel=True), leases, mock.patch.object(job_ledger, "RENEWAL_MAX_NS", RENEWAL_NS):
         simulation = _SkippingSimulation()
         try:
             yield SimulatedTasks(simulation)

@@ -6,6 +6,7 @@ is runnable, the cluster advances by one event.
 
 from __future__ import annotations
 
+import decimal
 import random
 import sys
 import threading
@@ -111,7 +112,7 @@ class UserProgram:
     Attributes:
         is_server: whether it serves requests until the run ends, so that the test does not wait for it.
         process: its current process, or None while it is down.
-        ended: whether the function has returned.
+        ended: whether it will not start again, and the test no longer waits for it.
         fake_host: the host name of a fake, which has no member.
         context: the context variables with which its process starts, if any.
     """
@@ -125,6 +126,11 @@ class UserProgram:
     ended: bool = False
     fake_host: str = ""
     context: Context | None = None
+
+    @property
+    def has_returned(self) -> bool:
+        """Whether the function has returned. Its threads may still be running."""
+        return self.ended or (self.process is not None and self.process.is_joining)
 
 
 async def _noop(process: UserProcess) -> None:
@@ -142,7 +148,7 @@ class UserProcess:
         on_exit: functions to call when the process ends or crashes.
         resources: releases what the operating system would release when the process ends, such as file locks.
         joined_at_exit: the running threads that are not daemons.
-        is_joining: whether the program has returned, and waits for those threads.
+        has_returned: whether the program's function has returned.
         exit_status: the argument of ``os._exit``, once the program has called that.
     """
 
@@ -169,7 +175,7 @@ class UserProcess:
         self._data_dir: Path | None = None
         self._thread_count = 0
         self.joined_at_exit: Final[dict[threading.Thread, None]] = {}
-        self.is_joining = False
+        self.has_returned = False
         self.exit_status: int | None = None
         self.errors: Final = ProcessErrors(
             simulation.hidden_errors,
@@ -185,7 +191,8 @@ class UserProcess:
 
     def _run(self, thread: CooperativeThread) -> None:
         for variable, value in (self.program.context or {}).items():
-            variable.set(value)
+            # A run must not change the precision of later runs.
+            variable.set(value.copy() if isinstance(value, decimal.Context) else value)
         simulated_process.set(self)
         if thread.terminating:
             return
@@ -198,9 +205,13 @@ class UserProcess:
         if self._identity is not None:
             self.join_threads()
 
+    @property
+    def is_joining(self) -> bool:
+        """Whether the program has returned, and waits for threads that are not daemons."""
+        return self.has_returned and bool(self.joined_at_exit)
+
     def join_threads(self) -> None:
         """Wait for the threads that are not daemons, as Python does before it exits. Call this in the main thread."""
-        self.is_joining = True
         while self.joined_at_exit and not self.main.terminating:
             next(iter(self.joined_at_exit)).join()
 
@@ -340,7 +351,7 @@ class Simulation:
         self.cleanup: Final = ExitStack()
         self.cleanup.enter_context(watch_logs())
         self.hidden_errors: Final = HiddenErrors()
-        self._time_limit_s = limit
+        self.time_limit_s: Final = limit
         self._processes: list[UserProcess] = []
         self._dead: list[UserProcess] = []
         self._process_count = 0
@@ -454,9 +465,9 @@ class Simulation:
                 self._step()
                 if world.now - self._last_activity_at > DEADLOCK_AFTER_NS and self._is_deadlocked():
                     raise TestFailed(f"deadlock: {self.describe_programs()}")
-                if world.now > self._time_limit_s * SECOND:
+                if world.now > self.time_limit_s * SECOND:
                     raise TestFailed(
-                        f"the run exceeded its limit of {self._time_limit_s:g} virtual seconds: "
+                        f"the run exceeded its limit of {self.time_limit_s:g} virtual seconds: "
                         f"{self.describe_programs()}"
                     )
 

@@ -271,8 +271,19 @@ def test_failure_of_the_run_without_faults_counts():
     assert (failure.seed, str(failure.error)) == (0, "planted")
 
 
+def test_test_that_expects_a_fault_only_warns():
+    @simulate(seeds=[1], faults="crash")
+    def test(cluster):
+        starts = []
+        cluster.start(lambda node: (starts.append(1), node.bucket("b").set("key", b"")), on="n1").wait()
+        assert len(starts) > 1
+
+    with pytest.warns(FailedAssertionWarning, match="raised AssertionError without them"):
+        test()
+
+
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
-def test_assertion_in_a_handler_of_the_test_fails_it(loop):
+def test_assertion_that_a_handler_of_the_test_catches_only_warns(loop):
     async def handle(stream, writer=None):
         logged(AssertionError)
         if writer is not None:
@@ -291,7 +302,24 @@ def test_assertion_in_a_handler_of_the_test_fails_it(loop):
                 await reader.read()
                 writer.close()
 
-    failure = SeedSearch(test, (), None, 1, loop, 600).find_first_failure([1])
+    with pytest.warns(FailedAssertionWarning, match="in a server, but its own code caught it"):
+        assert SeedSearch(test, (), None, 1, loop, 600).find_first_failure([1]) is None
+
+
+def test_assertion_that_a_server_library_catches_fails_the_test():
+    from aiohttp import ClientSession, web
+
+    async def handle(request):
+        fail(AssertionError)
+
+    async def test(cluster):
+        async with (
+            await asyncio.get_running_loop().create_server(web.Server(handle), port=80),
+            ClientSession() as client,
+        ):
+            (await client.get("http://test/")).close()
+
+    failure = SeedSearch(test, (), None, 1, "asyncio", 600).find_first_failure([1])
     assert str(failure.error) == "planted"
 
 

@@ -15,10 +15,16 @@ from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from multiprocessing.process import BaseProcess
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 from huton._util.system.forks import real_pid
-from huton.testing.runtime.cooperative_thread import CooperativeThread, NotSimulated, ProcessIdentity, unsimulated
+from huton.testing.runtime.cooperative_thread import (
+    CooperativeThread,
+    NotSimulated,
+    ProcessIdentity,
+    current,
+    unsimulated,
+)
 
 SIMULATED_PIDS: Final = range(5_000_000, 6_000_000)
 """These are above Linux's highest process id, so that none of them names another process."""
@@ -31,31 +37,54 @@ PID_POSITIONS: Final = {
 
 PROC_PATH: Final = re.compile(r"/proc/([0-9]{7})(/.*)?")
 
+HARMLESS_SIGNALS: Final = [getattr(signal, name, None) for name in ("SIGCHLD", "SIGCONT", "SIGURG", "SIGWINCH")]
+"""A process without a handler ignores these."""
+
 
 def _to_real_pid(pid: int | None) -> int:
     return real_pid() if pid is None or pid in SIMULATED_PIDS else pid
 
 
-def _refuse_signal(real: object, identity: ProcessIdentity, *args: object) -> NoReturn:
-    raise NotSimulated(
-        f"a program on {identity.host} signals itself or another simulated process, but signals are not simulated: "
-        "return from the program, or use cluster.kill"
-    )
+def _check_signal(identity: ProcessIdentity, number: int) -> None:
+    """Warn that the test runner is about to get the signal *number*, or refuse it if it would end the runner."""
+    if not number:
+        return
+    text = f"a program on {identity.host} signals itself or another simulated process, but signals are not simulated"
+    handler = signal.getsignal(number)
+    if handler in (signal.SIG_DFL, signal.default_int_handler, None) and number not in HARMLESS_SIGNALS:
+        raise NotSimulated(f"{text}: return from the program, or use cluster.kill")
+    assert current.thread is not None
+    current.thread.report_unsimulated(f"{text}: the test runner gets the signal instead", None)
+
+
+def _signal_thread(real: Callable[..., None], identity: ProcessIdentity, *args: int) -> None:
+    _check_signal(identity, args[-1])
+    real(*args)
+
+
+def _signal_runner(identity: ProcessIdentity, number: int) -> None:
+    _check_signal(identity, number)
+    with unsimulated():
+        if sys.platform == "win32":  # There, os.kill ends the process.
+            signal.raise_signal(number)
+        else:
+            os.kill(real_pid(), number)
 
 
 def _kill(real: Callable[[int, int], None], identity: ProcessIdentity, pid: int, number: int) -> None:
     if pid in SIMULATED_PIDS and not identity.is_alive(pid):
         raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
     if number and (pid in SIMULATED_PIDS or _includes_real_process(pid)):
-        _refuse_signal(real, identity)
-    if pid not in SIMULATED_PIDS:
+        _signal_runner(identity, number)
+    elif pid not in SIMULATED_PIDS:
         real(pid, number)
 
 
 def _kill_group(real: Callable[[int, int], None], identity: ProcessIdentity, group: int, number: int) -> None:
     if number and (group in SIMULATED_PIDS or _includes_real_process(-group)):
-        _refuse_signal(real, identity)
-    real(group, number)
+        _signal_runner(identity, number)
+    else:
+        real(group, number)
 
 
 def _includes_real_process(pid: int) -> bool:
@@ -113,7 +142,7 @@ IDENTITY_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     os.kill: _kill,
     os._exit: lambda real, identity, status: identity.exit(status),
     os.abort: lambda real, identity: identity.exit(-signal.SIGABRT),
-    signal.raise_signal: _refuse_signal,
+    signal.raise_signal: _signal_thread,
     **{getattr(os, name): partial(_call_with_real_pid, at) for name, at in PID_POSITIONS.items() if hasattr(os, name)},
     socket.gethostname: lambda real, identity: identity.host,
     platform.uname: _platform_uname,
@@ -128,7 +157,7 @@ IDENTITY_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
 if sys.platform != "win32":
     IDENTITY_FUNCTIONS[os.uname] = _os_uname
     IDENTITY_FUNCTIONS[os.killpg] = _kill_group
-    IDENTITY_FUNCTIONS[signal.pthread_kill] = _refuse_signal
+    IDENTITY_FUNCTIONS[signal.pthread_kill] = _signal_thread
     # A program's handler is never installed, so a real alarm would end the test runner.
     IDENTITY_FUNCTIONS[signal.alarm] = lambda real, identity, seconds: 0
     IDENTITY_FUNCTIONS[signal.setitimer] = lambda real, identity, *args: (0.0, 0.0)

@@ -6,13 +6,14 @@ repeat the statement instead. Their functions for the current time and for rando
 
 from __future__ import annotations
 
+import atexit
 import os
 import re
 import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache, partial
 from typing import Any, Final, Literal, TypeVar
@@ -53,16 +54,38 @@ TIME_FUNCTIONS: Final = {
 TIME_KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
 
 
+@cache
+def _plain_connection() -> sqlite3.Connection:
+    """Return a connection that still has SQLite's own functions."""
+    with unsimulated():
+        plain = sqlite3.connect(":memory:", check_same_thread=False)
+    atexit.register(plain.close)
+    return plain
+
+
+def _evaluate(expression: str, values: list[object]) -> Any:
+    return _plain_connection().execute(f"select {expression}", values).fetchone()[0]
+
+
+def _random_blob(size: object) -> bytes:
+    return os.urandom(_evaluate("length(randomblob(?))", [size]))
+
+
+def _keep_schema_trusted(action: int, name: str | None, value: str | None, *_: object) -> int:
+    """Ignore ``pragma trusted_schema = off``, which would bar the replaced functions from defaults and indexes."""
+    is_ignored = action == sqlite3.SQLITE_PRAGMA and value is not None and str(name).lower() == "trusted_schema"
+    return sqlite3.SQLITE_IGNORE if is_ignored else sqlite3.SQLITE_OK
+
+
 def _call_time_function(name: str, *args: object) -> object:
     """Call SQLite's own function *name*, with the caller's time in place of "now"."""
-    now = datetime.fromtimestamp(time.time(), UTC).isoformat(timespec="milliseconds")
     values = list(args)
     for position in TIME_FUNCTIONS[name]:
         given = str(values[position]).lower() if position < len(values) else "now"
-        if given in ("now", "subsec", "subsecond"):
+        if given in ("now", "subsec", "subsecond") and position <= len(values):
+            now = datetime.fromtimestamp(time.time(), UTC).isoformat(timespec="milliseconds")
             values[position : position + 1] = [now] if given == "now" else [now, given]
-    with unsimulated(), closing(sqlite3.connect(":memory:")) as plain:
-        return plain.execute(f"select {name}({', '.join('?' * len(values))})", values).fetchone()[0]
+    return _evaluate(f"{name}({', '.join('?' * len(values))})", values)
 
 
 def _connect(real: Callable[..., Any], thread: CooperativeThread, *args: Any, **kwargs: Any) -> Any:
@@ -75,7 +98,8 @@ def _connect(real: Callable[..., Any], thread: CooperativeThread, *args: Any, **
         for keyword, name in TIME_KEYWORDS.items():
             define(keyword, 0, partial(_call_time_function, name), deterministic=True)
         define("random", 0, lambda: int.from_bytes(os.urandom(8), signed=True))
-        define("randomblob", 1, lambda size: os.urandom(max(1, int(size or 0))))
+        define("randomblob", 1, _random_blob)
+        sqlite3.Connection.set_authorizer(connection, _keep_schema_trusted)
     return connection
 
 

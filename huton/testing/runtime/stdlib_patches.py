@@ -15,6 +15,7 @@ import signal
 import socket
 import sys
 import tempfile
+import threading
 import time
 import traceback
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -110,11 +111,12 @@ class _Replacement:
     def __init__(self, real: Any, virtual: Callable[..., Any]) -> None:
         self.real: Final = real
         self._virtual = virtual
+        self._outside = partial(_draw_outside, real) if real in _RANDOM_FUNCTIONS else real
         self.__doc__ = real.__doc__
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         thread = current.thread
-        return self.real(*args, **kwargs) if thread is None else self._virtual(thread, *args, **kwargs)
+        return self._outside(*args, **kwargs) if thread is None else self._virtual(thread, *args, **kwargs)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.real, name)
@@ -162,6 +164,15 @@ def _draw(real: Callable[..., Any], thread: CooperativeThread, /, *args: Any, **
     """Call *real*, a function of ``random``. A library's import must not advance the run's generator."""
     function = getattr(random.SystemRandom(), real.__name__) if _is_importing_shared_module() else real
     return function(*args, **kwargs)
+
+
+_background_rng: Final = random.Random()
+
+
+def _draw_outside(real: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Call *real*, a method of a generator that the run has seeded. Real threads, such as a node's, get another one."""
+    is_background = current.thread is None and _users and threading.get_ident() not in _users
+    return (getattr(_background_rng, real.__name__) if is_background else real)(*args, **kwargs)
 
 
 _RANDOM_FUNCTIONS: Final = [
@@ -309,34 +320,40 @@ def _patch_method(cls: type, name: str, virtual: Callable[..., Any]) -> Iterator
 
 # ------------------------------------------------------------------ applying the patches
 
-_users: Final[list[None]] = []
-"""One item for each active ``patch_stdlib`` block. The blocks of several open clusters may end in any order."""
+_users: Final[list[int]] = []
+"""The thread id of each active ``patch_stdlib`` block. The blocks of several open clusters may end in any order."""
 
 _undo: Final = ExitStack()
 
 
 @contextmanager
-def patch_stdlib() -> Iterator[None]:
-    """Patch the standard library for simulated programs inside the block. Restore everything on exit."""
-    _users.append(None)
+def patch_stdlib(*, keeps_travel: bool = False) -> Iterator[None]:
+    """Patch the standard library for simulated programs inside the block. Restore everything on exit.
+
+    Pass *keeps_travel* if the test itself runs outside the simulation, so that it keeps its time-machine clock.
+    """
+    _users.append(user := threading.get_ident())
     try:
         if len(_users) == 1:
-            _apply_patches()
+            _apply_patches(keeps_travel=keeps_travel)
         watch_drivers(_undo)  # An earlier run may have imported one.
         yield
     finally:
-        _users.pop()
+        _users.remove(user)
         if not _users:
             _undo.close()
 
 
-def _apply_patches() -> None:
+def _apply_patches(*, keeps_travel: bool) -> None:
     _install_audit_hook()
     # tempfile seeds its generator on first use, which would make that run differ from its repetition.
     tempfile.mktemp(dir=os.curdir)  # noqa: S306  # the name is not used
     _undo.callback(random.setstate, random.getstate())
     _undo.callback(trio_scheduler_rng().setstate, trio_scheduler_rng().getstate())
-    _undo.enter_context(patch_datetime())
+    for name in ("random", "shuffle"):  # All trio event loops of the process share this generator.
+        setattr(trio_scheduler_rng(), name, partial(_draw_outside, getattr(trio_scheduler_rng(), name)))
+        _undo.callback(delattr, trio_scheduler_rng(), name)
+    _undo.enter_context(patch_datetime(keeps_travel=keeps_travel))
     _undo.enter_context(patch_simple_queue())
     for (cls, name), virtual in _VIRTUAL_METHODS.items():
         _undo.enter_context(_patch_method(cls, name, virtual))

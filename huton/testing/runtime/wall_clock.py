@@ -34,13 +34,16 @@ def wall_ns(thread: CooperativeThread) -> int:
 
 
 @contextmanager
-def patch_datetime() -> Iterator[None]:
-    """Make ``datetime.now`` and its relatives return virtual time in simulated threads, and leave the others alone."""
+def patch_datetime(*, keeps_travel: bool = False) -> Iterator[None]:
+    """Make ``datetime.now`` and its relatives return virtual time in simulated threads, and leave the others alone.
+
+    With *keeps_travel*, the other threads keep a clock that was set with time-machine.
+    """
     global _is_test_travelling  # noqa: PLW0603  # the patched clock is global too
     if not HAS_TIME_MACHINE:
         with _patch_class_methods():
             yield
-    elif time_machine.escape_hatch.is_travelling():
+    elif keeps_travel and time_machine.escape_hatch.is_travelling():
         _is_test_travelling = True
         try:
             yield

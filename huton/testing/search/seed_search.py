@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import copy_context
 from inspect import iscoroutinefunction
@@ -19,6 +20,7 @@ from huton.testing.call_recorder import record_calls
 from huton.testing.cluster import Cluster, SyncCluster
 from huton.testing.event_log import ProgramEventLog
 from huton.testing.faults import WINDOW_DEFAULT_S, generate_faults
+from huton.testing.hidden_errors import FailedAssertionWarning
 from huton.testing.runtime.loops import LoopKind
 from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.search.comparison import first_difference
@@ -82,12 +84,16 @@ class SeedSearch:
         __tracebackhide__ = True
         with patch_stdlib(), record_calls():
             sites: tuple[CallSite, ...] = ()
+            faultless: FailedRun | None = None
             if self.fault_kinds and self.fault_window_s != 0:
                 # A run without faults shows where the programs call huton. Its seed is fixed, so that the faults of
                 # a later run do not depend on the other seeds of the search.
                 event_log = ProgramEventLog()
-                if (failure := self.run(0, (), 0, event_log)) is not None:
-                    return failure
+                faultless = self.run(0, (), 0, event_log)
+                # A test may expect a fault. But if the same run now passes, the first one has left state behind, which
+                # would hide the failure in later runs too.
+                if faultless is not None and self.run(0, (), 0) is None:
+                    return faultless
                 sites = find_call_sites(event_log, self.fault_window_s or WINDOW_DEFAULT_S)
             for seed in seeds:
                 faults = generate_faults(seed, self.nodes, self.fault_kinds, self.fault_window_s, sites)
@@ -100,6 +106,13 @@ class SeedSearch:
                     self._check_second_run(seed, chosen, event_log)
                 if progress is not None:
                     progress.add_run(event_log)
+        if faultless is not None:
+            warnings.warn(
+                f"the test passed with its faults, but raised {type(faultless.error).__name__} without them. Unless it "
+                "expects a fault, set HUTON_SEED=0: (with the colon) to see that failure",
+                FailedAssertionWarning,
+                stacklevel=2,
+            )
         return None
 
     def _check_second_run(self, seed: int, faults: tuple[Fault, ...], first: ProgramEventLog) -> None:

@@ -2,24 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
+import decimal
 import json
 import os
+import random
 import signal
+import sqlite3
 import subprocess
 import sys
 import threading
 import time
 from collections import Counter
+from contextlib import closing, suppress
 from contextvars import ContextVar, copy_context
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 import time_machine
+import trio
 from hypothesis import given, settings, target
 from hypothesis import strategies as st
 
-from huton.testing import NotSimulated, TestFailed, open_cluster, simulate
+from huton.testing import NotSimulated, NotSimulatedWarning, TestFailed, open_cluster, simulate
 from tests.testing.runtime import programs
 from tests.testing.runtime.programs import PROGRAMS, simulated_trace
 
@@ -63,11 +69,36 @@ def test_program_that_crashes_while_it_waits_for_a_thread_restarts():
     log = []
     with open_cluster(nodes=1) as cluster:
         cluster.start_main(lambda: (log.append("main"), threading.Timer(2, log.append, ["timer"]).start()))
-        with pytest.raises(TestFailed, match="waits for a thread that is not a daemon"):
-            cluster.finished(within=1)
+        cluster.sleep(1)
         cluster.kill("n1", back_after=1)
         cluster.finished()
     assert log == ["main", "main", "timer"]
+
+
+def leaves_a_thread(node):
+    threading.Thread(target=threading.Event().wait).start()
+    return "result"
+
+
+async def leaves_a_job(node):
+    with suppress(TimeoutError):
+        await asyncio.wait_for(asyncio.to_thread(time.sleep, 900), 1)
+    return "result"
+
+
+@pytest.mark.parametrize("program", [leaves_a_thread, leaves_a_job])
+@pytest.mark.parametrize(("within", "limit"), [(5, 3600), (60, 20)])
+def test_thread_that_outlasts_the_wait_only_warns(program, within, limit):
+    @simulate(seeds=1, nodes=1, loop="asyncio", limit=limit)
+    async def test(cluster):
+        handle = cluster.start(program)
+        await cluster.sleep(2)
+        assert handle.done
+        assert await handle.wait(within) == {"n1": "result"}
+
+    with pytest.warns(NotSimulatedWarning, match="stopped waiting for its threads") as caught:
+        test()
+    assert [each.filename for each in caught] == [__file__]
 
 
 @pytest.mark.parametrize("loop", ["trio", "asyncio"])
@@ -82,13 +113,52 @@ def test_only_status_0_passes(loop, name, error):
             cluster.start(main, 3, loop=loop).wait()
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="needs a signal that does no harm if it arrives")
-@pytest.mark.parametrize(
-    "send", [lambda: os.kill(os.getpid(), signal.SIGCONT), lambda: signal.raise_signal(signal.SIGCONT)]
-)
-def test_signal_to_a_program_is_refused(send):
-    with open_cluster(nodes=1) as cluster, pytest.raises(NotSimulated, match="signals are not simulated"):
-        cluster.start_main(send).wait()
+@pytest.mark.skipif(sys.platform == "win32", reason="needs SIGUSR1")
+@pytest.mark.parametrize("send", [lambda each: os.kill(os.getpid(), each), lambda each: signal.raise_signal(each)])
+def test_signal_is_refused_only_if_it_would_end_the_runner(send):
+    received = []
+    previous = signal.signal(signal.SIGUSR1, lambda number, frame: received.append(number))
+    try:
+        with pytest.warns(NotSimulatedWarning, match="runner gets the signal"), open_cluster(nodes=1) as cluster:
+            cluster.start_main(lambda: (send(signal.SIGUSR1), send(signal.SIGCONT), send(0))).wait()
+        assert received == [signal.SIGUSR1]
+        signal.signal(signal.SIGUSR1, signal.SIG_DFL)
+        with open_cluster(nodes=1) as cluster, pytest.raises(NotSimulated, match="signals are not simulated"):
+            cluster.start_main(send, signal.SIGUSR1).wait()
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+
+
+def test_sqlite_functions_work_in_an_untrusted_schema_and_with_odd_arguments():
+    def main():
+        with closing(sqlite3.connect(":memory:")) as db:
+            db.executescript("pragma trusted_schema = off; create view today as select date('now') as day")
+            return db.execute("select day, strftime(), length(randomblob('x')) from today").fetchone()
+
+    with open_cluster(nodes=1) as cluster:
+        assert cluster.start_main(main).wait() == {"n1": ("2026-01-01", None, 1)}
+
+
+def test_real_threads_do_not_draw_from_the_generators_of_the_run():
+    async def draw():
+        order = []
+
+        async def add(number):
+            order.append(number)
+
+        async with trio.open_nursery() as nursery:
+            for number in range(10):
+                nursery.start_soon(add, number)
+        return order, random.random()
+
+    def run(*, has_real_thread):
+        with open_cluster(nodes=1) as cluster:
+            if has_real_thread:
+                (thread := threading.Thread(target=trio.run, args=(draw,))).start()
+                thread.join()
+            return cluster.start_main(draw).wait()
+
+    assert run(has_real_thread=True) == run(has_real_thread=False)
 
 
 # ------------------------------------------------------------------ the test's own tools
@@ -104,6 +174,27 @@ def test_only_the_test_sees_the_context_of_its_fixtures():
         assert await cluster.start_main(lambda: tenant.get()) == {"n1": "nobody"}
 
     copy_context().run(lambda: (tenant.set("shop"), test()))
+
+
+def test_decimal_precision_does_not_outlast_a_run():
+    @simulate(seeds=2, nodes=1)
+    def test(cluster):
+        assert decimal.getcontext().prec == 9
+        decimal.getcontext().prec = 5
+
+    with decimal.localcontext(prec=9):
+        test()
+
+
+def test_simulated_test_can_travel_while_a_fixture_does():
+    @simulate(seeds=1, nodes=1)
+    def test(cluster):
+        with time_machine.travel(datetime(2030, 6, 1, tzinfo=UTC)):
+            cluster.sleep(1)
+            assert datetime.now(UTC).year == 2030
+
+    with time_machine.travel(datetime(2040, 6, 1, tzinfo=UTC)):
+        test()
 
 
 def test_time_travel_moves_only_the_clock_of_the_test():
