@@ -311,3 +311,35 @@ def test_a_server_that_matches_only_unquoted_etags_and_lists_in_any_order_is_tol
     async def _(deployment):
         await deployment.take("write wait:5 " * 12 + "replace start_twice_at_once restore_moment")
         assert len(deployment.world.objects()) > 12
+
+
+@with_and_without_log
+def test_an_explicit_restore_of_the_latest_state_keeps_its_data_if_the_original_kept_writing(log_interval, caplog):
+    @Setup(log_interval=log_interval).run
+    async def _(deployment):
+        await run_job(original := Machine(deployment.world), deployment.settings, "a")
+        restored, _ = await deployment.restore()
+        await run_job(original, deployment.settings, "b")
+        for _ in range(2):
+            caplog.clear()
+            await restored.start(**deployment.settings)
+            assert (await read_state(restored.node)).keys == {"a"}
+            assert "has stored further writes" in caplog.text
+            await restored.stop()
+        assert (await deployment.restore())[1].keys == {"a", "b"}
+
+        await run_job(restored, deployment.settings, "x")
+        assert await choices(deployment) == {frozenset("ab"), frozenset("ax")}
+
+
+@with_and_without_log
+def test_an_explicit_restore_is_outdated_once_a_later_instance_has_written(log_interval, caplog):
+    @Setup(log_interval=log_interval).run
+    async def _(deployment):
+        await run_job(Machine(deployment.world), deployment.settings, "a")
+        restored, _ = await deployment.restore()
+        await run_job(restored, deployment.settings)
+        await run_job(Machine(deployment.world), deployment.settings, "b")
+        await restored.start(**deployment.settings)
+        assert (await read_state(restored.node)).keys == {"a", "b"}
+        assert "has stored further writes" not in caplog.text

@@ -22,7 +22,7 @@ from huton._runtime.eventloop.env import Env
 from huton._runtime.node.driver import ReplicaDriver
 from huton._runtime.node.recovery.rejoin import set_data_aside
 from huton._runtime.node.recovery.startup import verify_state
-from huton._runtime.node.restore import write_durably
+from huton._runtime.node.restore import Origin, read_origin, write_durably
 from huton._runtime.node.stopped_member import replay_sole_member
 from huton._util.system import files
 from huton.config import Config, restores_on_start
@@ -92,6 +92,9 @@ async def _check(config: Config, env: Env, storage: Storage, local: LocalData | 
     # An explicit restore is about to wait for the storage. A restore on start reports its failures itself.
     if local is None and (storage.cluster_info is not None or config.restore is None or restores_on_start(config)):
         return storage, StartCheck()
+    origin = await env.offload.run_sync(partial(read_origin, config.data_dir))
+    if local is not None and origin is not None and origin.epoch_ns is None:
+        local = attrs.evolve(local, is_restored=True)
     is_reachable = False
     try:
         with trio.fail_after(RESPONSE_WAIT_S) as scope:
@@ -109,6 +112,14 @@ async def _check(config: Config, env: Env, storage: Storage, local: LocalData | 
     if local.has_diverged and not standing.is_copy:
         await _forget_alias(config, env)
     if not standing.is_outdated:
+        if local.is_restored and origin is not None and _has_source_continued(survey, local, origin):
+            log.warning(
+                "%s was restored from cluster %s, which has stored further writes in %s. The node keeps its own data, "
+                "and its writes cause a conflict: start with an empty data directory unless you want that",
+                config.data_dir,
+                origin.cluster,
+                store.url,
+            )
         return storage, StartCheck()
     outdated = f"{config.data_dir} is outdated, because the backups in {store.url} have writes that it lacks"
     if not restores_on_start(config):
@@ -122,6 +133,12 @@ async def _check(config: Config, env: Env, storage: Storage, local: LocalData | 
     log.warning("%s. They are restored, and the old files move to %s", outdated, config.data_dir / PREVIOUS_DIRECTORY)
     replace = partial(set_data_aside, env, config.data_dir, storage, env.random.randbytes(16), rejoins=False)
     return await env.offload.run_sync(replace), StartCheck()
+
+
+def _has_source_continued(survey: Survey, local: LocalData, origin: Origin) -> bool:
+    """Return whether *origin* was the latest state, and its cluster has since stored writes that nothing replaces."""
+    seen = -1 if local.history is None else local.history.seen.get(origin.cluster, -1)
+    return bool(origin.latest_of) and survey.last_writes().get(origin.cluster, -1) > max(origin.revision, seen)
 
 
 def _find_obstacle(config: Config, survey: Survey, standing: Standing) -> str | None:

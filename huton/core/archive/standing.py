@@ -27,6 +27,7 @@ class LocalData:
         highest: the highest revision that a backup of this directory can have.
         has_entry: takes an index and a cluster time. It returns False if the log has another entry, or ends earlier.
         has_diverged: whether an earlier comparison has found that both it and a copy took writes.
+        is_restored: whether the operator has created the directory with an explicit restore.
     """
 
     cluster_id: str
@@ -35,6 +36,7 @@ class LocalData:
     highest: int
     has_entry: Callable[[int, int], Awaitable[bool]]
     has_diverged: bool = False
+    is_restored: bool = False
 
 
 @attrs.frozen
@@ -105,7 +107,9 @@ def _is_superseded(survey: Survey, local: LocalData, writer: str) -> bool:
         timeline = local.history.timeline
         if last is None or (last.cluster == cluster and last.name > timeline.name):
             return last is not None  # ``huton recover`` has replaced this cluster.
-        is_related = cluster in survey.seen_by(writer) or last.line == timeline.line or not timeline.counts_as_write
+        # The operator has chosen the state of an explicit restore, although its source may have kept running.
+        follows_latest = not timeline.counts_as_write and not (local.is_restored and last.name < timeline.name)
+        is_related = cluster in survey.seen_by(writer) or last.line == timeline.line or follows_latest
         return is_related and bool(conflicts(survey, timeline))
     # A recovered cluster has the lost one's name, and supersedes its backups.
     if any(each.cluster == cluster and each.cluster_id != local.cluster_id for each in survey.timelines.values()):
