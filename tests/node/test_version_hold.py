@@ -76,6 +76,24 @@ async def test_model_of_short_lives(tmp_path, monkeypatch, backups, seed):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("steady_clock")
+@pytest.mark.parametrize("loses_disk", [False, True])
+async def test_a_start_with_a_clock_that_is_behind_does_not_shorten_the_hold(tmp_path, monkeypatch, loses_disk):
+    now, config = 1_800_000_000, single_node_config(tmp_path / "data")
+    if loses_disk:
+        (folder := tmp_path / "backups").mkdir()
+        config = attrs.evolve(config, backup_dir=folder, restore=folder)
+    for setting, days in [(11, 0), (None, 0), (None, -30), (None, 1)]:
+        set_wall_clock(monkeypatch, now + days * DAY_S)
+        async with open_node(attrs.evolve(config, data_version=setting)) as node:
+            await node.bucket("b").increment("writes")
+            status = node.status()
+        if loses_disk:
+            shutil.rmtree(config.data_dir)
+    assert (status.data_version, status.held_until) == (11, pytest.approx(now + WEEK_S, abs=DEADLINE_S * 10))
+
+
+@pytest.mark.slow
 async def test_a_call_through_a_follower_raises_the_version_unless_a_member_holds_it(tmp_path):
     async with local_cluster(tmp_path, data_version=10) as cluster:
         await cluster.node("n1").bucket("b").set("k", b"v")

@@ -181,7 +181,7 @@ async def _continue_latest(config: Config, env: Env, store: Store) -> tuple[Init
     now_ms, (data_version, upgrade) = env.clock.utc() // 10**6, _version_of(survey, plan)
     # A start that writes nothing leaves only its timeline, which therefore passes the time of the upgrade on.
     latest = survey.timelines[max(survey.described)].upgrade if survey.described else None
-    upgrade = earliest_upgrade(upgrade, latest, (DATA_VERSION, now_ms))
+    upgrade = earliest_upgrade(upgrade, latest) or earliest_upgrade((DATA_VERSION, now_ms))
     if plan is None:
         data_version = max(config.data_version or DATA_VERSION, TIMELINES_SINCE)
         log.warning("%s has no backup yet: starting without data", store.url)

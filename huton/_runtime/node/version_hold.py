@@ -60,8 +60,11 @@ class VersionHold:
         self._refused = (0, 0)
 
     def begin(self) -> None:
-        """Record the time of the upgrade, unless an earlier one is known or the version is pinned."""
-        if not self._is_pinned:
+        """Record the time of the upgrade, unless one is known or the version is pinned.
+
+        A known time stays even if it lies ahead. This clock may be the wrong one, and a rise cannot be undone.
+        """
+        if not self._is_pinned and self.book.upgrade is None:
             self.book.record_upgrade((DATA_VERSION, self._clock.utc() // 10**6))
 
     def attach(self, driver: ReplicaDriver, ask_leader: Callable[[int], Awaitable[object]]) -> None:
