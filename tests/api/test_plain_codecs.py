@@ -1,10 +1,10 @@
-"""The plain codecs store nothing that pydantic excludes or redacts in a dataclass, and keep the released encoding."""
+"""The plain codecs omit what pydantic excludes or masks in a dataclass, and otherwise keep the released encoding."""
 
 from __future__ import annotations
 
 import dataclasses
-from datetime import UTC, datetime
-from typing import Annotated, Any
+from datetime import UTC, date, datetime
+from typing import Annotated, Any, NotRequired
 
 import msgspec
 import pydantic
@@ -13,10 +13,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pydantic import Field, PlainSerializer
+from typing_extensions import TypedDict
 
-from huton import InvalidRequest
 from huton._api.codecs import make_coder
 from huton._api.values.exact import dump_plain
+from huton._api.values.redaction import _rules_of, warn_once
 
 SECRET = "hunter2"
 Masked = Annotated[str, PlainSerializer(lambda _: "***", when_used="json")]
@@ -42,8 +43,8 @@ class User:
     tokens: tuple[str, ...] = Field(default_factory=tuple, exclude=True)
 
     @pydantic.field_serializer("card")
-    def last_digits(self, card: str) -> str:
-        return card[-4:]
+    def mask(self, card: str) -> str:
+        return "****"
 
     @pydantic.field_serializer("seen")
     def timestamp(self, seen: datetime) -> float:
@@ -78,7 +79,7 @@ def test_only_the_hidden_data_differs_from_what_msgspec_writes(format, place, ph
     """Version 0.6.0 writes and reads these types with plain msgspec."""
     (kind, wrap), module, seen = place, getattr(msgspec, format), datetime.fromtimestamp(seconds, UTC)
     value = wrap(User(photo, seen, SECRET + "1234", (SECRET,), Standard(SECRET), SECRET, (SECRET,)))
-    visible = wrap(User(photo, seen, "1234", ("***",), Standard()))
+    visible = wrap(User(photo, seen, "****", ("***",), Standard()))
     coder, released = make_coder(f"plain-{format}", kind), module.encode(value)
 
     assert coder.encode(value) == coder.encode_element(value) == module.encode(visible)
@@ -100,19 +101,68 @@ class Summarized:
         return {"name": self.name}
 
 
-def test_a_model_serializer_decides_what_is_stored():
-    assert make_coder("plain-json", Summarized).encode(Summarized("a", SECRET)) == b'{"name":"a","password":""}'
+def holder(annotation):
+    return pydantic.dataclasses.dataclass(type("Holder", (), {"__annotations__": {"field": annotation}}))
 
 
+@dataclasses.dataclass
+class Foreign:
+    """pydantic has no schema for this class."""
+
+    team: Team
+
+
+def test_a_deep_value_is_stored():
+    value = {}
+    for _ in range(500):
+        value = {"a": value}
+    assert make_coder("plain-json", dict[str, Any]).encode(value) == msgspec.json.encode(value)
+
+
+@pytest.mark.parametrize("format", ["json", "msgpack"])
 @pytest.mark.parametrize(
-    ("annotation", "message"),
+    "value",
     [
-        (Annotated[int, Field(exclude=True)], "excludes Login.pin"),
-        (Annotated[int, Field(exclude=True, default_factory=lambda: 1234)], "excludes Login.pin"),
-        (Annotated[int, PlainSerializer(lambda _: "***")], "serializer of Login.pin"),
+        holder(Annotated[date, PlainSerializer(lambda day: day.strftime("%d.%m.%Y"))])(date(2024, 3, 1)),
+        holder(Annotated[float, PlainSerializer(lambda number: round(number, 2))])(1.23456),
+        holder(Annotated[str, PlainSerializer(lambda text: text.upper())])("ada"),
+        holder(Annotated[int, PlainSerializer(lambda stars: "*" * stars)])(3),
+        holder(Annotated[int, PlainSerializer(lambda number: 1 / number)])(0),
+        holder(Annotated[int, Field(exclude=True)])(1),
+        holder(Annotated[int, Field(exclude=True, default=None)])(1),
+        holder(Annotated[int, Field(exclude=True, default_factory=lambda: 1234)])(1),
+        holder(Any)(Foreign(Team({}))),
+        Summarized("a", "b"),
     ],
 )
-def test_a_field_without_a_readable_replacement_is_refused(annotation, message):
-    kind = pydantic.dataclasses.dataclass(type("Login", (), {"__annotations__": {"pin": annotation}}))
-    with pytest.raises(InvalidRequest, match=message):
-        make_coder("plain-json", kind).encode(kind(1234))
+def test_a_value_without_a_safe_replacement_is_stored_as_released_with_one_warning(format, value, caplog):
+    warn_once.cache_clear()
+    _rules_of.cache_clear()
+    coder = make_coder(f"plain-{format}", type(value))
+    assert coder.encode(value) == coder.encode(value) == getattr(msgspec, format).encode(value)
+    assert caplog.text.count("in full, because") == 1
+
+
+class Options(TypedDict):
+    """Has an excluded key beside a formatted one."""
+
+    ratio: Annotated[float, PlainSerializer(lambda number: round(number, 1))]
+    token: NotRequired[Annotated[str, Field(exclude=True)]]
+
+
+@pydantic.dataclasses.dataclass
+class Account:
+    """Has excluded data beside a model serializer."""
+
+    name: str
+    password: str | None = Field(default=None, exclude=True, alias="pw")
+
+    @pydantic.model_serializer
+    def text(self) -> str:
+        return self.name
+
+
+def test_excluded_data_is_removed_beside_a_serializer_that_formats():
+    assert make_coder("plain-json", Account).encode(Account("a", pw=SECRET)) == b'{"name":"a","password":null}'
+    value = holder(Options)({"ratio": 0.25, "token": SECRET})
+    assert make_coder("plain-json", type(value)).encode(value) == b'{"field":{"ratio":0.25}}'

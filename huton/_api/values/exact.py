@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 import json
-import logging
 import re
 from contextlib import suppress
-from functools import lru_cache
 from typing import Any, Final, Literal
 
-from huton._api.values.classes import CLASSES_MAX, Unstorable, class_name
+from huton._api.values.classes import Unstorable, class_name
 from huton._api.values.declared_types import conform, from_json, load_json, to_json
 from huton._api.values.patches import Patcher, quick_diff, to_scalar
 from huton._api.values.pydantic_models import dump_model, is_model
-from huton._api.values.redaction import redact
+from huton._api.values.redaction import redact, warn_once
 from huton._api.values.task_edits import apply_to_task_value
 from huton._api.values.waivers import waiving
-
-log: Final = logging.getLogger("huton.values")
 
 Mode = Literal["typed", "json", "unchecked"]
 """The base of a patch: the JSON as the declared type, or the JSON itself. "unchecked" also ignores that type."""
@@ -86,7 +82,7 @@ def load_accepted(data: Any, exact: list[Any] | None, kind: Any, sent_at: float 
             with suppress(Exception), waiving(validators=True):
                 value = load_exact(data, exact, kind)
                 name = kind.__name__ if isinstance(kind, type) else kind
-                _warn_once(f"delivering a stored {name} that a validator now rejects")
+                warn_once(f"delivering a stored {name} that a validator now rejects")
                 return value
         raise
 
@@ -125,15 +121,10 @@ def warn_of_hidden_fields(patcher: Patcher, format_name: str | None) -> None:
     for kind, name in patcher.hidden_fields:
         field = f"{class_name(kind).replace(':', '.')}.{name}"
         advice = f'pass codec="plain-{format_name}" to omit it, or codec="exact-{format_name}" to keep it'
-        _warn_once(
+        warn_once(
             f"storing the excluded or private field {field}, which reaches the disk and the backups: "
             + (advice if format_name else "send a dict to omit it")
         )
-
-
-@lru_cache(CLASSES_MAX)
-def _warn_once(message: str) -> None:
-    log.warning("%s", message)
 
 
 def _check_json(parts: tuple[Any, Any]) -> None:
