@@ -186,6 +186,26 @@ def test_a_miss_that_is_cancelled_at_any_moment_leaves_no_key(huton_cluster, has
     huton_cluster.finished()
 
 
+@pytest.mark.slow
+@pytest.mark.real_time
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_miss_that_is_cancelled_just_before_the_node_closes_leaves_no_key(tmp_path, is_shared) -> None:
+    async def program() -> int:
+        async with huton.open(tmp_path, shared=is_shared) as node:
+
+            @node.bucket("cache", codec="json").memoize(ttl=600, name="report")
+            async def report():
+                scope.cancel()
+                await trio.sleep_forever()
+
+            with trio.CancelScope() as scope:
+                await report()
+        async with huton.open(tmp_path, shared=is_shared) as node:
+            return await node.bucket("cache").count()
+
+    assert trio.run(program) == 0
+
+
 @pytest.mark.real_time
 def test_a_waiter_times_out_and_a_call_does_not_wait_for_itself(cache) -> None:
     @cache.memoize(ttl=600, timeout=0.01, name="report")

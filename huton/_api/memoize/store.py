@@ -426,7 +426,13 @@ class Computation:
             return
         self._has_ended = True
         self._step_aside()
-        if self._lock is not None:
+        if self._lock is None:
+            return
+        may_leave_marker = not self._has_result and (self._marker_revision or self._marker_written is not None)
+        if may_leave_marker and self._backend.guard.is_open and not self._store.is_bypassed:
+            # Closing the node waits for this task, so that the marker does not outlive the program.
+            self._backend.held_leases.write_behind.start_task(self._backend, partial(self._release, self._lock))
+        else:
             self._backend.start_soon(self._release, self._lock)
 
     async def _release(self, lock: Lock) -> None:
