@@ -199,7 +199,7 @@ def _keyspace_section(server: ServerState) -> Mapping[str, object]:
     lines: dict[str, object] = {}
     for bucket in DATABASE_BUCKETS:
         if keys := count_keys(state, bucket):
-            expires, average_ms = server.ttl_counts.get(bucket)
+            expires, average_ms = server.ttl_counts.get(state, bucket)
             lines[f"db{bucket.decode()}"] = f"keys={keys},expires={min(expires, keys)},avg_ttl={average_ms}"
     return lines
 

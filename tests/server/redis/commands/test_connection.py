@@ -52,6 +52,9 @@ async def test_info_counts_the_keys_with_a_ttl(tmp_path: Path, monkeypatch, step
                 assert (line["keys"], line["expires"], round(line["avg_ttl"], -7)) == (5, 4, 250_000_000)
                 client.persist(0)
                 wait_until(lambda: client.info("keyspace")["db0"]["expires"] == 3)
+                client.flushdb()
+                client.set("endless", 1)
+                assert client.info("keyspace")["db0"] == {"keys": 1, "expires": 0, "avg_ttl": 0}
 
         await in_thread(ask)
 
