@@ -35,7 +35,7 @@ def inherit_access(path: Path, *, shared: bool = False) -> None:
 
 
 def inherit_owner(path: Path) -> None:
-    """If this process runs as root, give *path* to the owner of its directory. Share it with nobody else."""
+    """If this process runs as root, give *path* to the owner of its directory. Other users get no access."""
     inherit_from_parent(path, lambda: False)
 
 

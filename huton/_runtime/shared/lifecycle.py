@@ -1,6 +1,6 @@
 """Decide when the process of a shared node hands over and when it exits. This module does no I/O.
 
-``huton._server.shared.process`` reports each event to a ``Lifecycle``, and carries out the actions that it returns.
+``huton._server.shared.process`` reports each event to a ``Lifecycle``, and executes the actions that it returns.
 
     OPENING ─► SERVING ─► HANDING_OVER    a failed handover returns to OPENING
        └──────────┴─────► STOPPING
