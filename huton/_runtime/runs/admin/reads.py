@@ -145,7 +145,7 @@ class _Timing(msgspec.Struct):
     name: str
     started_at: float | None
     finished_at: float | None
-    limiter: Limiter | None = None
+    limiter: Limiter | None = msgspec.field(default=None, name="gate")
 
 
 async def count_by_task(
