@@ -368,7 +368,7 @@ def test_writes_that_visit_many_elements_are_submitted_in_turns(
     commands: list[str], turns: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(write_batching, "TURN_ELEMENTS_MAX", 4)
-    node, connection = connect(11)
+    node, connection = connect(12)
     exchange(node, connection, b"SADD large a b c d e\r\nSADD small a\r\n")
     exchange(node, connection, b"SETBIT bits 50000 1\r\nSETBIT flags 100 1\r\n")
     before = node.replica.raft.applied

@@ -35,6 +35,7 @@ OTHER_METHODS: Final = {
     "memoize": "needs trio; it is built on get, set and locks",
     **dict.fromkeys(("as_dict", "as_set", "as_deque", "as_ranking"), "tests/testing/test_collections.py"),
     "set_size_limit": "huton/sim/workloads/cache.py",
+    "within": "tests/routes",
 }
 """The public methods of buckets that the reference model lacks, with the workload that covers them or the reason."""
 
