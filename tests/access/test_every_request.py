@@ -255,6 +255,7 @@ CALLS: dict[str, tuple[str, Call]] = {
     "Bucket.usage": ("read bucket", lambda node, b: b.usage()),
     "Bucket.watch": ("read bucket", lambda node, b: enter(b.watch())),
     "Bucket.clear": ("write bucket", lambda node, b: b.clear()),
+    "Bucket.within": ("write bucket", lambda node, b: node.transact(lambda it: b.within(it).set("k", b"1"))),
     "Bucket.memoize": ("write bucket", lambda node, b: b.memoize(ttl=1)(compute)()),
     "Bucket.compare_and_delete": ("write bucket", lambda node, b: b.compare_and_delete("k", expected_revision=1)),
     "Bucket.compare_and_set": ("write bucket", lambda node, b: b.compare_and_set("k", b"1", expected_revision=1)),

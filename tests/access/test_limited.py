@@ -127,8 +127,8 @@ async def test_listings_omit_other_buckets(tmp_path: Path) -> None:
         }
         fenced = f"/v1/buckets/own/keys/k?lock=hidden/a&fence={lock.fence}"
         assert (await http(servers, secret("write-own"), "PUT", fenced))[0] == 403
-        assert b"db0:keys=1" in await resp(servers, "monitor", "INFO keyspace")
-        assert b"db0:keys=1" not in await resp(servers, "monitor-own", "INFO keyspace")
+        assert b"db0:keys=1,expires=0,avg_ttl=0" in await resp(servers, "monitor", "INFO keyspace")
+        assert b"db0:" not in b"".join(await resp(servers, "monitor-own", "INFO keyspace"))
         assert await in_thread(partial(buckets_in_view, str(servers.node.address))) == [b"own"]
         async with connect(servers, "read-own") as node:
             metrics = await node.metrics()

@@ -213,7 +213,10 @@ def test_trio(config: huton.Config, server: Any, kind: str, cancel: bool) -> Non
 
         with trio.CancelScope() as scope:
             injection = Injection(
-                number, scope.cancel if cancel else interrupt, ("",) if cancel else ("api/", "backend/"), is_caller
+                number,
+                scope.cancel if cancel else interrupt,
+                ("",) if cancel else ("_api/", "_runtime/backend/"),
+                is_caller,
             )
             try:
                 with injection.active():

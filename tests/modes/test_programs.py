@@ -76,23 +76,6 @@ def test_calls_outlast_the_shorter_timeout_of_the_first_program():
                 assert sorted([call.result() for call in calls][:2]) == [2, 3]
 
 
-def test_node_follows_a_new_storage_key(monkeypatch, caplog):
-    """The storage is a port on which nothing listens."""
-    pytest.importorskip("obstore")
-    monkeypatch.setattr("huton._runtime.backend.remote.open.FINAL_BACKUP_TIMEOUT_S", 0)
-    settings = {"backup_url": f"s3://bucket/shop?endpoint=http://{address()}&region=test"}
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "new")
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
-    with (
-        other_program("data", os.environ | {"AWS_ACCESS_KEY_ID": "old"}, **settings) as old,
-        huton.sync.open("data", **settings, **PATIENT),
-    ):
-        first = owner_pid(Path("data"))
-        assert "storage credentials: ignoring" in caplog.text
-        old.communicate(timeout=DEADLINE_S)
-        wait_until(lambda: owner_pid(Path("data")) != first)
-
-
 def test_omitted_backup_target_ends_with_a_final_backup_and_a_warning(caplog):
     Path("backups").mkdir()
     with other_program("data", backup_dir="backups") as old, huton.sync.open("data", **PATIENT) as node:

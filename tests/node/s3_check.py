@@ -33,6 +33,9 @@ from huton._runtime.backups.target import StoredBackups
 from huton._util.object_url import parse_object_url
 from huton.cli.client.http_client import HttpClient
 from huton.core.archive.lineage import list_backups
+from tests.modes.cases import PATIENT, address
+from tests.modes.test_parity import other_program
+from tests.rpc.test_shared import owner_pid
 from tests.support.agents import free_addresses
 from tests.support.command import huton as run_command
 from tests.support.s3 import BUCKET, KEY_ID, SECRET, FaultyProxy, open_bucket, run_s3_server
@@ -460,3 +463,20 @@ multiprocessing.get_context("fork").Process(target=start, args=["child"]).start(
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=DEADLINE_S)
 
     assert b"ConfigError: obstore cannot run in a process that was forked" in result.stderr
+
+
+def test_a_shared_node_follows_a_new_storage_key(tmp_path, monkeypatch, caplog):
+    """The storage is a port on which nothing listens."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("huton._runtime.backend.remote.open.FINAL_BACKUP_TIMEOUT_S", 0)
+    settings = {"backup_url": f"s3://bucket/shop?endpoint=http://{address()}&region=test"}
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "new")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+    with (
+        other_program("data", os.environ | {"AWS_ACCESS_KEY_ID": "old"}, **settings) as old,
+        huton.sync.open("data", **settings, **PATIENT),
+    ):
+        first = owner_pid(Path("data"))
+        assert "storage credentials: ignoring" in caplog.text
+        old.communicate(timeout=DEADLINE_S)
+        wait_until(lambda: owner_pid(Path("data")) != first)

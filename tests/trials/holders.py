@@ -34,7 +34,7 @@ class HolderTrial(Trial):
             submit=self._submit, data_version=self.version, watchers=watchers, state=lambda: self.state
         )
         name, ttl, waits = b"%d" % self.context.revision, self.pick(150, 600) * MS, self.below(4) > 0
-        sleeper: Any = SimpleNamespace(now=lambda: self.now, wake_at=self._wake_at)
+        sleeper: Any = SimpleNamespace(now=lambda: self.now, wake_at=self._wake_at, loop=None)
         lease = local_lease(self._backend, sleeper, Acquire(name, b"own", ttl, "a", "", waits))
         self.require(not lease.discard_late_grant(), "a lock is discarded before its grant")
         rivals, wait, began_at = self.below(3), self.below(4) > 0, self.now
