@@ -30,6 +30,7 @@ from huton._util.security.keys import (
 )
 from huton._util.security.tls import Tls, load_client_tls, load_server_tls, load_tls
 from huton._util.settings_table import BACKUP_INTERVAL_S_MAX, MAP_SIZE_BYTES_MIN, SETTINGS, Kind, settings_of_kind
+from huton._util.system.files import absolute_path
 from huton._util.text import clean_setting
 from huton._util.user_files import clean_path
 from huton.core.kv.limits import describe_value, to_builtin
@@ -698,7 +699,7 @@ def make_directory_config(path: str | os.PathLike[str], settings: Mapping[str, o
         ("credentials_file", _convert_credentials_file),
     ):
         if isinstance(file := convert(given.get(setting)), Path):
-            given[setting] = file.absolute()
+            given[setting] = absolute_path(file)
     config = DirectoryConfig(data_dir=data_dir, given=tuple(given), **defaults | given)
     for setting in ("advertise", "peers", "join"):
         if getattr(config, setting) and not config.listens:

@@ -123,7 +123,7 @@ def node_moves_to_new_settings() -> None:
         wait_until(lambda: has_exited(first))
         node.bucket("b").get("k")  # The client learns the new limit when it has reconnected.
         node.bucket("b").set("k", bytes(3000))
-    assert Path("data/shared.log").read_text().count("handing over") == 1
+    assert Path("data/shared.log").read_text(encoding="utf-8").count("handing over") == 1
 
 
 def only_a_hung_node_is_replaced() -> None:

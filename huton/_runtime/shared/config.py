@@ -18,6 +18,7 @@ from huton._runtime.shared.deployments import ON_START, Deployment
 from huton._util.object_url import parse_object_url
 from huton._util.security.tls import Tls, load_tls, source_of
 from huton._util.settings_table import SETTINGS, Kind, settings_of_kind
+from huton._util.system.files import absolute_path
 from huton._util.system.permissions import effective_user
 from huton._util.version import DATA_VERSION
 from huton.config import Address, Config, DirectoryConfig, restores_on_start
@@ -69,7 +70,7 @@ def with_absolute_paths(config: Config) -> Config:
     values = {field.name: getattr(config, field.name) for field in attrs.fields(Config)}
     # Any: the fields have different types.
     changes: dict[str, Any] = {
-        name: path.absolute() for name, path in values.items() if isinstance(path, Path) and not path.is_absolute()
+        name: absolute_path(path) for name, path in values.items() if isinstance(path, Path) and not path.is_absolute()
     }
     return attrs.evolve(config, **changes) if changes else config
 

@@ -62,6 +62,11 @@ def open_file(path: Path | str, flags: int, mode: int = 0o600, *, dir_fd: int | 
     return os.open(path, flags | getattr(os, "O_BINARY", 0), mode, dir_fd=dir_fd)
 
 
+def absolute_path(path: Path) -> Path:
+    """Like ``Path.absolute``, but ``STDIN_PATH`` gets no drive on Windows."""
+    return path if path == STDIN_PATH else path.absolute()
+
+
 @contextmanager
 def open_from_start(path: Path) -> Iterator[BufferedReader]:
     """Open the file, pipe or device *path* for reading."""
