@@ -144,7 +144,7 @@ WINDOWS = "tests/windows/windows_check.py"
 SCRIPT_LIBRARIES = f"{groups('queues')} channels-redis>=4.3 huey>=3.6.1 limits>=5.8 python-redis-lock>=4"
 WEB_APPLICATIONS = [Path(file).parent.name for file in files("tests/testing/web_mistakes/*/app.py")]
 LARGE_REQUESTS = "transaction keys python http_writes elements script read_elements read_keys backlog replies value"
-LARGE_MODEL, QUICK_MODELS = in_turn(stems("specs/full/*.cfg")), in_turn(stems("specs/quick/*.cfg"), 12)
+LARGE_MODEL, QUICK_MODELS = in_turn(stems("specs/full/*.cfg")), in_turn(stems("specs/quick/*.cfg"), 8)
 
 # fmt: off
 define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'queues')}", {
@@ -168,7 +168,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "long-tools": Check(
         "Runs the long tests of the benchmarks, and of the checks that plant bugs.",
         parallel_pytest,
-        nightly=Form(shares(f"{LONG} {paths(TOOL_TESTS)}", 2), 3),
+        nightly=Form(shares(f"{LONG} {paths(TOOL_TESTS)}", 4), 2),
         default=f"{LONG} {paths(TOOL_TESTS)}",
     ),
     "timing": Check(
@@ -182,7 +182,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         "Suspends the processes of real-time tests at random moments.",
         parallel_pytest,
         nightly=Form(
-            lambda number: f"-m 'real_time and not long' --share {number % 10}/10 --stalls {number} -n {8 * JOBS}", 4.5,
+            lambda number: f"-m 'real_time and not long' --share {number % 20}/20 --stalls {number} -n {8 * JOBS}", 2.5,
         ),
         default=f"-m real_time --stalls 1 -n {8 * JOBS}",
     ),
@@ -194,7 +194,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "broken-reads": Check(
         "Removes each safeguard of those reads, and expects a violation.",
         "python -m tests.direct_reads --broken",
-        nightly=Form(in_turn(tables("tests/direct_reads/safeguards.toml"), 3), 3),
+        nightly=Form(in_turn(tables("tests/direct_reads/safeguards.toml"), 2), 2),
     ),
     "workers": Check(
         "Kills a process of a web server each second.",
@@ -207,7 +207,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         "Cuts the power of real nodes at their system calls.",
         "python -m tests.power_loss",
         gate=Form("", 1.5),
-        nightly=Form(lambda number: f"--seed {number} --images 200", 3),
+        nightly=Form(lambda number: f"--seed {number} --images 100", 2),
     ),
     "macos": Check(
         "Runs the main uses without the calls that only Linux has.",
@@ -217,7 +217,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "random-deployments": Check(
         "Edits the code of random workflows between their replays.",
         "python -m tests.tasks.random_deployments",
-        nightly=Form(seeds(150), 1.5),
+        nightly=Form(seeds(75), 1),
     ),
     "random-programs": Check(
         "Replays random workflows that use the timeouts of asyncio and trio.",
@@ -232,7 +232,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "routes": Check(
         "Compares each route to the data with a model.",
         PYTEST,
-        nightly=Form(shares("tests/routes/search_check.py", 2), 5),
+        nightly=Form(shares("tests/routes/search_check.py", 4), 3),
         default="tests/routes/search_check.py",
     ),
     "lifecycle": Check(
@@ -243,7 +243,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "task-limits": Check(
         "Compares the limits and rates of tasks with a model.",
         "python -m tests.tasks.limits_model",
-        nightly=Form(seeds(250), 2),
+        nightly=Form(seeds(125), 1),
     ),
     "trials": Check(
         "Runs new random trials of each component.",
@@ -254,7 +254,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "mistakes": Check(
         "Checks that huton.testing finds ten common bugs, and passes their fixes.",
         "python -m tests.testing.mistakes",
-        nightly=Form("200 50", 3),
+        nightly=Form("200 20", 2),
     ),
     "hypothesis-mistakes": Check(
         "Checks that Hypothesis finds those bugs too.",
@@ -287,7 +287,7 @@ define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
         "Simulates clusters under faults, on each tier.",
         campaigns,
         commit="--seeds 4 --time 5s --keep failures/commit",
-        nightly=Form(seeds(15), 3.5),
+        nightly=Form(seeds(8), 2),
         default="",
     ),
     "saved-runs": Check(
@@ -372,7 +372,7 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
     "saved-traces": Check(
         "Validates every step of the saved runs against the specification.",
         "python -m specs traces",
-        nightly=Form(in_turn(files("sim/schedules/*.jsonl", "specs/schedules/*.jsonl"), 8), 3),
+        nightly=Form(in_turn(files("sim/schedules/*.jsonl", "specs/schedules/*.jsonl"), 4), 2),
         default="sim/schedules specs/schedules",
         needs=TLC,
         lane="background",
@@ -439,7 +439,7 @@ define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip 
     "libraries-killed": Check(
         "Kills the leader in each step of the libraries' programs.",
         "python -m tests.libraries --kill {tmp}",
-        nightly=Form(in_turn([name for name in tables("tests/libraries/libraries.toml") if ".py" in name], 3), 3),
+        nightly=Form(in_turn([name for name in tables("tests/libraries/libraries.toml") if ".py" in name], 2), 2),
     ),
     "django": Check(
         "Runs Django's tests of its Redis cache.",
@@ -494,7 +494,7 @@ define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e
     "sizes": Check(
         "Checks that large requests cause no election, and have a linear cost.",
         "python -m tests.cluster.sizes",
-        nightly=Form(in_turn(LARGE_REQUESTS.split(), 2), 3.5),
+        nightly=Form(in_turn(LARGE_REQUESTS.split()), 2),
     ),
 })
 define("django", "The cache, session and task backends.", f"-e . pip celery {groups('quick', 'examples')}", {
@@ -593,7 +593,7 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
         "Runs the black-box tests on the wheel.",
         compiled(parallel_pytest),
         release=Form(f"{QUICK} {BLACK_BOX}", 0.8, OLDEST_AND_NEWEST),
-        nightly=Form(shares(BLACK_BOX, 6), 4, PYTHONS),
+        nightly=Form(shares(BLACK_BOX, 12), 2.5, PYTHONS),
         default=BLACK_BOX,
     ),
     "cluster": Check(
@@ -619,7 +619,7 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
         "Runs real processes under load and random faults.",
         compiled("python -m tests.soak"),
         release=Form("--minutes 1", 1.5, PYTHONS[:1]),
-        nightly=Form(lambda number: f"--seed {number} --minutes 8", 9),
+        nightly=Form(lambda number: f"--seed {number} --minutes 4", 5),
         default="",
     ),
 })
@@ -628,7 +628,7 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
         "Runs the tests that depend on the version; the nightly rounds run the others too.",
         parallel_pytest,
         release=Form(f"{QUICK} {VERSION_SENSITIVE}", 1, PYTHONS[-3:]),
-        nightly=Form(shares("-m 'not long'", 8), 5, PYTHONS),
+        nightly=Form(shares("-m 'not long'", 16), 3, PYTHONS),
         default="-m 'not long'",
     ),
     "forks": Check(
@@ -657,7 +657,7 @@ define("lowest", "The lowest supported versions of the dependencies.", "uv", {
         "Runs the tests that depend on the versions.",
         lowest_versions,
         release=Form(f"{QUICK} {VERSION_SENSITIVE}", 0.5),
-        nightly=Form(shares(f"-m 'slow or long' {VERSION_SENSITIVE}", 4), 2.5),
+        nightly=Form(shares(f"-m 'slow or long' {VERSION_SENSITIVE}", 8), 1.5),
         default=VERSION_SENSITIVE,
     ),
 })

@@ -174,6 +174,33 @@ def test_the_search_that_has_waited_longest_runs_next(monkeypatch, capsys):
     assert "need more than 2.5 minutes: long (9)" in capsys.readouterr().out
 
 
+def test_one_round_of_each_search_resumes_and_repeats_the_rounds_that_failed():
+    scripts = {"passes": "", "fails": "test -e fix"}
+    searches = {name: lambda number, name=name: shell(f"{name}:{number}", scripts[name]) for name in scripts}
+    first = commit({"code": "1"})
+    assert not nightly.run_searches(searches, 60, once=True)
+    _, failed_round = take_calls()
+
+    second = commit({"fix": ""})
+    nightly.run_searches(searches, 60, once=True)
+    nightly.run_searches(searches, 60, once=True)
+
+    assert take_calls() == [failed_round]
+    assert recorded() == {"nightly-passes": ("passed", first), "nightly-fails": ("passed", second)}
+    commit({"pyproject.toml": 'project.version = "2"'})
+    nightly.run_searches(searches, 60, once=True)
+    assert len(take_calls()) == 2
+
+
+def test_a_round_on_uncommitted_code_is_not_recorded():
+    commit({"code": "1"})
+    Path("code").write_text("2")
+
+    assert nightly.run_searches({"a": lambda number: shell("a")}, 60, once=True)
+
+    assert (take_calls(), recorded()) == (["a"], {})
+
+
 def test_a_finding_becomes_a_saved_schedule_and_stays_until_it_is_deleted(monkeypatch):
     monkeypatch.setattr(nightly, "time", Clock())
     searches = {

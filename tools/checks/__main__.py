@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import math
 import shlex
 import signal
 import sys
@@ -73,7 +74,8 @@ def main() -> int:
         levels.add_parser(level, prog=f".ci/{script}")
         for level, script in (("gate", "run"), ("release", "release"), ("nightly", "nightly"))
     )
-    nightly.add_argument("--minutes", type=float, required=True, help="stop after this time")
+    nightly.add_argument("--minutes", type=float, default=math.inf, help="stop after this time")
+    nightly.add_argument("--once", action="store_true", help="run one round of each search that has not passed yet")
     for each in (gate, release):
         each.add_argument("--first", required=True, help=argparse.SUPPRESS)  # The README's test command.
         each.add_argument("--again", action="store_true", help="also run the checks that have passed")
@@ -88,7 +90,7 @@ def main() -> int:
     if arguments.level == "nightly":
         if not (selected := {name: each for name, each in searches().items() if fnmatch(name, arguments.only)}):
             parser.error(f"no search matches {arguments.only!r}")
-        return not run_searches(selected, arguments.minutes)
+        return not run_searches(selected, arguments.minutes, once=arguments.once)
     command = ["bash", "-c", arguments.first.strip()]
     first = Job("nox", command, COMMIT_MINUTES, lane="alone", variables=lock(), follows_fixes=True)
     jobs = [first, *level_jobs("gate"), *(level_jobs("release") if arguments.level == "release" else ())]

@@ -10,9 +10,12 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, TypedDict
 
+from tools.checks.history import head, leads_to, uncommitted_changes
 from tools.checks.job import Job, RunningJob, charge_idle_time
+from tools.checks.results import RESULTS, Result, Results
 
 STATE: Final = Path("build/nightly/state.json")
+LOGS: Final = Path("build/nightly/logs")
 FINDINGS: Final = Path("build/nightly/findings")
 SCHEDULES: Final = Path("sim/schedules")
 
@@ -27,32 +30,40 @@ class Progress(TypedDict):
     date: str
 
 
-def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float) -> bool:
+def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float, *, once: bool = False) -> bool:
     """Run rounds of *searches* for at most *minutes*. Return whether no finding is unresolved.
 
     Args:
         searches: for each name, a function that returns the job of a round.
+        once: run only the searches that have not passed on this version of huton, for one round each. The next call
+            repeats a round that fails.
     """
-    state = _read_state()
+    state, results = _read_state(), Results(RESULTS)
+    due = [name for name in searches if not (once and _has_passed(results.get(f"nightly-{name}")))]
     for name in searches:
         # Begin at a random round, so that two checkouts do not search the same seeds.
         state.setdefault(name, Progress(round=random.randrange(1_000, 100_000), turn=0, passed=0, failed=0, date=""))
     ends_at = time.monotonic() + 60 * minutes
     while True:
-        queue = [
-            (name, searches[name](state[name]["round"]))
-            for name in sorted(searches, key=lambda name: state[name]["turn"])
-        ]
+        due.sort(key=lambda name: state[name]["turn"])
+        queue = [(name, searches[name](state[name]["round"])) for name in due]
         fitting = [(name, job) for name, job in queue if 60 * job.minutes <= ends_at - time.monotonic()]
         if not fitting:
             break
         name, job = fitting[0]
         progress = state[name]
-        outcome = _run_round(job, f"{name}-{progress['round']}", ends_at)
-        if outcome is None:
+        is_committed = not uncommitted_changes()
+        result = _run_round(job, name, progress["round"], ends_at)
+        if result is None:
             break  # The round starts again on the next call.
-        progress["passed" if outcome == "passed" else "failed"] += 1
-        progress["round"] += 1
+        if is_committed:
+            results.record(f"nightly-{name}", result)
+        if once:
+            due.remove(name)
+        has_passed = result.outcome == "passed"
+        progress["passed" if has_passed else "failed"] += 1
+        if has_passed or not once:
+            progress["round"] += 1
         progress["turn"] = 1 + max(each["turn"] for each in state.values())
         progress["date"] = time.strftime("%Y-%m-%d")
         STATE.with_suffix(".new").write_text(json.dumps(state, indent=1))
@@ -62,8 +73,13 @@ def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float) -
     return report(searches)
 
 
-def _run_round(job: Job, name: str, ends_at: float) -> str | None:
-    """Run *job*, and keep what it has written if it fails. Return its outcome, or None if the time is up."""
+def _has_passed(result: Result | None) -> bool:
+    return result is not None and result.outcome == "passed" and leads_to(result.revision, head())
+
+
+def _run_round(job: Job, search: str, number: int, ends_at: float) -> Result | None:
+    """Run *job*, and keep what it has written if it fails. Return its result, or None if the time is up."""
+    name, commit = f"{search}-{number}", head()
     directory = STATE.parent / "running" / name
     running = RunningJob(job, directory / "log", {"FAILURES_DIRECTORY": str(directory.resolve())})
     outcome = None
@@ -78,9 +94,11 @@ def _run_round(job: Job, name: str, ends_at: float) -> str | None:
                 shutil.copy(schedule, SCHEDULES)
             shutil.copytree(directory, FINDINGS / name, dirs_exist_ok=True)
             outcome = outcome or "failed"
+        LOGS.mkdir(exist_ok=True)
+        running.log.replace(LOGS / f"{search}.log")
         shutil.rmtree(directory)
     print(f"{name}: {outcome or 'unfinished'} after {running.wall_minutes:.1f} minutes", flush=True)
-    return outcome
+    return Result(outcome, commit, round(running.minutes, 2), round(running.wall_minutes, 2)) if outcome else None
 
 
 def report(searches: Mapping[str, object]) -> bool:

@@ -2,23 +2,17 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 import tempfile
-import tomllib
 from collections.abc import Iterator, Sequence
 from contextlib import chdir, contextmanager
 from pathlib import Path
 from typing import Final
 
+from tools.checks.history import git, has_same_code, head, leads_to, uncommitted_changes
 from tools.checks.job import Job
 from tools.checks.level import LOGS, run_level
-from tools.checks.results import Result, Results
-
-RESULTS: Final = Path(".ci/results.toml")
-
-CODE: Final = ("--", ".", f":!{RESULTS}")
-"""The paths that a result depends on, for git. A commit of the results alone invalidates none of them."""
+from tools.checks.results import RESULTS, Result, Results
 
 SHARED: Final = (".nox/programs", "build/wheels", "dist", "failures")
 """The directories that outlive the clone."""
@@ -31,17 +25,16 @@ def run_release(jobs: Sequence[Job], *, again: bool = False, after_fix: bool = F
         again: run all jobs.
         after_fix: a pass on an earlier commit of this version also counts, unless the job ``follows_fixes``.
     """
-    if changes := _git("status", "--short", "--untracked-files=no", *CODE):
+    if changes := uncommitted_changes():
         sys.exit(f"A release checks HEAD, so commit or revert these changes first:\n{changes}")
-    commit = _git("rev-parse", "--short=12", "HEAD")
+    commit = head()
 
     def still_counts(job: Job, result: Result) -> bool:
         if again:
             return False
-        if _succeeds("diff", "--quiet", result.revision, commit, *CODE):
+        if has_same_code(result.revision, commit):
             return True
-        is_earlier = _succeeds("merge-base", "--is-ancestor", result.revision, commit)
-        return after_fix and not job.follows_fixes and is_earlier and _version(result.revision) == _version(commit)
+        return after_fix and not job.follows_fixes and leads_to(result.revision, commit)
 
     results, logs = Results(RESULTS.resolve()), (LOGS / commit).resolve()
     with _clone(commit) as directory, chdir(directory):
@@ -53,8 +46,8 @@ def _clone(commit: str) -> Iterator[Path]:
     """Provide a clone of *commit* outside the working tree, so that edits during the run do not reach it."""
     with tempfile.TemporaryDirectory(prefix="huton-release-", ignore_cleanup_errors=True) as name:
         Path(name).chmod(0o755)  # Some checks run programs as other users.
-        _git("clone", "--quiet", "--no-checkout", ".", name)
-        _git("-C", name, "checkout", "--quiet", "--detach", commit)
+        git("clone", "--quiet", "--no-checkout", ".", name)
+        git("-C", name, "checkout", "--quiet", "--detach", commit)
         for path in SHARED:
             Path(path).mkdir(parents=True, exist_ok=True)
             Path(name, path).parent.mkdir(exist_ok=True)
@@ -63,17 +56,3 @@ def _clone(commit: str) -> Iterator[Path]:
         Path(name, ".git/info").mkdir(exist_ok=True)
         Path(name, ".git/info/exclude").write_text("".join(f"/{path}\n" for path in SHARED))
         yield Path(name)
-
-
-def _version(commit: str) -> str:
-    return tomllib.loads(_git("show", f"{commit}:pyproject.toml"))["project"]["version"]
-
-
-def _git(*arguments: str) -> str:
-    command = ["git", *arguments]
-    return subprocess.check_output(command, text=True).rstrip()
-
-
-def _succeeds(*arguments: str) -> bool:
-    command = ["git", *arguments]
-    return subprocess.call(command, stderr=subprocess.DEVNULL) == 0

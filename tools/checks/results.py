@@ -10,6 +10,9 @@ from typing import Final, NamedTuple
 
 from tools.checks.job import Job
 
+RESULTS: Final = Path(".ci/results.toml")
+"""The tracked file with the results of the release's checks and of the nightly searches."""
+
 HEADER: Final = (
     '# The latest result of each check. Only tools/checks writes this file; see "Release" in CONTRIBUTING.md.\n'
 )
@@ -37,6 +40,9 @@ class Results:
         self._path = path
         tables = tomllib.loads(path.read_text()) if path.exists() else {}
         self._results = {name: Result(**table) for name, table in tables.items()}
+
+    def get(self, name: str) -> Result | None:
+        return self._results.get(name)
 
     def __getitem__(self, name: str) -> Result:
         return self._results[name]

@@ -1,0 +1,44 @@
+"""What the checks need to know about the git history."""
+
+from __future__ import annotations
+
+import subprocess
+import tomllib
+from typing import Final
+
+from tools.checks.results import RESULTS
+
+CODE: Final = ("--", ".", f":!{RESULTS}")
+"""The paths that a result depends on, for git. A commit of the results alone invalidates none of them."""
+
+
+def head() -> str:
+    return git("rev-parse", "--short=12", "HEAD")
+
+
+def uncommitted_changes() -> str:
+    """Return a line for each tracked file that differs from HEAD."""
+    return git("status", "--short", "--untracked-files=no", *CODE)
+
+
+def has_same_code(first: str, second: str) -> bool:
+    return _succeeds("diff", "--quiet", first, second, *CODE)
+
+
+def leads_to(earlier: str, commit: str) -> bool:
+    """Return whether *earlier* is *commit* or one of its ancestors, and has the same version of huton."""
+    return _succeeds("merge-base", "--is-ancestor", earlier, commit) and version(earlier) == version(commit)
+
+
+def version(commit: str) -> str:
+    return tomllib.loads(git("show", f"{commit}:pyproject.toml"))["project"]["version"]
+
+
+def git(*arguments: str) -> str:
+    command = ["git", *arguments]
+    return subprocess.check_output(command, text=True).rstrip()
+
+
+def _succeeds(*arguments: str) -> bool:
+    command = ["git", *arguments]
+    return subprocess.call(command, stderr=subprocess.DEVNULL) == 0
