@@ -144,6 +144,7 @@ WINDOWS = "tests/windows/windows_check.py"
 SCRIPT_LIBRARIES = f"{groups('queues')} channels-redis>=4.3 huey>=3.6.1 limits>=5.8 python-redis-lock>=4"
 WEB_APPLICATIONS = [Path(file).parent.name for file in files("tests/testing/web_mistakes/*/app.py")]
 LARGE_REQUESTS = "transaction keys python http_writes elements script read_elements read_keys backlog replies value"
+MAIN_MODELS = " ".join(name for name in stems("specs/quick/*.cfg") if "-" not in name)
 LARGE_MODEL, QUICK_MODELS = in_turn(stems("specs/full/*.cfg")), in_turn(stems("specs/quick/*.cfg"), 8)
 
 # fmt: off
@@ -152,7 +153,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         "Runs the quick tests; the gate adds the slow ones, unless they are long or deferred.",
         parallel_pytest,
         commit=f"{QUICK} -k 'not {WAITING}' -n {2 * JOBS}",
-        gate=Form(f"-m 'not long and not deferred' -k 'slow or {WAITING}'", 16),
+        gate=Form(f"-m 'not long and not deferred' -k 'slow or {WAITING}'", 14.5),
     ),
     "long-engine": Check(
         "Runs the long tests of all directories that no other check names.",
@@ -272,7 +273,6 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         "python -m huton.bench",
         nightly=Form(in_turn(["transactions --rounds 1", "watch --rounds 1"]), 1.5),
     ),
-    "coverage": Check("Lists the lines that no test runs.", coverage),
 })
 define("lint", "Style, banned imports and layers.", f"-e . {groups('lint')}", {
     "ruff": Check("Looks for common mistakes and banned imports.", "ruff check", commit="."),
@@ -389,8 +389,8 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
     "models": Check(
         "Checks the TLA+ models with TLC.",
         "python -m specs models",
-        release=Form("Raft Proof Proof-disk", 1.5),
-        nightly=Form(lambda number: f"{LARGE_MODEL(number)} {QUICK_MODELS(number)}", 14),
+        release=Form(MAIN_MODELS, 3),
+        nightly=Form(lambda number: f"{LARGE_MODEL(number)} {QUICK_MODELS(number)}", 6),
         default="--full",
         needs=TLC,
         lane="background",
@@ -641,6 +641,12 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
         PYTEST,
         release=Form("-m slow tests/tasks/test_timeouts.py", 0.3, PYTHONS[1:]),
     ),
+    "coverage": Check(
+        "Lists the lines that the gate's tests do not run, and counts the branches of each package.",
+        coverage,
+        nightly=Form("-m 'not long and not deferred and not timing'", 20),
+        default="-m 'not long and not deferred and not timing'",
+    ),
     "cost": Check(
         "Counts the bytecodes of requests, a task and a contended lock.", "python -m tests.cost", gate=Form("", 0.5),
     ),
@@ -712,6 +718,13 @@ define("build", "Build the sdist and the pure Python wheel into dist/.", f"build
 def checks(session: nox.Session) -> None:
     """List the checks."""
     print(describe())  # noqa: T201 - the list is the session's output
+
+
+@nox.session
+def evidence(session: nox.Session) -> None:
+    """Write the page on evidence and maturity from the recorded results."""
+    session.install("nox", "psutil")
+    session.run("python", "-m", "tools.evidence")
 
 
 @nox.session

@@ -52,6 +52,12 @@ def searches() -> dict[str, Callable[[int], Job]]:
     }
 
 
+def all_checks() -> list[str]:
+    """Return the names under which the checks of a release and the nightly searches record their results."""
+    jobs = [*level_jobs("gate"), *level_jobs("release")]
+    return ["nox", *(job.name for job in jobs), *(f"nightly-{name}" for name in searches())]
+
+
 def _round(session: str, label: str, form: Form, number: int) -> Job:
     python = form.pythons[number % len(form.pythons)] if form.pythons else None
     job = _job(f"{session}-{label}", session, label, form, python, label, *shlex.split(form.arguments_for(number)))

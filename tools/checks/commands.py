@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import shutil
 import sys
 import tempfile
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import nox
 from nox.command import CommandFailed
@@ -47,10 +50,27 @@ def timing_tests(session: nox.Session, *arguments: str) -> None:
 
 
 def coverage(session: nox.Session, *arguments: str) -> None:
+    """List the lines that the tests do not run, and count the branches of each package."""
+    report = Path(session.create_tmp(), "coverage.json")
     session.run("coverage", "erase")
-    session.run("coverage", "run", "-m", "pytest", f"--numprocesses={3 * JOBS}", *arguments)
-    session.run("coverage", "combine", "--quiet")
-    session.run("coverage", "report")
+    try:
+        session.run("coverage", "run", "-m", "pytest", f"--numprocesses={3 * JOBS}", "--dist=worksteal", *arguments)
+    finally:
+        session.run("coverage", "combine", "--quiet")
+        session.run("coverage", "report")
+        session.run("coverage", "json", "--quiet", "-o", str(report))
+        _print_branches(json.loads(report.read_text())["files"])
+
+
+def _print_branches(files: dict[str, Any]) -> None:
+    taken, branches = Counter[str](), Counter[str]()
+    for name, file in sorted(files.items()):
+        folders = Path(name).parent.parts
+        package = "/".join(folders[: 3 if folders[1:2] in (("core",), ("_runtime",), ("_server",)) else 2])
+        taken[package] += file["summary"]["covered_branches"]
+        branches[package] += file["summary"]["num_branches"]
+    for package, count in sorted((+branches).items()):
+        print(f"{package}: {taken[package]} of {count} branches taken")
 
 
 def campaigns(session: nox.Session, *arguments: str) -> None:

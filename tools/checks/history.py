@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import subprocess
 import tomllib
+from pathlib import Path
 from typing import Final
 
 from tools.checks.results import RESULTS
 
-CODE: Final = ("--", ".", f":!{RESULTS}")
-"""The paths that a result depends on, for git. A commit of the results alone invalidates none of them."""
+EVIDENCE: Final = Path("docs/reference/evidence.md")
+
+CODE: Final = ("--", ".", f":!{RESULTS}", f":!{EVIDENCE}")
+"""The paths that a result depends on, for git. A commit of the results and of their page invalidates none of them."""
 
 
 def head() -> str:

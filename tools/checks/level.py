@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from tools.checks.job import Job, RunningJob, charge_idle_time
-from tools.checks.results import Result, Results, digest
+from tools.checks.results import Result, Results, result_of
 
 LOGS: Final = Path("build/checks")
 
@@ -65,8 +65,7 @@ def run_level(
             for each in list(running):
                 if outcome := each.poll():
                     running.remove(each)
-                    minutes = round(each.minutes, 2), round(each.wall_minutes, 2)
-                    results.record(each.job.name, Result(outcome, revision, *minutes, digest(each.job.outputs)))
+                    results.record(each.job.name, result_of(each, outcome, revision))
                     outputs[each.job.name] = each.log.read_text(errors="replace")
                     print(f"{outputs[each.job.name]}{each.job.name}: {outcome}\n", flush=True)
     finally:

@@ -12,7 +12,7 @@ from typing import Final, TypedDict
 
 from tools.checks.history import head, leads_to, uncommitted_changes
 from tools.checks.job import Job, RunningJob, charge_idle_time
-from tools.checks.results import RESULTS, Result, Results
+from tools.checks.results import RESULTS, Result, Results, result_of
 
 STATE: Final = Path("build/nightly/state.json")
 LOGS: Final = Path("build/nightly/logs")
@@ -94,11 +94,12 @@ def _run_round(job: Job, search: str, number: int, ends_at: float) -> Result | N
                 shutil.copy(schedule, SCHEDULES)
             shutil.copytree(directory, FINDINGS / name, dirs_exist_ok=True)
             outcome = outcome or "failed"
+        result = result_of(running, outcome, commit) if outcome else None
         LOGS.mkdir(exist_ok=True)
         running.log.replace(LOGS / f"{search}.log")
         shutil.rmtree(directory)
     print(f"{name}: {outcome or 'unfinished'} after {running.wall_minutes:.1f} minutes", flush=True)
-    return Result(outcome, commit, round(running.minutes, 2), round(running.wall_minutes, 2)) if outcome else None
+    return result
 
 
 def report(searches: Mapping[str, object]) -> bool:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import hashlib
 import json
 import tomllib
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from tools.checks.job import Job
+from tools.checks.figures import read_figures
+from tools.checks.job import Job, RunningJob
 
 RESULTS: Final = Path(".ci/results.toml")
 """The tracked file with the results of the release's checks and of the nightly searches."""
@@ -24,6 +26,7 @@ class Result(NamedTuple):
     Attributes:
         revision: the commit that it ran on; for the gate, which takes uncommitted files, the git tree.
         outputs: the ``digest`` of the files that it built.
+        figures: what ``read_figures`` found in its log.
     """
 
     outcome: str
@@ -31,6 +34,13 @@ class Result(NamedTuple):
     minutes: float
     wall_minutes: float
     outputs: str = ""
+    figures: Mapping[str, float] = {}
+
+
+def result_of(running: RunningJob, outcome: str, revision: str) -> Result:
+    minutes = round(running.minutes, 2), round(running.wall_minutes, 2)
+    figures = read_figures(running.log.read_text(errors="replace"))
+    return Result(outcome, revision, *minutes, digest(running.job.outputs), figures)
 
 
 class Results:
@@ -61,8 +71,10 @@ class Results:
 
 
 def _line(name: str, result: Result) -> str:
-    fields = ", ".join(f"{key} = {json.dumps(value)}" for key, value in result._asdict().items() if value != "")
-    return f'"{name}" = {{ {fields} }}\n'
+    fields = [f"{key} = {json.dumps(value)}" for key, value in result._asdict().items() if value not in ("", {})]
+    if result.figures:
+        fields[-1:] = [f'figures."{key}" = {value}' for key, value in result.figures.items()]
+    return f'"{name}" = {{ {", ".join(fields)} }}\n'
 
 
 def digest(patterns: str) -> str:
