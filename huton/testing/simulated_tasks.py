@@ -31,7 +31,6 @@ from huton.tasks.run import dead_check_interval
 from huton.testing.cluster import SyncCluster
 from huton.testing.runtime.cooperative_thread import NEVER, CooperativeThread, DriverThread, current, unsimulated
 from huton.testing.runtime.stdlib_patches import START_UNIX_TIME_S, patch_stdlib
-from huton.testing.runtime.wall_clock import programs_datetime
 from huton.testing.simulation import Simulation, TestFailed
 from huton.testing.web.starlette_client import StarletteClients
 
@@ -100,9 +99,8 @@ class SimulatedTasks:
         process = simulated_process.set(test)
         intervals = [each.set(LIMIT_S) for each in (dead_check_interval, signal_poll_interval)]
         try:
-            with programs_datetime():
-                current.thread = test.main
-                yield
+            current.thread = test.main
+            yield
         finally:
             current.thread = before
             simulated_process.reset(process)

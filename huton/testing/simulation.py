@@ -50,7 +50,6 @@ from huton.testing.runtime.network import TEST_HOST, Network
 from huton.testing.runtime.private_modules import PrivateModules
 from huton.testing.runtime.sockets import ProcessSockets, SocketTable
 from huton.testing.runtime.stdlib_patches import rng
-from huton.testing.runtime.wall_clock import programs_datetime
 from huton.testing.simulated_bridge import SimulatedLoop
 from huton.testing.simulated_node import SimulatedBackend, SimulatedLocalNode
 
@@ -256,8 +255,7 @@ class UserProcess:
         if self._modules is not None:
             self._modules.activate()
         try:
-            with programs_datetime():
-                thread.resume()
+            thread.resume()
         finally:
             if self._modules is not None:
                 self._modules.deactivate()

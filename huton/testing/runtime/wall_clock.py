@@ -5,9 +5,10 @@ from __future__ import annotations
 import ctypes
 import datetime
 import gc
+import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Final
 
 from huton.testing.runtime.cooperative_thread import CooperativeThread, current
@@ -24,9 +25,6 @@ else:
 START_UNIX_TIME_S: Final = 1_767_225_600
 """The Unix time at which every simulation starts: 2026-01-01 00:00 UTC."""
 
-_is_test_travelling = False
-"""Whether the test has set its own clock with time-machine."""
-
 
 def wall_ns(thread: CooperativeThread) -> int:
     """Return the virtual Unix time of *thread*, in nanoseconds."""
@@ -39,42 +37,37 @@ def patch_datetime(*, keeps_travel: bool = False) -> Iterator[None]:
 
     With *keeps_travel*, the other threads keep a clock that was set with time-machine.
     """
-    global _is_test_travelling  # noqa: PLW0603  # the patched clock is global too
-    if not HAS_TIME_MACHINE:
-        with _patch_class_methods():
-            yield
-    elif keeps_travel and time_machine.escape_hatch.is_travelling():
-        _is_test_travelling = True
-        try:
-            yield
-        finally:
-            _is_test_travelling = False
-    else:
-        with _patch_with_time_machine(time_machine.escape_hatch.time.time_ns):
-            yield
-
-
-def programs_datetime() -> AbstractContextManager[None]:
-    """Surround simulated code. time-machine obeys only the latest traveller, so ours must not outlast that code."""
-    if not _is_test_travelling:
-        return nullcontext()
-    now_ns = time.time_ns()
-    return _patch_with_time_machine(lambda: now_ns)
+    with _patch_with_time_machine(keeps_travel=keeps_travel) if HAS_TIME_MACHINE else _patch_class_methods():
+        yield
 
 
 @contextmanager
-def _patch_with_time_machine(outside_ns: Callable[[], int]) -> Iterator[None]:
+def _patch_with_time_machine(*, keeps_travel: bool) -> Iterator[None]:
     """Patch the C functions. This also affects stored references, as in ``default_factory=datetime.now``.
 
-    Args:
-        outside_ns: the clock of the threads that are not simulated.
+    time-machine obeys only the latest traveller. So one that starts inside the block overrides virtual time, and ours
+    must stop for a moment to read an earlier one. Only the test's thread does that, because no program runs meanwhile.
+    The other real threads keep the offset that it has last seen.
     """
+    real_ns, travel = time_machine.escape_hatch.time.time_ns, time_machine.travel(START_UNIX_TIME_S, tick=False)
+    test_thread = threading.get_ident() if keeps_travel and time_machine.escape_hatch.is_travelling() else None
+    offset_ns = 0 if test_thread is None else time.time_ns() - real_ns()
 
     def time_ns() -> int:
-        thread = current.thread
-        return outside_ns() if thread is None else wall_ns(thread)
+        nonlocal offset_ns
+        if (thread := current.thread) is not None:
+            return wall_ns(thread)
+        if threading.get_ident() != test_thread:
+            return real_ns() + offset_ns
+        travel.stop()
+        try:
+            now_ns = time.time_ns()
+        finally:
+            vars(travel.start())["time_ns"] = time_ns
+        offset_ns = now_ns - real_ns()
+        return now_ns
 
-    with time_machine.travel(START_UNIX_TIME_S, tick=False) as traveller:
+    with travel as traveller:
         vars(traveller)["time_ns"] = time_ns
         yield
 

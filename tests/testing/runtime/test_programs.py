@@ -205,6 +205,20 @@ def test_time_travel_moves_only_the_clock_of_the_test():
         assert (datetime.now(UTC).year, time.gmtime().tm_year) == (2041, 2041)
 
 
+def test_program_can_travel_while_its_test_does():
+    def program():
+        with time_machine.travel(datetime(2030, 6, 1, tzinfo=UTC)):
+            time.sleep(1)
+            inside = datetime.now(UTC).year
+        return inside, datetime.now(UTC).year
+
+    with time_machine.travel(datetime(2040, 6, 1, tzinfo=UTC)), open_cluster(nodes=1) as cluster:
+        assert cluster.start_main(program, on="n1").wait() == {"n1": (2030, 2026)}
+        assert datetime.now(UTC).year == 2040
+        with time_machine.travel(datetime(2050, 6, 1, tzinfo=UTC)):
+            assert cluster.start_main(lambda: datetime.now(UTC).year, on="n1").wait() == {"n1": 2050}
+
+
 def test_hypothesis_gets_the_highest_score_of_an_example(monkeypatch):
     scores = []
 
