@@ -112,7 +112,7 @@ def simulate(
             they depend on the example's numbers, strings and bytes, also inside built-in containers. A list or range
             gives every example the same seeds.
         faults: the kinds of fault to inject, separated by spaces or commas. See ``huton.testing.FAULTS``; "all"
-            selects every kind except "clock_skew".
+            selects every kind except "clock_skew" and "slow_service".
         lasting: the length of the period in which faults may begin, in virtual seconds. By default, faults are aimed
             at lines throughout the run, and those at random times begin in the first 10 seconds.
         nodes: the number of members in the cluster.

@@ -19,7 +19,7 @@ from huton.sim.profile import Profile, load_profile
 from huton.sim.rng import KeyedRandom
 from huton.sim.schedule import Schedule
 from huton.sim.world import World
-from huton.testing.aimed_faults import AimedFault, AimedFaults, CallSite, generate_aimed_faults
+from huton.testing.aimed_faults import SLOW_SERVICE, AimedFault, AimedFaults, CallSite, generate_aimed_faults
 from huton.testing.clock_faults import CLOCK_SKEW, generate_clock_faults, step_clock
 from huton.testing.event_log import ProgramEventLog
 
@@ -32,7 +32,6 @@ FAULT_KINDS: Final = {
     "isolate": "a member is cut off from all others",
     "break_links": "all connections of a member break",
     "flaky": "messages are lost, duplicated and delayed",
-    "slow_service": "a server gets to a TCP request late, so that a later request can overtake it",
     "slow_disk": "a member's disk is slow",
     "stall_disk": "a member's disk writes hang",
     "fill_disk": "a member's disk is full",
@@ -40,8 +39,9 @@ FAULT_KINDS: Final = {
 }
 """The kinds of fault that "all" selects.
 
-One more kind must be named, as in ``faults="all clock_skew"``. It sets the members' wall clocks forward and back by
-50 ms to an hour: at the start, at calls and at random times. Monotonic clocks, and the test's clock, stay correct.
+Two more kinds must be named, as in ``faults="all clock_skew slow_service"``. "clock_skew" sets the members' wall clocks
+forward and back by 50 ms to an hour: at the start, at calls and at random times. Monotonic clocks, and the test's
+clock, stay correct. With "slow_service", a server gets to a TCP request late, so that a later request can overtake it.
 
 No fault removes a member permanently, because the programs on that member must be able to restart.
 """
@@ -66,7 +66,7 @@ def parse_fault_kinds(text: str) -> tuple[str, ...]:
     """
     groups = [FAULT_KINDS if word == "all" else (word.replace("-", "_"),) for word in text.replace(",", " ").split()]
     kinds = tuple(dict.fromkeys(kind for kinds in groups for kind in kinds))
-    known = (*FAULT_KINDS, CLOCK_SKEW)
+    known = (*FAULT_KINDS, CLOCK_SKEW, SLOW_SERVICE)
     unknown = [kind for kind in kinds if kind not in known]
     if unknown:
         raise ValueError(f"unknown fault {unknown[0]!r}: expected all, or any of {', '.join(known)}")

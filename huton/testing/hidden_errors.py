@@ -33,6 +33,8 @@ EXPECTED_ERRORS: Final = (*FAULT_ERRORS, LockLost, LeaseLost, Closed, TimeoutErr
 CONNECTION_ERRORS: Final = (ConnectionResetError, BrokenPipeError, asyncio.IncompleteReadError)
 """A broken connection leaves these in asyncio's own futures, and ends the task that serves it."""
 
+SERVER_WARNING: Final = "an assertion failed in a server"
+
 
 @public("huton.testing")
 class FailedAssertionWarning(UserWarning):
@@ -49,7 +51,22 @@ class NotSimulatedWarning(UserWarning):
 
     A program caught ``NotSimulated``, a worker retried after it, a library used a real connection, a signal went to the
     test runner, or the test stopped waiting for a program's threads.
+
+    A filter that turns all warnings into errors only shows this one. To make it an error, name this class.
     """
+
+
+def warn_leniently(message: str, category: type[Warning], filename: str, line: int) -> None:
+    """Issue a warning that only a filter for *category* itself turns into an error.
+
+    Correct tests that were written for 0.6.0 can cause such a warning, and must still pass with ``-W error``.
+    """
+    try:
+        warnings.warn_explicit(message, category, filename, line)
+    except category as warning:
+        if any(action == "error" and named is category for action, _, named, _, _ in warnings.filters):
+            raise
+        warnings.showwarning(warning, category, filename, line)
 
 
 @attrs.frozen
@@ -117,9 +134,10 @@ class HiddenErrors:
                 entry.error.add_note(f"{entry.process.name} raised this error {entry.place}.")
                 raise entry.error
         for message, filename, line in dict.fromkeys(map(_warning_for, entries)):
-            warnings.warn_explicit(message, FailedAssertionWarning, filename, line)
+            warn = warn_leniently if SERVER_WARNING in message else warnings.warn_explicit
+            warn(message, FailedAssertionWarning, filename, line)
         for message, filename, line in dict.fromkeys((call.text, call.filename, call.line) for call in calls):
-            warnings.warn_explicit(message, NotSimulatedWarning, filename, line)
+            warn_leniently(message, NotSimulatedWarning, filename, line)
 
     def annotate(self, error: BaseException) -> None:
         """Add the first hidden error to *error*, which has failed the test and may be its consequence."""
@@ -334,10 +352,14 @@ def _failures_in(error: BaseException) -> Iterator[BaseException]:
         yield error
 
 
+def raised_at(error: BaseException) -> tuple[str, int]:
+    """Return the file and line that raised *error*, in the user's code if possible."""
+    frames = extract_tb(error.__traceback__)
+    own = [frame for frame in frames if not is_library_file(frame.filename)] or frames
+    return (own[-1].filename, own[-1].lineno or 0) if own else ("<unknown>", 0)
+
+
 def _warning_for(entry: _Hidden) -> tuple[str, str, int]:
     """Return the text, file and line of the warning. The text is the same in each run, so pytest shows it once."""
-    frames = extract_tb(entry.error.__traceback__)
-    own = [frame for frame in frames if not is_library_file(frame.filename)] or frames
-    filename, line = (own[-1].filename, own[-1].lineno or 0) if own else ("<unknown>", 0)
-    place = "a server" if entry.work is None else "a job or task"
-    return f"an assertion failed in {place}, but {entry.excuse}", filename, line
+    text = SERVER_WARNING if entry.work is None else "an assertion failed in a job or task"
+    return f"{text}, but {entry.excuse}", *raised_at(entry.error)

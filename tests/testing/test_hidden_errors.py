@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 import traceback
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from types import ModuleType
@@ -347,6 +348,17 @@ def test_refusal_that_ends_no_program_warns_with_its_line(program):
     assert [(each.filename, each.lineno) for each in caught_warnings] == [
         (__file__, refused.__code__.co_firstlineno + 1)
     ]
+
+
+@pytest.mark.parametrize("category", [Warning, NotSimulatedWarning])
+def test_only_a_filter_for_its_class_makes_the_warning_an_error(category):
+    """Tests that passed on 0.6.0 with ``-W error`` still do."""
+    with warnings.catch_warnings(record=True) as shown:
+        warnings.resetwarnings()
+        warnings.simplefilter("error", category)
+        with nullcontext() if category is Warning else pytest.raises(category), open_cluster(nodes=1) as cluster:
+            cluster.start(caught).wait()
+    assert [each.category for each in shown] == [NotSimulatedWarning] * (category is Warning)
 
 
 def test_refusal_of_a_node_warns_with_the_line_of_the_caller():

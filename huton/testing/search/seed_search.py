@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import copy_context
 from inspect import iscoroutinefunction
@@ -20,7 +19,7 @@ from huton.testing.call_recorder import record_calls
 from huton.testing.cluster import Cluster, SyncCluster
 from huton.testing.event_log import ProgramEventLog
 from huton.testing.faults import WINDOW_DEFAULT_S, generate_faults
-from huton.testing.hidden_errors import FailedAssertionWarning
+from huton.testing.hidden_errors import FailedAssertionWarning, raised_at, warn_leniently
 from huton.testing.runtime.loops import LoopKind
 from huton.testing.runtime.stdlib_patches import patch_stdlib
 from huton.testing.search.comparison import first_difference
@@ -107,11 +106,11 @@ class SeedSearch:
                 if progress is not None:
                     progress.add_run(event_log)
         if faultless is not None:
-            warnings.warn(
+            warn_leniently(
                 f"the test passed with its faults, but raised {type(faultless.error).__name__} without them. Unless it "
                 "expects a fault, set HUTON_SEED=0: (with the colon) to see that failure",
                 FailedAssertionWarning,
-                stacklevel=2,
+                *raised_at(faultless.error),
             )
         return None
 
