@@ -88,7 +88,7 @@ def run_like_macos(tmp_path: Path) -> Callable[..., str]:
 
 
 def test_the_quick_start(run_like_macos: Callable[..., str]) -> None:
-    program = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "README.md").read_text())[0]
+    program = (ROOT / "tests/support/quick_start.py").read_text()
 
     assert run_like_macos("-c", program) == "{'year': 1815}\n"
 

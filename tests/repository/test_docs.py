@@ -45,7 +45,7 @@ from tests.support.agents import free_addresses
 from tests.support.files import find_files
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
-from tools import command_tables
+from tools import command_tables, readme_picture
 
 ROOT: Final = Path(__file__).parents[2]
 MANUAL: Final = sorted(page.relative_to(ROOT).as_posix() for page in find_files(ROOT, "docs/**/*.md"))
@@ -421,6 +421,13 @@ def test_the_readme_has_the_demo_and_test_commands() -> None:
         assert [block.language for block in blocks_of("README.md") if block.text == command] == ["sh"]
     # CI wraps the command in ``timeout``.
     assert CHECKS in re.sub(r"timeout --\S+ \S+ ", "", (ROOT / ".ci/run").read_text()).splitlines()
+
+
+def test_the_picture_in_the_readme_is_current(tmp_path: Path) -> None:
+    """If this test fails, run ``python -m tools.readme_picture``, and check that the picture still fits its caption."""
+    page = readme_picture.write_page(tmp_path)
+
+    assert readme_picture.PICTURE.read_text("utf-8").startswith(readme_picture.source_comment(page))
 
 
 # ---------------------------------------------------------------------- links

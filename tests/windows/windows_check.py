@@ -5,7 +5,6 @@ On Linux, these tests run Python for Windows under Wine. On Windows, both sides 
 
 from __future__ import annotations
 
-import re
 import shutil
 import subprocess
 import sys
@@ -55,7 +54,7 @@ def run(python: list[str], *arguments: str, exit_code: int = 0) -> str:
 
 
 def test_quick_start(windows: list[str]) -> None:
-    code = re.search(r"```python\n(.*?)```", (ROOT / "README.md").read_text("utf-8"), re.DOTALL)[1]
+    code = (ROOT / "tests/support/quick_start.py").read_text()
 
     assert run(windows, "-W", "error", "-c", code) == "{'year': 1815}\n"
 
