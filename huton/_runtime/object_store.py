@@ -165,11 +165,16 @@ class ObjectStore:
         await self._run(put, 1 + size // part_bytes)
 
     async def download(self, name: str, size: int | None = None) -> AsyncGenerator[bytes, None]:
-        """Yield the object's content in parts. A known *size* saves a request."""
+        """Yield the object's content in parts. A *size* from a listing saves a request.
+
+        A node may since have stored the same content in another encoding, so a single part is read whatever its size.
+        """
         path = self.url.prefix + name
         stop = (await self._run(lambda store: store.head(path)))["size"] if size is None else size
 
         def get(start: int, store: obstore.store.ObjectStore) -> bytes:
+            if stop <= PART_BYTES:
+                return bytes(store.get(path).bytes())
             return bytes(store.get_range(path, start=start, end=min(stop, start + PART_BYTES)))
 
         for start in range(0, stop, PART_BYTES):

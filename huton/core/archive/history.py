@@ -1,7 +1,7 @@
 """Timelines, which relate the clusters that follow each other under one prefix.
 
 Each restore creates a new cluster, and each cluster with backups has one *timeline*. As in PostgreSQL, a timeline can
-fork from its parent's log, and then shares the objects of its ancestors. These objects never change:
+fork from its parent's log, and then shares the objects of its ancestors. The meaning of these objects never changes:
 
     huton-timelines/FLOOR-RANDOM.claim    empty; reserves the revisions and job ids from FLOOR on
     huton-timelines/FLOOR-ID.history      the ``History`` of the cluster ID; it precedes that cluster's other objects

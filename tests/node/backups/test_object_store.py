@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -107,3 +108,11 @@ def test_listing_needs_neither_order_nor_offset_and_outlasts_a_failed_page(monke
 
     sizes = trio.run(store.sizes, "folder/", "02", "20", clock=MockClock(autojump_threshold=0))
     assert sorted(sizes) == [f"{number:02}" for number in range(3, 20)]
+
+
+def test_small_object_is_read_whole_if_it_was_replaced_since_the_listing(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = SimpleNamespace(
+        get=lambda _: SimpleNamespace(bytes=lambda: b"content"), get_range=lambda _, start, end: b"content"[start:end]
+    )
+
+    assert trio.run(open_store(monkeypatch, lambda _: client).read, "name", 3) == b"content"
