@@ -56,7 +56,7 @@ class CopyGuard:
         if self.is_copy and raft.other_voters:
             log.warning(
                 "this data directory is a copy, which may be outdated: until this member has caught up with a leader, "
-                "its vote counts only if all voters agree"
+                "its vote counts only if all voters agree. If a voter cannot return, see take_over (--take-over)"
             )
 
     def save_mark(self) -> None:
