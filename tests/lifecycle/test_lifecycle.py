@@ -150,6 +150,15 @@ def test_idle_upgraded_directory_may_overlap_with_its_successor(interval, log_in
     check_history(setup, "overlap_with_idle_predecessor:19 restore_beside:2")
 
 
+def test_restore_reads_a_history_that_an_upgraded_node_has_encoded_anew_since_the_listing():
+    check_history(Setup("basic-s3", interval=4, origin="0.6.0", seed=910195), "overlap_with_reader:22")
+
+
+def test_disk_whose_rollback_was_never_stored_serves_no_stale_data():
+    setup = Setup("basic-s3", origin="0.5.0", seed=910141)
+    check_history(setup, "roll_back:34 return_to_crashed_disk:14")
+
+
 def test_recovery_continues_a_start_that_has_stored_no_write():
     check_history(Setup("basic-s3", interval=4, seed=6), "write:68 crash_early:87 crash:89 recover:33 replace:84")
 

@@ -10,6 +10,7 @@ import trio
 import huton
 from huton._lmdb.storage import LmdbStorage
 from huton._runtime.object_store import ObjectStore
+from huton.core.archive.lineage import list_backups
 from tests.lifecycle.model import KEEP, Setup, read_state
 from tests.lifecycle.world import Machine
 
@@ -343,3 +344,69 @@ def test_an_explicit_restore_is_outdated_once_a_later_instance_has_written(log_i
         await restored.start(**deployment.settings)
         assert (await read_state(restored.node)).keys == {"a", "b"}
         assert "has stored further writes" not in caplog.text
+
+
+async def restore_by_name(deployment):
+    """Return a machine with the last scheduled backup, which the operator has chosen."""
+    return (await deployment.restore(list_backups(deployment.world.objects())[0].name))[0]
+
+
+@pytest.mark.parametrize("successor", ["restore on start", "rollback", "long line"])
+def test_a_rollback_that_was_never_stored_is_refused_once_a_later_instance_has_written(successor, monkeypatch):
+    async def refuse(*_):
+        raise PermissionError
+
+    monkeypatch.setattr("huton.core.archive.plan.TIMELINES_REMEMBERED", 1)
+
+    @Setup(log_interval=None, interval=4).run
+    async def _(deployment):
+        await run_job(Machine(deployment.world), deployment.settings, "a")
+        restored = await restore_by_name(deployment)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(ObjectStore, "upload", refuse)
+            assert await run_job(restored, deployment.settings, "x")
+        for _ in range(2 * KEEP + 2 if successor == "long line" else 1):
+            await trio.sleep(4)
+            machine = await restore_by_name(deployment) if successor == "rollback" else Machine(deployment.world)
+            await run_job(machine, deployment.settings, "b")
+
+        with pytest.raises(huton.ConfigError, match="may have writes that they lack"):
+            await restored.start(**deployment.settings)
+
+
+def test_a_damaged_history_does_not_hide_that_a_directory_is_outdated():
+    @Setup(log_interval=None).run
+    async def _(deployment):
+        await run_job(old := Machine(deployment.world), deployment.settings | {"restore": None}, "a")
+        await run_job(Machine(deployment.world), deployment.settings, "b")
+        max(deployment.world.backups.glob("*/*.history")).write_bytes(b"damaged")
+
+        with pytest.raises(huton.ConfigError, match="is outdated"):
+            await old.start(**deployment.settings)
+
+
+@pytest.mark.parametrize("keys", ["", "b"])
+def test_a_cluster_without_a_timeline_can_continue_the_backups_of_one_that_has_it(keys):
+    """A node with only a ``backup_dir`` has no timeline, like a node of huton 0.5."""
+
+    @Setup(storage="directory", log_interval=None).run
+    async def _(deployment):
+        plain = deployment.settings | {"restore": None}
+        await run_job(first := Machine(deployment.world), plain, "a")
+        await run_job(old := Machine(deployment.world), deployment.settings, *keys)
+        await trio.sleep(2)
+        await run_job(await restore_by_name(deployment) if keys else first, plain, "c")
+
+        await old.start(**deployment.settings)
+        assert (await read_state(old.node)).keys == {"a", *keys, "c"}
+
+
+def test_a_directory_that_began_beside_unrelated_backups_keeps_opening():
+    @Setup().run
+    async def _(deployment):
+        for key in "ab":
+            await run_job(Machine(deployment.world), deployment.settings, key)
+        await run_job(other := Machine(deployment.world), {}, "x")
+        for _ in range(2):
+            await run_job(other, deployment.settings, "y")
+        assert await choices(deployment) == {frozenset("ab"), frozenset("xy")}

@@ -13,8 +13,8 @@ import attrs
 
 from huton.core.archive.catalog import BASE
 from huton.core.archive.history import History
-from huton.core.archive.plan import conflicts
-from huton.core.archive.survey import Survey
+from huton.core.archive.plan import choices, conflicts
+from huton.core.archive.survey import TRIPWIRE_CLUSTER, Survey
 
 
 @attrs.frozen
@@ -102,15 +102,20 @@ def _is_superseded(survey: Survey, local: LocalData, writer: str) -> bool:
     """Return whether a related cluster has stored later writes. *writer* is the last timeline with a stored write."""
     cluster, last = local.cluster_id[:8], survey.timelines.get(writer)
     if last is not None and last.cluster_id == local.cluster_id:
-        return False
+        # Only a cluster without a timeline can have continued this one.
+        return all(not each.timeline and each.cluster != cluster for each in choices(survey))
     if local.history is not None:
         timeline = local.history.timeline
-        if last is None or (last.cluster == cluster and last.name > timeline.name):
-            return last is not None  # ``huton recover`` has replaced this cluster.
+        is_later = writer > timeline.name
+        if last is not None and last.cluster == cluster and is_later:
+            return True  # ``huton recover`` has replaced this cluster.
         # The operator has chosen the state of an explicit restore, although its source may have kept running.
-        follows_latest = not timeline.counts_as_write and not (local.is_restored and last.name < timeline.name)
-        is_related = cluster in survey.seen_by(writer) or last.line == timeline.line or follows_latest
-        return is_related and bool(conflicts(survey, timeline))
+        is_related = not timeline.counts_as_write and (is_later or not local.is_restored)
+        if last is not None:
+            is_related |= cluster in survey.seen_by(writer) or last.line == timeline.line
+            is_related |= is_later and _may_have_missed(survey.histories.get(writer), local.history)
+        if is_related or last is not None:
+            return is_related and bool(conflicts(survey, timeline))
     # A recovered cluster has the lost one's name, and supersedes its backups.
     if any(each.cluster == cluster and each.cluster_id != local.cluster_id for each in survey.timelines.values()):
         return False
@@ -118,3 +123,18 @@ def _is_superseded(survey: Survey, local: LocalData, writer: str) -> bool:
     successors = [lineage.first[each.cluster] for each in lineage.heads() if each.cluster != cluster]
     is_continued = cluster in lineage.last and any(lineage.continues(new, lineage.last[cluster]) for new in successors)
     return is_continued or cluster in survey.seen_by(writer)
+
+
+def _may_have_missed(later: History | None, own: History) -> bool:
+    """Return whether a *later* timeline may be a successor although its history does not say so. None is a lost one.
+
+    A successor cannot see a cluster that has stored nothing yet. It then starts from the backups that *own* replaced.
+    """
+    was_latest = all(each.name < own.timeline.name for each in own.others)
+    return was_latest and (later is None or not _sources(own).isdisjoint(_sources(later)))
+
+
+def _sources(history: History) -> set[str | tuple[int, int]]:
+    """Return the clusters that *history* continues or replaces, and their lines, which are remembered for longer."""
+    lines = [each.line for each in history.others if each.cluster in history.seen]
+    return {*history.seen, *lines} - {TRIPWIRE_CLUSTER}
