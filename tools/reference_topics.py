@@ -20,6 +20,10 @@ a `Config`, and does not wait until the node is ready, or until the process of a
 seconds after the last close. For a guide, see [Use huton in a program](../../guide/programs.md).
 {RUNTIMES}
 
+Without a `with` block, a node stays open until you call `close` or the program exits, or until nothing refers to it or
+to its buckets, locks and watches. If a node fails, for example after a disk error, an `async with` block exits with
+that error. In `huton.sync`, calls raise `Closed`, and leaving the block raises the error.
+
 {{contents}}
 
 ::: huton open connect open_node Node process_local
@@ -202,11 +206,94 @@ ReplayMismatch
     "django": """
 # Django
 
-For a guide, see [Django](../../guide/django.md).
+For a guide, see [Django](../../guide/django.md). The settings are under [Locations](#locations),
+[Cache options](#cache-options) and [Task options](#task-options).
 
 ::: huton.contrib.django
 
 ::: huton.contrib.django HutonCache HutonTaskBackend get_node aget_node start_nodes
+
+## Locations
+
+`LOCATION` is a data directory, or the addresses of a cluster. The cache and the task backend can share one.
+
+With a directory, `OPTIONS` takes the [node's settings](nodes.md#settings). Instead of `cluster_key_file`, you can set
+the option `cluster_key` or the variable `HUTON_CLUSTER_KEY`; Django's debug page shows neither. A web server starts
+even if its node is slow or cannot open. Management commands and other programs open the node at its first use. With
+`HUTON_AUTOSTART = False`, call `start_nodes` in each worker, for example in gunicorn's `post_worker_init`.
+
+To run the members independently of the site, start
+[`huton agent --shared`](../../guide/programs.md#operate-a-shared-directory) in each directory and omit `OPTIONS`. Or
+run agents anywhere, and make the workers [remote clients](../../guide/programs.md#remote-clients): set `LOCATION` to
+`"h1:7420,h2:7420"` or a list. `OPTIONS` then takes [`client_key`](../../operate/security.md#client-keys), `token`,
+`tls` and `request_timeout`.
+
+In tests, each worker of `--parallel` has its own temporary directory, and `--pool processes` is not available. To test
+against a particular directory or cluster, add `"TEST": {"LOCATION": ..., "OPTIONS": {...}}` to the backend's settings.
+
+## Cache options
+
+`TIMEOUT`, `KEY_PREFIX`, `VERSION` and `KEY_FUNCTION` work as with every backend. `OPTIONS` also takes these:
+
+| Option | Default | Meaning |
+|---|---|---|
+| `size_limit` | 256 MiB | The [size limit](../../guide/cache.md#size-limits) in bytes, or `None` |
+| `bucket` | `"django"` | The bucket of cached values |
+| `fail_open` | `False` | Whether the site [runs without the cache](../../guide/django.md#fail-open) during an outage |
+| `max_staleness` | `0` | The seconds by which [local hits](../../guide/cache.md#local-hits-on-a-cluster) may lag |
+| `write_behind` | `False` | Whether `set` [returns early](../../guide/django.md#write-behind) |
+
+Caches with the same bucket share their limit, and `clear()` empties all of them. A large `get_many`, `set_many` or
+`delete_many` is not atomic.
+
+## Task options
+
+Durations are seconds or a `timedelta`.
+
+| Option | Default | Meaning |
+|---|---|---|
+| `retention` (`result_ttl`) | 7 days | How long a result is kept, or `None` for no limit |
+| `lease` | 30 | When the task of a dead worker goes to another one. Workers renew the lease, so tasks can run longer |
+| `tries` | 3 | The number of errors after which a task has failed, up to 100 |
+| `retry_if` (`retry_on`) | `[]` | Which exceptions to retry: classes, a predicate, or dotted paths |
+| `backoff` | `(1, 600)` | The delay before the first retry, and the limit up to which it doubles |
+| `timeout` (`time_limit`) | `None` | How long one try may take, before it ends with `huton.tasks.TaskTimeout` |
+| `time_limits` | `{}` | Limits for single tasks, such as `{"mysite.tasks.report": 3600}` |
+| `own_loop` | `[]` | The paths of async tasks that block, and need their own event loop |
+| `periodic` | `{}` | The [periodic tasks](../../guide/django.md#periodic-tasks) |
+| `unknown_task_wait` | 1 day | How long a due task waits for a worker that can import it |
+| `bucket` | `"django.tasks"` | The bucket of results, and the prefix of the queues, as in `django.tasks/mail` |
+
+A [credential](../../operate/security.md#named-credentials) for that bucket covers its queues too. Workers call only
+functions with the decorator `@task`, and load no pickles. **But a client that can write to the bucket can run those
+tasks with any arguments, and make a worker import any installed module.**
+
+By default, a worker runs one task at a time from each of Django's `QUEUES`. Between tasks, it closes old database
+connections and resets the language and the time zone.
+
+## Task failures
+
+`enqueue` raises `NoLeader` or `OutcomeUnknown` in an outage, and `StorageFull` if a backlog
+[fills the store](../../guide/queues.md#refusals-and-full-stores). With `on_commit`, a process that dies just after the
+SQL commit enqueues nothing. The arguments must fit in one [value](../limits.md#keys-and-values), and so must the return
+value.
+
+- If a worker is killed, paused or cut off, another one records a `WorkerLost` error when the lease expires, and runs
+  the task again. If a child of `--pool processes` dies, its task gets that error at once.
+- A task that keeps killing its workers fails after `tries` lost workers. The tasks beside it get a `WorkerLost` error
+  too, but [run apart](../../guide/queues.md#worker-crashes) and survive, unless `tries` is 1.
+- A task that raises huton's `StorageFull`, `NoLeader`, `Overloaded` or `OutcomeUnknown` is `READY` again without an
+  error, unless `tries` is 1.
+- A task runs again without an error if an outage outlasts its lease, or if it outlasts `--grace` after SIGTERM.
+- A task whose path does not import, or is not a task, is postponed, because a newer worker may know it. After
+  `unknown_task_wait`, it fails with `InvalidTask`.
+- A task whose return value is not JSON, or is too large, fails with the reason in `errors`.
+- A task fails if its queue is purged. If an operator cancels it, it fails with `huton.tasks.TaskCancelled`.
+- If you change a task's `queue_name`, it moves once the old queue has no worker and has left `QUEUES`. With an empty
+  `QUEUES`, it stays in a queue chosen with `using`.
+
+A failed task counts in the queue's metrics, but leaves no dead job. The worker sends `task_started` and `task_finished`
+after it has stored the new status; a try that is retried sends no `task_finished`.
 """,
     "errors": """
 # Errors
@@ -227,7 +314,8 @@ WrongProcess WrongThread WrongType
 # huton.testing
 
 `huton.testing` runs your code against a simulated cluster and injects faults. For a guide, see
-[Testing](../../guide/testing.md).
+[Testing](../../guide/testing.md). The last sections say [what is simulated](#what-is-simulated), and which
+[hidden errors](#hidden-errors) fail a test.
 
 {contents}
 
@@ -248,5 +336,52 @@ Implement these to test your own store with the `check_` functions.
 
 ::: huton BucketProtocol FencedBucketProtocol LocalReadsProtocol LockProtocol LocksProtocol NodeProtocol
 TransactionBucketProtocol TransactionProtocol TransactionsProtocol WatchProtocol WatchedBucketProtocol WatchesProtocol
+
+## What is simulated
+
+| A program uses | It gets |
+|---|---|
+| `time`, `datetime`, timeouts, sleeps | Virtual time, from the beginning of 2026 |
+| `random`, `uuid4`, `secrets`, `os.urandom` | Values derived from the seed |
+| Threads, thread pools, `to_thread` | Simulated threads. One runs until it waits, and the seed picks the next |
+| Locks, events, conditions, semaphores, queues | Waits in virtual time |
+| SQLite, also through aiosqlite or SQLAlchemy | Waits in virtual time. A crash rolls back and unlocks |
+| Locks on whole files | Waits in virtual time. A crash unlocks |
+| prometheus-client | Its own metrics in the default registry |
+| `huton.open`, `connect` | The node of the program's member, which does not fail over |
+| TCP on trio or asyncio | [Simulated connections](../../guide/testing.md#test-services-over-tcp) |
+| Blocking sockets, UDP, IPv6, unknown hosts, subprocesses, `node.metrics()`, membership changes | `NotSimulated` |
+| Connections that a C library opens | The real network |
+| `os.getpid`, the host name | Its own id, and its member's name |
+| Files | The real ones, which all programs share |
+| Signals | Handlers and alarms have no effect |
+
+- A stored clock of `datetime`, as in `default_factory=datetime.now`, gives real time unless you install the `testing`
+  extra, which has the time-machine package.
+- SQLite's clock and `random()` are simulated too, so `trusted_schema` stays on.
+- File times such as `st_mtime` stay real, so do not compare them with virtual time.
+- A C library's connection causes `NotSimulatedWarning` if the library waits for it in Python. So do psycopg, psycopg2,
+  mysqlclient, mariadb, pymssql and pyodbc, if they are imported before the run and called as `module.connect`. huton
+  cannot see the others, such as gRPC's, so replace them with stubs.
+- A signal to a program goes to the test runner, with a warning. If it would end the runner, it raises `NotSimulated`.
+- If a program waits for a lock or a connection from outside the simulation, `StuckProgram` names the line after 5 real
+  seconds, unless you use a debugger.
+- If a failure differs in the second process, as it can with the order of a set, huton names the first step that
+  differed.
+
+## Hidden errors
+
+Errors that end no program are judged when the test returns:
+
+- An assertion in a job, task or step fails the test. It only warns if a retry succeeds, or the test reads the failure
+  with `run.result()`, `run.info()` or `queue.dead()`. Another error there causes the usual retries.
+- An assertion that a program catches and logs fails the test.
+- An assertion in a server that the test runs fails the test. It only warns if your own code catches and logs it.
+- An error in an asyncio task, a future or a callback that no code receives fails the test, unless faults cause it, like
+  `NoLeader` or `TimeoutError`.
+- `NotSimulated` that a program catches, or that a worker retries, causes `NotSimulatedWarning` with the line of the
+  call.
+
+huton cannot see an assertion that your code catches silently, or logs at a disabled level.
 """,
 }
