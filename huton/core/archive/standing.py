@@ -134,7 +134,7 @@ def _may_have_missed(later: History | None, own: History) -> bool:
     return was_latest and (later is None or not _sources(own).isdisjoint(_sources(later)))
 
 
-def _sources(history: History) -> set[str | tuple[int, int]]:
+def _sources(history: History) -> set[object]:
     """Return the clusters that *history* continues or replaces, and their lines, which are remembered for longer."""
     lines = [each.line for each in history.others if each.cluster in history.seen]
     return {*history.seen, *lines} - {TRIPWIRE_CLUSTER}
