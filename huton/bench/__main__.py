@@ -122,7 +122,7 @@ def compare_(  # noqa: PLR0917  # click passes them by keyword
 ) -> None:
     """Compare huton with etcd.
 
-    Measures writes of 1 and 128 keys, linearizable reads, idle CPU use and failover time.
+    Measures writes of 1 and 128 keys, linearizable reads, the servers' CPU time, and failover time.
 
     Both clusters run throughout, with default settings and their data on the same disk. One load generator measures
     them in alternating rounds, so that background load affects both. The report compares medians.

@@ -165,10 +165,17 @@ def measure_interleaved(
         for case in cases:
             for system, cluster in ordered:
                 node = case.node(cluster)
+                before_s = _servers_cpu_seconds(cluster)
                 measured = measure(generator, cluster, case.operation, clients=case.clients, seconds=seconds, node=node)
+                cpu_us = 1e6 * (_servers_cpu_seconds(cluster) - before_s) / measured.operations
+                measured = attrs.evolve(measured, cpu_us=cpu_us)
                 results.setdefault(case.name, {}).setdefault(system, []).append(measured)
                 _log_round(round_index, f"{case.name}, {system}: {measured.per_second:,.0f}/s")
     return results
+
+
+def _servers_cpu_seconds(cluster: BenchCluster) -> float:
+    return sum(cpu_seconds(server.pid) for server in cluster.servers)
 
 
 def _log_round(round_index: int, text: str) -> None:

@@ -34,10 +34,14 @@ class Measurement:
     Attributes:
         per_second: successful operations per second.
         latency_ms: the latency by percentile: p50, p99, p999, max.
+        operations: the number of successful operations, or 0 if they were not counted.
+        cpu_us: the CPU time of all servers together per operation, in microseconds, or 0 if it was not measured.
     """
 
     per_second: float
     latency_ms: dict[str, float]
+    operations: int = 0
+    cpu_us: float = 0.0
 
 
 def build_generator(directory: Path, *, etcd: bool = False) -> Path:
@@ -127,7 +131,7 @@ def measure(
     """
     key_options = ("-keys", str(keys), f"-scatter={not in_order}") if keys else ()
     result = _run_generator(generator, _restrict_to_node(cluster, node), operation, clients, seconds, *key_options)
-    return Measurement(result["operations"] / result["seconds"], result["latency_ms"])
+    return Measurement(result["operations"] / result["seconds"], result["latency_ms"], result["operations"])
 
 
 def _restrict_to_node(cluster: BenchCluster, node: int | None) -> BenchCluster:

@@ -37,6 +37,7 @@ def summarize(rounds: RoundResults) -> dict[str, Any]:
                     name: round(median(measurement.latency_ms[name] for measurement in measured), 3)
                     for name in measured[0].latency_ms
                 },
+                "cpu_us": round(median(measurement.cpu_us for measurement in measured), 1),
             }
         rates = [figures["per_second"] for system, figures in results.items() if system != "huton"]
         if rates:
@@ -46,12 +47,13 @@ def summarize(rounds: RoundResults) -> dict[str, Any]:
 
 
 def format_cases(cases: Mapping[str, Any]) -> list[str]:
-    """Return one line per case with each system's throughput and latency."""
+    """Return one line per case with each system's throughput, latency and server CPU time per operation."""
     lines = []
     for case, results in cases.items():
         shown = [
             f"{system} {figures['per_second']:9,.0f}/s (p50 {figures['latency_ms']['p50']:.2f} ms, "
             f"p99 {figures['latency_ms']['p99']:.2f} ms)"
+            + (f" CPU {figures['cpu_us']:,.0f} µs" if figures["cpu_us"] else "")
             for system, figures in results.items()
             if system != "ratio"
         ]

@@ -12,6 +12,7 @@ import xml.etree.ElementTree as ET
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -26,9 +27,9 @@ from huton.bench.clusters import (
     redis_cluster,
     redis_server,
 )
-from huton.bench.compare import CASES, FAILURE_SIGNALS
+from huton.bench.compare import CASES, FAILURE_SIGNALS, measure_interleaved
 from huton.bench.load import GO_PATH, Measurement, build_generator, fill, measure
-from huton.bench.report import PANEL_HEIGHT, format_regressions, plot_cases, plot_timeline, summarize
+from huton.bench.report import PANEL_HEIGHT, format_cases, format_regressions, plot_cases, plot_timeline, summarize
 from huton.core.kv.backup import backup_blocks, restored_records
 from huton.core.raft.types import DATA_VERSION
 from huton.core.storage.memory import MemoryState
@@ -53,6 +54,23 @@ def test_ratio_compares_medians() -> None:
     assert cases["put"]["huton"]["per_second"] == 110
     assert cases["put"]["huton"]["rounds"] == [100, 900, 110]
     assert cases["put"]["etcd"]["latency_ms"] == {"p50": 5.0, "p99": 15.0}
+
+
+def test_cpu_time_covers_all_servers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Three servers use 0.1, 0.2 and 0.3 s of CPU time for 2,000 operations."""
+    used = {1: 5.0, 2: 6.0, 3: 7.0}
+
+    def load(*_: object, **__: object) -> Measurement:
+        used.update({pid: seconds + pid / 10 for pid, seconds in used.items()})
+        return Measurement(900, {"p50": 1, "p99": 2}, operations=2000)
+
+    monkeypatch.setattr("huton.bench.compare.measure", load)
+    monkeypatch.setattr("huton.bench.compare.cpu_seconds", used.get)
+    cluster = BenchCluster("resp", (), tuple(SimpleNamespace(pid=pid) for pid in used))
+
+    cases = summarize(measure_interleaved(Path(), {"huton": cluster}, CASES[:1], rounds=3, seconds=2))
+
+    assert format_cases(cases)[0].endswith(" CPU 300 µs")
 
 
 def test_single_system_has_no_ratio() -> None:
@@ -232,6 +250,7 @@ def test_compare_end_to_end(tmp_path: Path) -> None:
         for who in ("64 clients", "256 clients", "1 client at the leader", "1 client at a follower")
     } | {"put-128, 16 clients"}
     assert all(case["huton"]["per_second"] > 10 for case in cases.values())
+    assert all(case["huton"]["cpu_us"] > 1 for case in cases.values())
     assert found["idle_leader_percent"]["huton"] < 100
     assert 0 < found["leader_killed_ms"]["huton"]["median"] < 6_000
     assert 0 < found["leader_silent_ms"]["huton"]["median"] < 6_000
