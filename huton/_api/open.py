@@ -45,7 +45,7 @@ from huton.config import (
     restores_on_start,
 )
 from huton.core.kv.limits import describe_value, to_builtin
-from huton.errors import ConfigError, RequestError, StorageError, StorageFull
+from huton.errors import ConfigError, RequestError, StorageError
 
 if TYPE_CHECKING:
     from huton._runtime.backend.remote.backend import RpcBackend
@@ -61,7 +61,7 @@ AUTOPILOT_WARNING_S: Final = 55.0
 """How much longer it waits if the node has autopilot and already follows a leader."""
 
 FULL_CHECK_S: Final = 5.0
-"""How often it then asks the leader whether the member is full. If so twice in a row, it gives up."""
+"""How often it then asks the leader whether the member is full."""
 
 
 @explains_misuse
@@ -161,19 +161,17 @@ async def _wait_ready(node: Node, config: Config) -> None:
         with suppress(RequestError):
             if reason := await cast("RpcBackend", node._backend).not_ready_reason():
                 log.warning("%s: still waiting for %s", config.data_dir, reason)
-    was_full = False
-    while True:
+    is_full = False
+    while not is_full:  # A shared node cannot tell its programs, because its log is on the full disk.
         with trio.move_on_after(FULL_CHECK_S):
             return await node.wait_ready()
-        is_full = False
         with trio.move_on_after(NOT_READY_WARNING_S), suppress(RequestError, KeyError):
             is_full = (await node._backend.report())[node.name].full
-        if is_full and was_full:
-            raise StorageFull(
-                f"{config.data_dir}: this member cannot catch up with its leader, because its disk or its quota is "
-                "full: free some space, or raise map_size_bytes"
-            )
-        was_full = is_full
+    log.error(
+        "%s: this member cannot catch up while its disk or its quota is full: free some space, or raise map_size_bytes",
+        config.data_dir,
+    )
+    return await node.wait_ready()
 
 
 @asynccontextmanager

@@ -6,13 +6,16 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import attrs
 import pytest
 import trio
+import trio.testing
 
 import huton
 from huton import Config, open_node
+from huton._api.open import _wait_ready
 from huton._runtime.node.readiness import LOG_INTERVAL_NS, ReadinessLogger
 from huton.core.bootstrap import discovery
 from tests.node.cluster import free_address, single_node_config
@@ -122,3 +125,22 @@ def test_wait_ready_timeout_names_unreachable_peers(tmp_path: Path) -> None:
             return str(caught.value) == expected
 
         wait_until(said)
+
+
+def test_open_waits_for_space_and_says_so(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """The operator may free some space at any time."""
+
+    class FullNode:
+        name = "a"
+
+        async def report(self) -> dict[str, SimpleNamespace]:
+            return {"a": SimpleNamespace(full=True)}
+
+        async def wait_ready(self) -> None:
+            await trio.sleep_until(3600)
+
+    node = FullNode()
+    node._backend = node
+    config = huton.Config(name="a", data_dir=tmp_path, shared=False)
+    trio.run(_wait_ready, node, config, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert caplog.text.count("its disk or its quota is full") == 1
