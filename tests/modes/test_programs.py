@@ -18,7 +18,7 @@ import huton
 from huton._runtime.backend.remote.open import release_directory
 from huton._runtime.shared.directory import LOG_FILE, SOCKET_FILE, SharedDirectory
 from huton.config import load_tls, make_directory_config
-from tests.modes.cases import PATIENT, address
+from tests.modes.cases import PATIENT, address, lose_backups
 from tests.modes.test_parity import other_program
 from tests.rpc.test_shared import owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
@@ -119,6 +119,19 @@ def test_close_backs_up_after_the_node_and_its_standby_were_killed():
 
     trio.run(write)
     assert not Path("data", SOCKET_FILE).exists()
+    with huton.sync.open("restored", shared=False, **settings) as restored:
+        assert restored.bucket("b").get("k") == b"last"
+
+
+def test_close_only_logs_a_failed_backup_if_another_program_continues(caplog):
+    Path("backups").mkdir()
+    settings = {"backup_dir": "backups", "restore": "backups", **PATIENT}
+    with huton.sync.open("data", **settings):
+        with huton.sync.open("data", **settings) as script:
+            lose_backups(script)
+        Path("unmounted").rename("backups")
+
+    assert "the final backup failed" in caplog.text
     with huton.sync.open("restored", shared=False, **settings) as restored:
         assert restored.bucket("b").get("k") == b"last"
 

@@ -168,20 +168,24 @@ async def release_directory(config: Config) -> None:
 async def _leave(
     config: Config, directory: SharedDirectory, running: Mapping[str, str], *, release: bool, flush: bool
 ) -> None:
-    """Release the directory. With *flush*, make a node that has restore on start and continues back up its writes."""
+    """Release the directory. With *flush*, make a node that has restore on start and continues back up its writes.
+
+    If that backup fails, only log an error, because the node still has the writes, and tries again.
+    """
     has_backups = config.backup_dir or config.backup_url or find_backup_target(running)
     seconds, failure, reason = RELEASE_TIMEOUT_S + (FINAL_BACKUP_TIMEOUT_S if has_backups else 0), "", ""
+    continues = False
     with trio.move_on_after(seconds, shield=True) as waiting, suppress(HutonError, OSError):
         if release:
             failure = await _request(directory, RELEASE_FILE)  # The node has logged this failure.
-        if flush and not failure and not directory.is_agent_owned:
+        if continues := flush and not failure and not directory.is_agent_owned:
             reason = await _flush(config, directory, release=release)
     if waiting.cancelled_caught and (restores_on_start(config) or running.get("restore") == ON_START):
         reason = f"it has not finished within {seconds:g} seconds: see {directory.path / LOG_FILE}"
     if reason:
         failure = f"the final backup failed, so the last writes may be only in the data directory: {reason}"
         log.error("%s", failure)  # At the interpreter's exit, no caller receives the error.
-    if failure and restores_on_start(config):
+    if failure and restores_on_start(config) and not continues:
         raise StorageError(failure)
 
 
