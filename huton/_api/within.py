@@ -18,6 +18,7 @@ from huton._api.collections.target import Target
 from huton._api.transaction_bucket import TransactionBucket
 from huton._runtime.backend.fencing import FencingToken
 from huton._runtime.backend.interface import Backend, NodeBackend
+from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.backend.transactions.transaction_buffer import Steps, TransactionBuffer
 from huton._util.declined import DECLINED, Declined
 from huton.core.kv.commands import OnlyIf
@@ -67,8 +68,8 @@ class AwaitedTransaction:
     def join(self, backend: object, name: bytes) -> Bucket:
         """Return the bucket *name* of *backend* within this transaction."""
         own, other = self.node_backend, backend.node_backend if isinstance(backend, AwaitedTransaction) else backend
-        # Unpickled handles of one node have separate backends, which share a connection.
-        if other is not own and getattr(other, "connection", other) is not getattr(own, "connection", own):
+        # A simulation has only one cluster.
+        if other is not own and simulated_process.get() is None and _destination(other) != _destination(own):
             raise InvalidRequest("this transaction belongs to another node: get the bucket from the transaction's node")
         return BucketWithin(self, name)
 
@@ -124,6 +125,12 @@ class AwaitedTransaction:
 
     def new_cursor(self, *args: object, **options: object) -> NoReturn:
         _refuse("watches and mirrors")
+
+
+def _destination(backend: object) -> object:
+    """Return a value that is equal for the clients of one cluster, without a request. An embedded node has its own."""
+    connection = getattr(backend, "connection", None)
+    return backend if connection is None else connection.client.welcome.cluster_id or connection
 
 
 class BucketWithin(Bucket):

@@ -17,6 +17,7 @@ from huton._runtime.rpc import blocking_client
 from huton.cli.agent_process import free_addresses
 from huton.tasks import Tasks
 from huton.tasks._calls import connection
+from huton.testing import open_cluster
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -121,9 +122,31 @@ def test_append_reads_nothing(run):
 
 
 @on_both_loops
-def test_unsupported_calls_are_refused(run, backend, address):
+def test_bucket_may_come_from_another_client_of_the_cluster(run, backend, address):
     async def main(node, bucket):
-        async with node.transaction() as transaction, APIS[backend].connect(address) as other:
+        async with APIS[backend].connect(address, request_timeout=DEADLINE_S) as other:
+            async with other.transaction() as transaction:
+                await bucket.within(transaction).increment("n")
+                assert await bucket.get("n") is None
+            assert await bucket.get("n") == 1
+
+    run(main)
+
+
+def test_bucket_may_come_from_another_handle_in_a_simulation():
+    def main():
+        with huton.sync.open("data") as first, huton.sync.open("data") as second:
+            first.transact(lambda transaction: second.bucket("b").within(transaction).set("k", b"v"))
+            return first.bucket("b").get("k")
+
+    with open_cluster(nodes=1) as cluster:
+        assert cluster.start_main(main, on="n1").wait() == {"n1": b"v"}
+
+
+@on_both_loops
+def test_unsupported_calls_are_refused(run, backend, tmp_path):
+    async def main(node, bucket):
+        async with node.transaction() as transaction, APIS[backend].open(tmp_path, shared=False) as other:
             joined = bucket.within(transaction)
             for call, message in [
                 (joined.watch, "watches"),
