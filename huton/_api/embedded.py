@@ -62,10 +62,6 @@ async def open_embedded(
     if env is None:
         env = system_env(config)
     must_fetch = await env.offload.run_sync(partial(check_restore, config))
-    certificates = None
-    if config.tls is not None and (source := source_of(config.tls)) is not None:
-        certificates = CertificateReloader(env, config.tls, source)
-        await certificates.load()
     ports = None
     if config.http is not None or config.resp is not None:
         ports = await env.offload.run_sync(lambda: import_module(PORTS_MODULE).EmbeddedPorts(config))
@@ -84,6 +80,10 @@ async def open_embedded(
             storage = await env.offload.run_sync(partial(discard_if_unused, config, env, storage))
         _check_bootstrap_config(config, storage)
         check_cluster_id(config, storage)
+        certificates = None
+        if config.tls is not None and (source := source_of(config.tls)) is not None:
+            certificates = CertificateReloader(env, config.tls, source, config.name)
+            await certificates.load()
         start_check = None
         if config.backup_dir or config.backup_url:
             from huton._runtime.backups.outdated import check_at_start

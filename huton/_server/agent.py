@@ -131,6 +131,7 @@ async def _serve(
     async with open_node(attrs.evolve(config, shared=False), env=env) as node, trio.open_nursery() as nursery:
         context = make_server_context(node)
         if context.certificates is not None:
+            context.certificates.only_renewals = False
             reloads.append(context.certificates.request_reload)
         if config.shared:
             nursery.start_soon(serve_shared_directory, node, directory)

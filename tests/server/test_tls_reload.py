@@ -51,11 +51,11 @@ class CertificateFiles:
         return load_tls(self.cert, self.key, self.ca, self.revoked)
 
 
-def write(directory: Path, authority: trustme.CA, left: timedelta = 365 * DAY) -> CertificateFiles:
-    """Write the TLS files of node ``a``, replacing any existing ones."""
+def write(directory: Path, authority: trustme.CA, left: timedelta = 365 * DAY, name: str = "a") -> CertificateFiles:
+    """Write the TLS files of the node *name*, replacing any existing ones."""
     files = CertificateFiles(directory / "a.crt", directory / "a.key", directory / "ca.crt")
     issued = authority.issue_cert(
-        "a", "127.0.0.1", not_before=datetime.now(UTC) - 90 * DAY, not_after=datetime.now(UTC) + left
+        name, "127.0.0.1", not_before=datetime.now(UTC) - 90 * DAY, not_after=datetime.now(UTC) + left
     )
     issued.cert_chain_pems[0].write_to_path(files.cert)
     issued.private_key_pem.write_to_path(files.key)
@@ -165,6 +165,13 @@ def polls_often(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixtur
     monkeypatch.setattr(tls_reload, "POLL_INTERVAL_S", 0.05)
 
 
+def renew(files: CertificateFiles) -> None:
+    """Issue the certificate from a new CA, and add that to the trusted ones."""
+    trusted = files.ca.read_bytes()
+    write(files.ca.parent, trustme.CA())
+    files.ca.write_bytes(trusted + files.ca.read_bytes())
+
+
 def issuer_is(context: ssl.SSLContext, files: CertificateFiles) -> bool:
     """Return whether the server *context* and the current *files* trust each other."""
     try:
@@ -188,7 +195,7 @@ def test_an_embedded_node_reloads_its_files_for_all_ports(
         files.key.write_text("half of a k")
         wait_until(lambda: "keeping the old ones: tls_cert, tls_key" in caplog.text)
         HttpClient(http, load_client_tls(files.ca), timeout=DEADLINE_S).status()
-        write(tmp_path, trustme.CA())
+        renew(files)
         wait_until(lambda: "new connections use them" in caplog.text)
 
         HttpClient(http, load_client_tls(files.ca), timeout=DEADLINE_S).status()
@@ -225,9 +232,27 @@ async def test_files_that_changed_after_load_tls_are_reloaded_before_the_node_st
     files = write(tmp_path, trustme.CA())
     tls = files.load()
     for _ in range(2):
-        write(tmp_path, trustme.CA())
+        renew(files)
         async with open_directory(tmp_path / "data", name="a", tls=tls, shared=False):
             assert issuer_is(tls.accept, files)
+
+
+@pytest.mark.anyio
+@pytest.mark.usefixtures("polls_often")
+@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize("other", ["node", "cluster"])
+async def test_a_program_may_reuse_the_paths(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, other: str, is_running: bool
+) -> None:
+    tls = write(tmp_path, AUTHORITY).load()
+    loaded = tls.accept, tls.dial
+    reuse = partial(write, tmp_path, AUTHORITY, name="b") if other == "node" else partial(write, tmp_path, trustme.CA())
+    if not is_running:
+        reuse()
+    async with open_directory(tmp_path / "data", name="a", tls=tls, shared=False):
+        reuse()
+        await until(lambda: "keeping the old ones" in caplog.text, "a warning")
+        assert (tls.accept, tls.dial) == loaded
 
 
 @pytest.mark.anyio
@@ -244,7 +269,7 @@ async def test_a_reload_keeps_the_programs_own_context(
         else:
             trustme.CA().configure_trust(tls.dial)
         own = tls.dial
-        write(tmp_path, trustme.CA())
+        renew(files)
         await until(lambda: "keeps this program's own context in Tls.dial:" in caplog.text, "a warning")
 
         assert tls.dial is own

@@ -27,7 +27,9 @@ log: Final = logging.getLogger("huton.frontends")
 
 
 class Certificates(Protocol):
-    """The methods of ``CertificateReloader`` that the servers use."""
+    """The parts of ``CertificateReloader`` that the servers use."""
+
+    only_renewals: bool
 
     def add_server_context(self, context: ssl.SSLContext) -> None: ...
 

@@ -13,7 +13,7 @@ from typing import Final, NoReturn
 import trio
 
 from huton._runtime.eventloop.env import Env
-from huton._util.security.tls import CONTEXTS, Tls, TlsSource, load_tls, read_expiry, replace_loaded_contexts
+from huton._util.security.tls import CONTEXTS, Tls, TlsSource, load_tls, read_certificate, replace_loaded_contexts
 from huton.errors import ConfigError
 
 log = logging.getLogger("huton.node")
@@ -49,10 +49,18 @@ def read_revocations(path: Path | None) -> set[object]:
 
 
 class CertificateReloader:
-    """Reloads *tls*, and the contexts of the client ports, whenever the files of *source* change."""
+    """Reloads *tls*, and the contexts of the client ports, whenever the files of *source* change.
 
-    def __init__(self, env: Env, tls: Tls, source: TlsSource) -> None:
+    Attributes:
+        only_renewals: whether the new files must still name the node, *name*, and keep one of its CAs. A program may
+            reuse the paths for another node or cluster once it has called ``load_tls``.
+    """
+
+    def __init__(self, env: Env, tls: Tls, source: TlsSource, name: str) -> None:
+        self.only_renewals = True
         self._env = env
+        self._name = name
+        self._is_named = True  # Only a node without other members works with a certificate that lacks its name.
         self._tls = tls
         self._source = source
         self._cert, self._key, _, self._revoked = source.files
@@ -81,7 +89,8 @@ class CertificateReloader:
         offload = self._env.offload.run_sync
         revocations = await offload(partial(read_revocations, self._revoked))
         if await offload(self._source.read_signatures) == self._loaded_signatures:
-            self._revocations, self._expiry = revocations, await offload(self._read_expiry)
+            self._revocations = revocations
+            self._expiry, self._is_named = await offload(self._inspect)
         else:
             await self._reload(None)
         self._warn_if_expiring()
@@ -111,7 +120,9 @@ class CertificateReloader:
         revocations = await offload(partial(read_revocations, self._revoked))
         try:
             new = await offload(partial(load_tls, *self._source.files))
-            expiry = await offload(self._read_expiry)
+            expiry, is_named = await offload(self._inspect)
+            if self.only_renewals:
+                self._check_renewal(new, is_named=is_named)
             for context in self._server_contexts:
                 context.load_cert_chain(self._cert, self._key, password=lambda: "")
         except (ConfigError, OSError) as error:
@@ -121,7 +132,7 @@ class CertificateReloader:
             return
         kept = replace_loaded_contexts(self._tls, new)
         self._loaded_signatures, self._has_reloaded, self._failure = signatures, True, None
-        self._expiry, self._warned_at = expiry, 0
+        self._expiry, self._is_named, self._warned_at = expiry, is_named, 0
         if disconnect_all is not None and revocations - self._revocations and len(kept) < len(CONTEXTS):
             disconnect_all()
             log.info("a certificate was revoked, so all members and remote clients must reconnect")
@@ -135,11 +146,21 @@ class CertificateReloader:
         else:
             log.info("reloaded the certificates; new connections use them")
 
-    def _read_expiry(self) -> str | None:
+    def _inspect(self) -> tuple[str | None, bool]:
+        """Return when the certificate in the files expires, if that is known, and whether it names this node."""
         try:
-            return read_expiry(self._cert, self._key)
+            fields = read_certificate(self._cert, self._key)
         except (ConfigError, OSError):
-            return None
+            fields = {}
+        names = [name.lower() for kind, name in fields.get("subjectAltName", ()) if kind == "DNS"]
+        return fields.get("notAfter"), self._name.lower() in names
+
+    def _check_renewal(self, new: Tls, *, is_named: bool) -> None:
+        if self._is_named and not is_named:
+            raise ConfigError(f"{self._cert} is no longer a certificate for {self._name!r}")
+        trusted = {*self._tls.accept.get_ca_certs(binary_form=True)}
+        if trusted and trusted.isdisjoint(new.accept.get_ca_certs(binary_form=True)):
+            raise ConfigError(f"{self._source.files[2]} has none of the current CAs: add the new CA first, or restart")
 
     def _warn_if_expiring(self) -> None:
         """Log at most once a day that this node's certificate has expired or expires soon."""

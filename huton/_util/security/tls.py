@@ -7,7 +7,7 @@ import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 import attrs
@@ -198,19 +198,15 @@ def load_client_tls(ca: Path) -> ssl.SSLContext:
     return context
 
 
-def read_expiry(cert: Path, key: Path) -> str | None:
-    """Return the expiry time of the certificate *cert*, in the format of ``ssl.cert_time_to_seconds``.
-
-    Returns:
-        None if the time cannot be determined, for example if the certificate is not valid for servers.
-    """
+def read_certificate(cert: Path, key: Path) -> dict[str, Any]:  # Any: as in ``SSLSocket.getpeercert``
+    """Return the fields of the certificate *cert*, or none if they are unreadable, as when it is not for servers."""
     # Python only exposes a certificate that a peer presented and that passed verification, so run a handshake.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.load_verify_locations(cert)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | NO_CHECK_TIME
     client, error = _handshake_in_memory(context, load_server_tls(cert, key))
-    return None if error else str((client.getpeercert() or {}).get("notAfter"))
+    return {} if error else client.getpeercert() or {}
 
 
 def _handshake_in_memory(dial: ssl.SSLContext, accept: ssl.SSLContext) -> tuple[ssl.SSLObject, ssl.SSLError | None]:
