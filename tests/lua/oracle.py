@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from collections.abc import Iterator, Sequence
 from random import Random
@@ -27,6 +28,11 @@ while true do
   io.write(#result, ' ', result)
 end
 """
+
+
+CALL_IN_TABLE = re.compile(rb"[{,;]\s*\w+\s*[\r\n]\s*\(")
+"""Lua 5.1 refuses a line break before the parenthesis of a call, but overlooks one after a name that begins a table's
+field, because it has read ahead for "=". huton refuses it there too, and a released script's reply cannot change."""
 
 
 def run_in_lua(sources: Sequence[bytes], *, execute: bool = True) -> list[bytes]:
@@ -71,6 +77,8 @@ def lua_differences(kind: str, seeds: range) -> Iterator[str]:
         found = run_here(source, execute=kind != "syntax")
         if b"nesting of [[...]] is deprecated" in expected:
             continue  # Later versions of Lua allow this again.
+        if kind == "syntax" and b"ambiguous syntax" in found and CALL_IN_TABLE.search(source):
+            continue
         if kind == "syntax":
             # Only compare whether the source is valid, and the line of the error: the wording differs in rare cases.
             found, expected = (text.split(b":")[:2] for text in (found, expected))
