@@ -99,6 +99,7 @@ Examples:
 @rounds_option(default=5)
 @seconds_option(default=5.0)
 @click.option("--alone", is_flag=True, help="Measure only huton.")
+@click.option("--skip-failover", is_flag=True, help="Do not measure failover times.")
 @click.option(
     "--with",
     "other",
@@ -114,6 +115,7 @@ def compare_(  # noqa: PLR0917  # click passes them by keyword
     rounds: int,
     seconds: float,
     alone: bool,
+    skip_failover: bool,
     other: tuple[str, ...],
     etcd: str,
     directory: Path | None,
@@ -129,13 +131,14 @@ def compare_(  # noqa: PLR0917  # click passes them by keyword
     """
     if alone and other:
         raise click.UsageError("--alone and --with are mutually exclusive")
+    failures = () if skip_failover else tuple(FAILURE_SIGNALS)
     with _work_directory(directory) as work_dir:
-        results = compare(work_dir, rounds, seconds, alone=alone, other=other, etcd=etcd)
+        results = compare(work_dir, rounds, seconds, alone=alone, other=other, etcd=etcd, failures=failures)
     cases = results["cases"]
     click.echo("\n".join(format_cases(cases)))
     idle = ", ".join(f"{system} {percent:.2f} %" for system, percent in results["idle_leader_percent"].items())
     click.echo(f"CPU use of the idle leader: {idle}")
-    for failure in FAILURE_SIGNALS:
+    for failure in failures:
         pauses = ", ".join(
             f"{system} {figures['median']:,.0f} ms (worst {figures['worst']:,.0f})"
             for system, figures in results[f"leader_{failure}_ms"].items()

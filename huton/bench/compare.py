@@ -75,6 +75,7 @@ def compare(
     alone: bool = False,
     other: tuple[str, ...] = (),
     etcd: str = "etcd",
+    failures: Sequence[str] = (),
 ) -> dict[str, Any]:
     """Measure all ``CASES``, idle CPU use and failover time, and return the results with their medians.
 
@@ -85,6 +86,7 @@ def compare(
         alone: whether to measure only huton.
         other: the command of another huton version to measure instead of etcd.
         etcd: the etcd executable.
+        failures: the keys of ``FAILURE_SIGNALS`` for which to measure the failover time.
 
     Raises:
         BenchError: a measurement failed.
@@ -110,11 +112,9 @@ def compare(
             **measure_interleaved(generator, clusters, CASES[-1:], rounds, seconds),
         }
         idle = _measure_idle_cpu(clusters, 2 * rounds * seconds)
-        pauses: dict[str, dict[str, list[float]]] = {
-            failure: {system: [] for system in clusters} for failure in FAILURE_SIGNALS
-        }
+        pauses: dict[str, dict[str, list[float]]] = {name: {system: [] for system in clusters} for name in failures}
         for round_index in range(rounds):
-            for failure in FAILURE_SIGNALS:
+            for failure in failures:
                 for system, cluster in clusters.items():
                     pause = _measure_failover(generator, cluster, failure)
                     pauses[failure][system].append(pause)

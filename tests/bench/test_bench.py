@@ -27,7 +27,7 @@ from huton.bench.clusters import (
     redis_cluster,
     redis_server,
 )
-from huton.bench.compare import CASES, FAILURE_SIGNALS, measure_interleaved
+from huton.bench.compare import CASES, measure_interleaved
 from huton.bench.load import GO_PATH, Measurement, build_generator, fill, measure
 from huton.bench.report import PANEL_HEIGHT, format_cases, format_regressions, plot_cases, plot_timeline, summarize
 from huton.core.kv.backup import backup_blocks, restored_records
@@ -172,17 +172,17 @@ def test_fill_writes_every_key(program: Path) -> None:
 @pytest.mark.timing
 @pytest.mark.long
 @needs_go
-def test_compare_with_released_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compare_with_released_version(tmp_path: Path) -> None:
     """The released code must run, although the checkout has a newer package of the same name."""
-    for end in tuple(FAILURE_SIGNALS):  # Each takes 10 seconds.
-        monkeypatch.delitem(FAILURE_SIGNALS, end)
     released, ran, result = tmp_path / "released", tmp_path / "ran", tmp_path / "result.json"
     installed("877e56a", released)
     with (released / "huton" / "agent.py").open("a") as agent:
         agent.write(f"\nopen({str(ran)!r}, 'w').close()\n")
     options = ["--with", f"PYTHONPATH='{released}' {sys.executable}", "--rounds", "1", "--seconds", "0.1"]
 
-    done = CliRunner().invoke(main, ["compare", *options, "--json", str(result)], catch_exceptions=False)
+    done = CliRunner().invoke(
+        main, ["compare", *options, "--skip-failover", "--json", str(result)], catch_exceptions=False
+    )
 
     assert done.exit_code == 0, done.output
     assert ran.exists()
