@@ -410,3 +410,14 @@ def test_a_directory_that_began_beside_unrelated_backups_keeps_opening():
         for _ in range(2):
             await run_job(other, deployment.settings, "y")
         assert await choices(deployment) == {frozenset("ab"), frozenset("xy")}
+
+
+def test_a_directory_keeps_opening_after_an_unrelated_cluster_has_written_to_its_prefix():
+    @Setup().run
+    async def _(deployment):
+        await run_job(own := Machine(deployment.world), deployment.settings, "a")
+        await run_job(other := Machine(deployment.world), {}, "x")
+        await run_job(other, deployment.settings | {"restore": None}, "y")
+
+        await run_job(own, deployment.settings, "b")
+        assert await choices(deployment) == {frozenset("ab"), frozenset("xy")}

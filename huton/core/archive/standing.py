@@ -112,6 +112,8 @@ def _is_superseded(survey: Survey, local: LocalData, writer: str) -> bool:
         # The operator has chosen the state of an explicit restore, although its source may have kept running.
         is_related = not timeline.counts_as_write and (is_later or not local.is_restored)
         if last is not None:
+            if last.counts_as_write and survey.has_write(timeline.name):
+                is_related = False  # It may have begun beside this cluster's backups, so its history decides.
             is_related |= cluster in survey.seen_by(writer) or last.line == timeline.line
             is_related |= is_later and _may_have_missed(survey.histories.get(writer), local.history)
         if is_related or last is not None:
@@ -134,7 +136,7 @@ def _may_have_missed(later: History | None, own: History) -> bool:
     return was_latest and (later is None or not _sources(own).isdisjoint(_sources(later)))
 
 
-def _sources(history: History) -> set[object]:
+def _sources(history: History) -> set[str | tuple[int, int]]:
     """Return the clusters that *history* continues or replaces, and their lines, which are remembered for longer."""
-    lines = [each.line for each in history.others if each.cluster in history.seen]
-    return {*history.seen, *lines} - {TRIPWIRE_CLUSTER}
+    lines = {each.line for each in history.others if each.cluster in history.seen}
+    return (history.seen.keys() - {TRIPWIRE_CLUSTER}) | lines
