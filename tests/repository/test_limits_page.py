@@ -12,7 +12,7 @@ from typing import Final
 
 import attrs
 
-PAGES: Final = ("reference/limits.md", "reference/reads.md", "internals/buffers.md", "operate/upgrade.md")
+PAGES: Final = ("reference/limits.md", "reference/reads.md", "internals/buffers.md", "reference/versions.md")
 TEXT: Final = "\n".join((Path(__file__).parents[2] / "docs" / page).read_text() for page in PAGES)
 
 VALUE: Final = re.compile(r"(\d[\d,]*)(?: (KiB|MiB|GiB|ms|s|minutes))?<!-- (\S+)\.py::(\S+) -->")
