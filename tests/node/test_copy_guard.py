@@ -64,7 +64,10 @@ async def test_old_copy_waits_for_the_member_with_the_writes(
         await cluster.stop("n2")
         caplog.clear()
         await cluster.start("n2")
-        await until(lambda: "n2 is a copy" in caplog.text and "take_over" in caplog.text, "the reason for the wait")
+        await until(
+            lambda: "n2 is a copy" in caplog.text and "with take_over" in caplog.text, "the reason for the wait"
+        )
+        assert "see take_over" in caplog.text, "the warning at the start names the way out too"
         await cluster.sleep_at_least(3 * cluster.configs["n2"].election_timeout)
         assert cluster.node("n3").status().leader is None
 
