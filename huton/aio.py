@@ -28,7 +28,7 @@ from collections.abc import (
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, TypeVarTuple, Unpack, cast, overload
 
 from huton._api import arguments
 from huton._api import bucket as inner_bucket
@@ -60,6 +60,7 @@ from huton._api.bridge.forks import NodeLoop, pin_to_process
 from huton._api.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 from huton._api.bridge.trio_thread import Loop, enter_block
 from huton._api.codecs import Codec, CodecName, Coder, Entry, TypedCodecName, make_coder
+from huton._api.coded_bucket import CodedBucketView, CodedTransactionBucket
 from huton._api.collections.deques import StoredDeque
 from huton._api.collections.dicts import StoredDict
 from huton._api.collections.no_codec import NO_CODEC
@@ -1428,7 +1429,7 @@ class View:
         bucket = BucketView(self._inner.bucket(name), self._loop)
         if codec is None and type is None and (key_type is None):
             return bucket
-        return CodedBucketView(bucket, make_coder(codec, type, key_type))
+        return CodedBucketView(cast("Any", bucket), make_coder(codec, type, key_type))
 
     def buckets(self) -> list[bytes]:
         """Return the names of all buckets, in byte order."""
@@ -1626,7 +1627,7 @@ class Transaction:
         bucket = TransactionBucket(self._inner.bucket(name), self._loop)
         if codec is None and type is None and (key_type is None):
             return bucket
-        return CodedTransactionBucket(bucket, make_coder(codec, type, key_type))
+        return CodedTransactionBucket(cast("Any", bucket), make_coder(codec, type, key_type))
 
     def publish(
         self,
@@ -2938,344 +2939,6 @@ class CodedBucket(Generic[V, K]):
     def count_local(self) -> int:
         """See ``Bucket.count_local``."""
         return self._raw.count_local()
-
-
-class CodedBucketView(Generic[V, K]):
-    """A ``BucketView`` that converts its values and keys, as ``CodedBucket`` does."""
-
-    def __init__(self, raw: BucketView, coder: Coder[V, K]) -> None:
-        self._raw = raw
-        self._coder = coder
-
-    @property
-    def name(self) -> bytes:
-        """See ``BucketView.name``."""
-        return self._raw.name
-
-    @overload
-    def get(self, key: Key) -> V | None: ...
-
-    @overload
-    def get(self, key: Key, default: D) -> V | D: ...
-
-    def get(self, key: Key, default: D | None = None) -> V | D | None:
-        """See ``BucketView.get``."""
-        encoded = self._coder.encode_key(key)
-        data = self._raw.get(encoded)
-        return default if data is None else self._coder.decode(encoded, data)
-
-    def get_entry(self, key: Key) -> Entry[V, K] | None:
-        """See ``BucketView.get_entry``."""
-        return self._coder.decode_optional_entry(self._raw.get_entry(self._coder.encode_key(key)))
-
-    def get_many(self, keys: Sequence[Key]) -> list[Entry[V, K] | None]:
-        """See ``BucketView.get_many``."""
-        return list(
-            map(self._coder.decode_optional_entry, self._raw.get_many(keys_bytes(keys, self._coder.encode_key)))
-        )
-
-    def scan(
-        self,
-        prefix: Key = b"",
-        *,
-        start: Key | None = None,
-        stop: Key | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-    ) -> list[Entry[V, K]]:
-        """See ``BucketView.scan``."""
-        return self._coder.decode_entries(
-            self._raw.scan(
-                self._coder.encode_key(prefix),
-                start=self._coder.encode_bound(start),
-                stop=self._coder.encode_bound(stop),
-                limit=limit,
-                reverse=reverse,
-            )
-        )
-
-    def count(self) -> int:
-        """See ``BucketView.count``."""
-        return self._raw.count()
-
-    def ttl(self, key: Key) -> float | None:
-        """See ``BucketView.ttl``."""
-        return self._raw.ttl(self._coder.encode_key(key))
-
-    def keys(
-        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
-    ) -> Iterator[K]:
-        """See ``BucketView.keys``."""
-        return map(
-            self._coder.decode_key,
-            self._raw.keys(
-                self._coder.encode_key(prefix),
-                start=self._coder.encode_bound(start),
-                stop=self._coder.encode_bound(stop),
-                reverse=reverse,
-            ),
-        )
-
-    def values(
-        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
-    ) -> Iterator[V]:
-        """See ``BucketView.values``."""
-        return map(
-            self._coder.decode_value,
-            self._raw.items(
-                self._coder.encode_key(prefix),
-                start=self._coder.encode_bound(start),
-                stop=self._coder.encode_bound(stop),
-                reverse=reverse,
-            ),
-        )
-
-    def items(
-        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
-    ) -> Iterator[tuple[K, V]]:
-        """See ``BucketView.items``."""
-        return map(
-            self._coder.decode_item,
-            self._raw.items(
-                self._coder.encode_key(prefix),
-                start=self._coder.encode_bound(start),
-                stop=self._coder.encode_bound(stop),
-                reverse=reverse,
-            ),
-        )
-
-    def as_dict(self, key: Key) -> DictView[V, K]:
-        """See ``BucketView.as_dict``."""
-        return DictView(self._raw.as_dict(self._coder.encode_key(key))._access, self._coder)
-
-    def as_set(self, key: Key) -> SetView[V]:
-        """See ``BucketView.as_set``."""
-        return SetView(self._raw.as_set(self._coder.encode_key(key))._access, self._coder)
-
-    def as_deque(self, key: Key) -> DequeView[V]:
-        """See ``BucketView.as_deque``."""
-        return DequeView(self._raw.as_deque(self._coder.encode_key(key))._access, self._coder)
-
-    def as_ranking(self, key: Key) -> RankingView[V]:
-        """See ``BucketView.as_ranking``."""
-        return RankingView(self._raw.as_ranking(self._coder.encode_key(key))._access, self._coder)
-
-    def __iter__(self) -> Iterator[K]:
-        return map(self._coder.decode_key, self._raw.__iter__())
-
-    def __reversed__(self) -> Iterator[K]:
-        return map(self._coder.decode_key, self._raw.__reversed__())
-
-    def __getitem__(self, key: Key) -> V:
-        encoded = self._coder.encode_key(key)
-        data = self._raw.get(encoded)
-        if data is None:
-            raise KeyError(key)
-        return self._coder.decode(encoded, data)
-
-    def __contains__(self, key: Key) -> bool:
-        return self._raw.__contains__(self._coder.encode_key(key))
-
-    def __len__(self) -> int:
-        return self._raw.__len__()
-
-    def __bool__(self) -> bool:
-        return self._raw.__bool__()
-
-
-class CodedTransactionBucket(Generic[V, K]):
-    """A ``TransactionBucket`` that converts its values and keys, as ``CodedBucket`` does."""
-
-    def __init__(self, raw: TransactionBucket, coder: Coder[V, K]) -> None:
-        self._raw = raw
-        self._coder = coder
-
-    @property
-    def name(self) -> bytes:
-        """See ``TransactionBucket.name``."""
-        return self._raw.name
-
-    @overload
-    def get(self, key: Key) -> V | None: ...
-
-    @overload
-    def get(self, key: Key, default: D) -> V | D: ...
-
-    def get(self, key: Key, default: D | None = None) -> V | D | None:
-        """See ``TransactionBucket.get``."""
-        encoded = self._coder.encode_key(key)
-        data = self._raw.get(encoded)
-        return default if data is None else self._coder.decode(encoded, data)
-
-    def get_entry(self, key: Key) -> Entry[V, K] | None:
-        """See ``TransactionBucket.get_entry``."""
-        return self._coder.decode_optional_entry(self._raw.get_entry(self._coder.encode_key(key)))
-
-    def get_many(self, keys: Sequence[Key]) -> list[Entry[V, K] | None]:
-        """See ``TransactionBucket.get_many``."""
-        return list(
-            map(self._coder.decode_optional_entry, self._raw.get_many(keys_bytes(keys, self._coder.encode_key)))
-        )
-
-    def scan(
-        self,
-        prefix: Key = b"",
-        *,
-        start: Key | None = None,
-        stop: Key | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-    ) -> list[Entry[V, K]]:
-        """See ``TransactionBucket.scan``."""
-        return list(
-            map(
-                self._coder.decode_entry,
-                self._raw.scan(
-                    self._coder.encode_key(prefix),
-                    start=self._coder.encode_bound(start),
-                    stop=self._coder.encode_bound(stop),
-                    limit=limit,
-                    reverse=reverse,
-                ),
-            )
-        )
-
-    def count(self) -> int:
-        """See ``TransactionBucket.count``."""
-        return self._raw.count()
-
-    def ttl(self, key: Key) -> float | None:
-        """See ``TransactionBucket.ttl``."""
-        return self._raw.ttl(self._coder.encode_key(key))
-
-    def keys(
-        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
-    ) -> Iterator[K]:
-        """See ``TransactionBucket.keys``."""
-        return map(
-            self._coder.decode_key,
-            self._raw.keys(
-                self._coder.encode_key(prefix),
-                start=self._coder.encode_bound(start),
-                stop=self._coder.encode_bound(stop),
-                reverse=reverse,
-            ),
-        )
-
-    def values(
-        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
-    ) -> Iterator[V]:
-        """See ``TransactionBucket.values``."""
-        return map(
-            self._coder.decode_value,
-            self._raw.items(
-                self._coder.encode_key(prefix),
-                start=self._coder.encode_bound(start),
-                stop=self._coder.encode_bound(stop),
-                reverse=reverse,
-            ),
-        )
-
-    def items(
-        self, prefix: Key = b"", *, start: Key | None = None, stop: Key | None = None, reverse: bool = False
-    ) -> Iterator[tuple[K, V]]:
-        """See ``TransactionBucket.items``."""
-        return map(
-            self._coder.decode_item,
-            self._raw.items(
-                self._coder.encode_key(prefix),
-                start=self._coder.encode_bound(start),
-                stop=self._coder.encode_bound(stop),
-                reverse=reverse,
-            ),
-        )
-
-    def __iter__(self) -> Iterator[K]:
-        return map(self._coder.decode_key, self._raw.__iter__())
-
-    def __reversed__(self) -> Iterator[K]:
-        return map(self._coder.decode_key, self._raw.__reversed__())
-
-    def __getitem__(self, key: Key) -> V:
-        encoded = self._coder.encode_key(key)
-        data = self._raw.get(encoded)
-        if data is None:
-            raise KeyError(key)
-        return self._coder.decode(encoded, data)
-
-    def __contains__(self, key: Key) -> bool:
-        return self._raw.__contains__(self._coder.encode_key(key))
-
-    def __len__(self) -> int:
-        return self._raw.__len__()
-
-    def __bool__(self) -> bool:
-        return self._raw.__bool__()
-
-    def set(self, key: Key, value: V, *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
-        """See ``TransactionBucket.set``."""
-        self._raw.set(self._coder.encode_key(key), self._coder.encode(value), ttl=ttl, only_if=only_if)
-
-    def set_many(self, items: Items[V], *, ttl: Ttl | None = None, only_if: OnlyIf | None = None) -> None:
-        """See ``TransactionBucket.set_many``."""
-        self._raw.set_many(self._coder.encode_items(items), ttl=ttl, only_if=only_if)
-
-    def compare_and_set(self, key: Key, value: V, *, expected_revision: int, ttl: Ttl | None = None) -> None:
-        """See ``TransactionBucket.compare_and_set``."""
-        self._raw.compare_and_set(
-            self._coder.encode_key(key), self._coder.encode(value), expected_revision=expected_revision, ttl=ttl
-        )
-
-    def compare_and_delete(self, key: Key, *, expected_revision: int) -> None:
-        """See ``TransactionBucket.compare_and_delete``."""
-        self._raw.compare_and_delete(self._coder.encode_key(key), expected_revision=expected_revision)
-
-    def delete(self, *keys: Key) -> None:
-        """See ``TransactionBucket.delete``."""
-        self._raw.delete(*[self._coder.encode_key(each) for each in keys])
-
-    def __setitem__(self, key: Key, value: V) -> None:
-        self._raw.__setitem__(self._coder.encode_key(key), self._coder.encode(value))
-
-    def __delitem__(self, key: Key) -> None:
-        try:
-            del self._raw[self._coder.encode_key(key)]
-        except KeyError:
-            raise KeyError(key) from None
-
-    def clear(self) -> None:
-        """See ``TransactionBucket.clear``."""
-        self._raw.clear()
-
-    def increment(self, key: Key, amount: int = 1, *, ttl: Seconds | None = None, only_if: OnlyIf | None = None) -> int:
-        """See ``TransactionBucket.increment``."""
-        return self._raw.increment(self._coder.encode_key(key), amount, ttl=ttl, only_if=only_if)
-
-    def expire(self, key: Key, ttl: Seconds) -> bool:
-        """See ``TransactionBucket.expire``."""
-        return self._raw.expire(self._coder.encode_key(key), ttl)
-
-    def persist(self, key: Key) -> bool:
-        """See ``TransactionBucket.persist``."""
-        return self._raw.persist(self._coder.encode_key(key))
-
-    def as_dict(self, key: Key, *, ttl: Seconds | None = None) -> TransactionDict[V, K]:
-        """See ``TransactionBucket.as_dict``."""
-        return TransactionDict(self._raw.as_dict(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-
-    def as_set(self, key: Key, *, ttl: Seconds | None = None) -> TransactionSet[V]:
-        """See ``TransactionBucket.as_set``."""
-        return TransactionSet(self._raw.as_set(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
-
-    def as_deque(self, key: Key, *, maxlen: int | None = None, ttl: Seconds | None = None) -> TransactionDeque[V]:
-        """See ``TransactionBucket.as_deque``."""
-        return TransactionDeque(
-            self._raw.as_deque(self._coder.encode_key(key), maxlen=maxlen, ttl=ttl)._access, self._coder
-        )
-
-    def as_ranking(self, key: Key, *, ttl: Seconds | None = None) -> TransactionRanking[V]:
-        """See ``TransactionBucket.as_ranking``."""
-        return TransactionRanking(self._raw.as_ranking(self._coder.encode_key(key), ttl=ttl)._access, self._coder)
 
 
 @closes_on_interrupt

@@ -6,6 +6,8 @@ A method takes its docstring and its full signature from the trio class, so it l
 the node's event loop. mypy checks the copies.
 
 ``huton.sync`` gets the same methods without ``await``, unless ``sync.py`` has its own version.
+
+The buckets of views and transactions have the same methods on every runtime, so trio's coded classes wrap them too.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, I
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, Unpack
+from typing import Any, Generic, Literal, Self, Unpack, cast
 
 from huton._api import arguments
 from huton._api import subscriptions as inner_subscriptions
@@ -39,6 +41,7 @@ from huton._api.bridge.forks import pin_to_process
 from huton._api.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 from huton._api.bridge.trio_thread import enter_block
 from huton._api.codecs import Codec, CodecName, Coder, make_coder
+from huton._api.coded_bucket import CodedBucketView, CodedTransactionBucket
 from huton._api.collections.no_codec import NO_CODEC
 from huton._api.collections.views_and_transactions import (
     DequeView,
@@ -67,8 +70,6 @@ from huton._util.security.keys import hide_keys
 from huton._util.signatures import K, KeyT
 from huton.aio import (
     CodedBucket,
-    CodedBucketView,
-    CodedTransactionBucket,
     D,
     Memoizer,
     StoredDeque,
@@ -283,7 +284,7 @@ class View(Resource):
         bucket = BucketView(self._inner.bucket(name), self._loop)
         if codec is None and type is None and key_type is None:
             return bucket
-        return CodedBucketView(bucket, make_coder(codec, type, key_type))
+        return CodedBucketView(cast("Any", bucket), make_coder(codec, type, key_type))
 
     def __enter__(self) -> View:
         return self
@@ -357,7 +358,7 @@ class Transaction(Block):
         bucket = TransactionBucket(self._inner.bucket(name), self._loop)
         if codec is None and type is None and key_type is None:
             return bucket
-        return CodedTransactionBucket(bucket, make_coder(codec, type, key_type))
+        return CodedTransactionBucket(cast("Any", bucket), make_coder(codec, type, key_type))
 
     def publish(
         self, channel: str | bytes, value: object, *, codec: CodecName | Codec[Any] | None, type: type[Any] | None

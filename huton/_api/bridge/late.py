@@ -11,6 +11,6 @@ def __getattr__(name: str) -> object:
         import_late(*SYNC_MODULES)
         from huton._api.bridge import sync_names
 
-        if name in sync_names.__all__:
+        if hasattr(sync_names, name):
             return globals().setdefault(name, getattr(sync_names, name))
     raise AttributeError(f"module 'huton.sync' has no attribute {name!r}")
