@@ -11,9 +11,10 @@ import click
 
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.mix import fresh_schedule
+from huton.sim.options import SECOND
 from huton.sim.profile import PROFILE_NAMES
 from huton.sim.runner import REAL_NODE_PROFILES
-from huton.sim.schedule import SECOND, read_schedule
+from huton.sim.schedule import read_schedule
 from specs.models import check_models, find_models
 from specs.tlc import ModelError, TlcResult, ToolMissingError, merge_coverage
 from specs.traces import check_traces, record_trace, uncovered_lines

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from huton._api.arguments import Key, bound_bytes, check_flag, key_bytes
 from huton._runtime.backend.interface import Backend, Reader
-from huton.core.kv.keyspace import KeyValue
+from huton.core.kv.entry import KeyValue
 from huton.core.kv.limits import check_limit, check_range
 from huton.core.kv.queries import Page, PageQuery, ScanQuery
 from huton.errors import InvalidRequest

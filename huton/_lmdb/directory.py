@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Final
 
 from huton._lmdb.borrowing import LOG_DIRECTORY, lock_directory
-from huton._lmdb.markers import FORMAT_FILE, REPLACEMENT_DIRECTORY, TEMP_FORMAT_FILE, is_data_directory
+from huton._lmdb.markers import FORMAT_FILE, REPLACEMENT_DIRECTORY, TEMP_FORMAT_FILE
 from huton._lmdb.permissions import inherit_access, inherit_access_recursively
 from huton._util.fork_safety import MULTIPROCESS_HINT, release_in_children
 from huton._util.system import files
@@ -36,16 +36,6 @@ from huton._util.system.fsync import sync_directory, sync_file
 from huton._util.system.locks import find_lock_holder, open_lock, try_lock, unlock
 from huton.core.raft.types import DATA_VERSION
 from huton.errors import CorruptRecord, DirectoryLocked, FormatTooNew, StorageError
-
-__all__ = [
-    "JOURNAL_FILE",
-    "LOG_DIRECTORY",
-    "PREVIOUS_DIRECTORY",
-    "SNAPSHOTS_DIRECTORY",
-    "DataDirectory",
-    "is_data_directory",
-    "state_directory",
-]
 
 JOURNAL_FILE: Final = "journal"
 SNAPSHOTS_DIRECTORY: Final = "snapshots"

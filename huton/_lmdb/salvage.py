@@ -11,18 +11,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
+from huton._lmdb.borrowing import LOG_DIRECTORY
 from huton._lmdb.bulk_load import build_state
-from huton._lmdb.directory import (
-    JOURNAL_FILE,
-    LOG_DIRECTORY,
-    SNAPSHOTS_DIRECTORY,
-    DataDirectory,
-    is_data_directory,
-    state_directory,
-)
+from huton._lmdb.directory import JOURNAL_FILE, SNAPSHOTS_DIRECTORY, DataDirectory, state_directory
 from huton._lmdb.env import DATA_FILE
 from huton._lmdb.filter import KeyFilter
 from huton._lmdb.journal import Journal
+from huton._lmdb.markers import is_data_directory
 from huton._lmdb.permissions import inherit_access
 from huton._lmdb.reads import CheckedTree
 from huton._lmdb.scrub import scrub_until

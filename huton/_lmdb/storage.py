@@ -15,15 +15,11 @@ from pathlib import Path
 
 import lmdb
 
+from huton._lmdb.borrowing import LOG_DIRECTORY
 from huton._lmdb.bulk_load import build_state
 from huton._lmdb.commit_mark import CommitMarkFile
 from huton._lmdb.compaction import StateCopy, release_unused_pages
-from huton._lmdb.directory import (
-    LOG_DIRECTORY,
-    SNAPSHOTS_DIRECTORY,
-    DataDirectory,
-    state_directory,
-)
+from huton._lmdb.directory import SNAPSHOTS_DIRECTORY, DataDirectory, state_directory
 from huton._lmdb.env import DATA_FILE, LmdbEnvironment, create_environment
 from huton._lmdb.log_summary import SummarizedLog
 from huton._lmdb.metadata import NodeMetadata

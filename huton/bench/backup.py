@@ -21,7 +21,8 @@ from huton.bench.clusters import START_TIMEOUT_S, BenchCluster, BenchError, cpu_
 from huton.bench.load import build_generator, keep_writing, make_key
 from huton.cli.agent_process import AgentProcess, make_agents, stop_on_exit, wait_for
 from huton.cli.client.http_client import KeyValuePair
-from huton.core.kv.backup import BackupKey, BackupReader
+from huton.core.kv.backup import BackupReader
+from huton.core.kv.backup_records import BackupKey
 from huton.errors import HutonError
 
 VALUE: Final = b"v" * 100

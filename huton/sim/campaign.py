@@ -25,19 +25,6 @@ from huton.sim.profile import load_profile
 from huton.sim.runner import RunReport, simulate
 from huton.sim.schedule import Schedule
 
-__all__ = [
-    "DEFAULT_PROFILES",
-    "CampaignConfig",
-    "CampaignJournal",
-    "CampaignJournalError",
-    "CampaignStats",
-    "code_digest",
-    "create_pool",
-    "reduce_gc_frequency",
-    "run_schedules",
-    "run_seeds",
-]
-
 SEEDS_PER_COLLECTION: Final = 32
 """A finished run is cyclic garbage, which ``reduce_gc_frequency`` would otherwise keep for a thousand runs."""
 

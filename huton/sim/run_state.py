@@ -8,12 +8,13 @@ from typing import Any, Final, TypeVar
 import attr
 import attrs
 
-from huton.core.kv.keyspace import KeyValue, scan
+from huton.core.kv.entry import KeyValue
+from huton.core.kv.keyspace import scan
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import Configuration, Entry, Index, NodeId, Role, Term
 from huton.core.replica import Effect, Event, Send
 from huton.core.storage.memory import MemoryState
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 
 T = TypeVar("T")
 

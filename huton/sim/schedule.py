@@ -31,19 +31,16 @@ import attrs
 
 from huton.sim.fault_kinds import (
     ALL_NODES,
-    FAULTS,
     FOLLOWER,
     LEADER,
     NODE,
     OTHER,
     REST,
-    TIER_BY_FAULT,
     Fault,
     Trigger,
     validate_fault,
 )
 from huton.sim.options import (
-    SECOND,
     Options,
     coerce_int,
     format_duration,
@@ -53,23 +50,6 @@ from huton.sim.options import (
     parse_duration,
 )
 from huton.sim.scripted_events import Delivery, ScriptedCall, call_from_json, delivery_from_json, event_to_json
-
-__all__ = [
-    "ALL_NODES",
-    "FAULTS",
-    "LEADER",
-    "NODE",
-    "REST",
-    "SECOND",
-    "TIER_BY_FAULT",
-    "Fault",
-    "Schedule",
-    "ScheduleError",
-    "Trigger",
-    "change_schedule",
-    "read_schedule",
-    "write_schedule",
-]
 
 SCHEDULE_VERSION: Final = 2
 

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, get_args
 
 import attrs
 
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.options import Options, OptionsError, coerce_int, format_duration, parse_duration
 from huton.sim.trace import message_label
 

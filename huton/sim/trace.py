@@ -13,7 +13,7 @@ from huton.core.raft.messages import AppendEntries, AppendEntriesReply, PreVoteR
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import NodeId, RequestId
 from huton.core.replica import Answer, Effect, Event, Receive, Send
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.fault_kinds import Fault
 from huton.sim.options import SECOND, format_duration
 from huton.sim.violation import Violation

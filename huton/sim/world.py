@@ -10,7 +10,7 @@ from typing import Any, Final
 import attrs
 
 from huton.core.replica import Receive
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.base_world import TIEBREAK_MASK, BaseWorld
 from huton.sim.checks import CHECKS, Check, CheckEngine, RunState, Violation
 from huton.sim.checks.exemptions import FailureCauses

@@ -9,7 +9,7 @@ from huton.core.raft.effects import Persist
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import RequestId
 from huton.core.replica import Effect, Event, Send, Submit
-from huton.core.wire import ForwardWrites, WriteOutcome
+from huton.core.wire.forwarding import ForwardWrites, WriteOutcome
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, RequestError, StorageFull
 from huton.sim.explain import Recording
 from huton.sim.fault_kinds import Fault

@@ -24,7 +24,7 @@ from huton.core.kv.queries import ChangesQuery, EntriesQuery, TransactionQuery
 from huton.core.replica import SessionOver
 from huton.core.replica.sessions.client import ClientSession
 from huton.core.replica.sessions.table import CLIENT_SESSION_ID_BASE, SESSION_OWNERS_SINCE, session_owner
-from huton.core.wire import FrameReader
+from huton.core.wire.frames import FrameReader
 from huton.core.wire.rpc import BeginSession, EndSession, WriteRequest, decode_client_frame
 from huton.errors import NotCertified, NotShared, NotUpgraded, PermissionDenied
 from tests.access.harness import OTHER, OWN, connect, http, http_request, log_in, open_secured, resp, secret

@@ -10,11 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from huton.core.bootstrap import (
+from huton.core.bootstrap.driver_interface import (
     Bootstrapped,
-    BootstrapProtocol,
     BootstrapReport,
-    BootstrapResponder,
     BootstrapTimeout,
     Effect,
     Event,
@@ -26,9 +24,11 @@ from huton.core.bootstrap import (
     SavePromise,
     SendMessage,
 )
+from huton.core.bootstrap.protocol import BootstrapProtocol
+from huton.core.bootstrap.responder import BootstrapResponder
 from huton.core.raft.types import DATA_VERSION, Configuration, Member, NodeId
 from huton.core.storage.interface import ClusterInfo
-from huton.core.wire import (
+from huton.core.wire.bootstrap import (
     BootstrapAborted,
     BootstrapDecided,
     BootstrapExcluded,

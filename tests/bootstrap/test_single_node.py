@@ -13,13 +13,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from huton.core.bootstrap import (
+from huton.core.bootstrap.driver_interface import (
     AddressesResolved,
     AddressProbed,
     Bootstrapped,
-    BootstrapProtocol,
     BootstrapReport,
-    BootstrapResponder,
     BootstrapTimeout,
     DialedAs,
     Effect,
@@ -34,14 +32,15 @@ from huton.core.bootstrap import (
     Saved,
     SavePromise,
     SendMessage,
-    SingleNodeBootstrap,
 )
-from huton.core.bootstrap.single_node import NO_PEERS_WAIT_NS, PEER_TIMEOUT_NS
+from huton.core.bootstrap.protocol import BootstrapProtocol
+from huton.core.bootstrap.responder import BootstrapResponder
+from huton.core.bootstrap.single_node import NO_PEERS_WAIT_NS, PEER_TIMEOUT_NS, SingleNodeBootstrap
 from huton.core.bootstrap.stale_identity import DIAL_EXPIRY_NS
 from huton.core.peers.dialer import BACKOFF_MAX_NS
 from huton.core.raft.types import Configuration, Member, MemberRole, NodeId
 from huton.core.storage.interface import ClusterInfo
-from huton.core.wire import (
+from huton.core.wire.bootstrap import (
     BootstrapAborted,
     BootstrapExcluded,
     BootstrapNotice,

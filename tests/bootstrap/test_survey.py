@@ -4,24 +4,24 @@ from __future__ import annotations
 
 import pytest
 
-from huton.core.bootstrap import (
+from huton.core.bootstrap.driver_interface import (
     AddressesResolved,
     AddressProbed,
-    BootstrapProtocol,
     BootstrapTimeout,
     DialedAs,
     JoinCluster,
-    JoinProtocol,
     MessageReceived,
     PeerSeen,
     Saved,
     SavePromise,
     SendMessage,
 )
+from huton.core.bootstrap.join import JoinProtocol
+from huton.core.bootstrap.protocol import BootstrapProtocol
 from huton.core.bootstrap.single_node import NO_PEERS_WAIT_NS as NOW
 from huton.core.bootstrap.survey import FORGET_CLUSTER_NS, REPLY_TTL_NS, SECOND_CLUSTER_WAIT_NS, PeerSurvey
 from huton.core.raft.types import Member
-from huton.core.wire import BootstrapNotice, BootstrapProposal, encode_bootstrap
+from huton.core.wire.bootstrap import BootstrapNotice, BootstrapProposal, encode_bootstrap
 
 A, B = Member("a#1", "127.0.0.2:1"), Member("b#2", "127.0.0.3:1")
 C = Member("c#3", "127.0.0.4:1")

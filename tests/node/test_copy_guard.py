@@ -14,7 +14,7 @@ from huton._api.open import open_node
 from huton._runtime.node import readiness
 from huton._util.system import files
 from huton.core.peers import AddressBook
-from huton.core.wire import decode_addresses, encode_addresses
+from huton.core.wire.handshake import decode_addresses, encode_addresses
 from huton.errors import SafetyViolation
 from tests.node.cluster import LocalCluster, local_cluster
 from tests.support.waiting import DEADLINE_S, until

@@ -37,37 +37,29 @@ from huton.core.raft.types import (
 )
 from huton.core.replica.sessions.encoding import encode_batch
 from huton.core.storage.interface import ClusterInfo, Identity
-from huton.core.wire import (
-    Addresses,
-    AdminQueryProgress,
-    AdminReply,
-    BootstrapNotice,
-    DurableState,
+from huton.core.wire.admin import AdminQueryProgress, AdminReply, decode_admin, encode_admin
+from huton.core.wire.bootstrap import BootstrapNotice, JoinRequest, decode_bootstrap, encode_bootstrap
+from huton.core.wire.forwarding import (
     ForwardReads,
     ForwardWrites,
-    FrameKind,
-    Hello,
-    JoinRequest,
-    MemberAddress,
     OutcomeStatus,
-    ProcessId,
     ReadAnswers,
-    SnapshotOffer,
     WriteAnswers,
     WriteOutcome,
-    decode_addresses,
-    decode_admin,
-    decode_bootstrap,
-    decode_message,
-    decode_snapshot_message,
-    encode_addresses,
-    encode_admin,
-    encode_bootstrap,
-    encode_frame,
-    encode_handshake,
-    encode_message,
-    encode_snapshot_message,
 )
+from huton.core.wire.frames import FrameKind, encode_frame
+from huton.core.wire.handshake import (
+    Addresses,
+    DurableState,
+    Hello,
+    MemberAddress,
+    ProcessId,
+    decode_addresses,
+    encode_addresses,
+    encode_handshake,
+)
+from huton.core.wire.messages import decode_message, encode_message
+from huton.core.wire.snapshots import SnapshotOffer, decode_snapshot_message, encode_snapshot_message
 from huton.errors import FrameError
 from huton.sim.model.corrupt_messages import find_int_fields
 from tests.node.cluster import LocalCluster, local_cluster

@@ -21,22 +21,19 @@ from huton.core.peers import Peers
 from huton.core.raft.messages import AppendEntries
 from huton.core.raft.types import Configuration, Index, Member, NodeId, Snapshot, Term
 from huton.core.storage.interface import ClusterInfo, Identity
-from huton.core.wire import (
-    Frame,
-    FrameKind,
-    FrameReader,
-    Hello,
+from huton.core.wire.frames import Frame, FrameKind, FrameReader, encode_frame
+from huton.core.wire.handshake import Hello, encode_handshake
+from huton.core.wire.messages import encode_message
+from huton.core.wire.snapshots import (
+    SNAPSHOT_FORMAT,
+    SNAPSHOT_RESUME_SINCE,
     SnapshotHeader,
     SnapshotMessage,
     SnapshotOffer,
     SnapshotReply,
     decode_snapshot_message,
-    encode_frame,
-    encode_handshake,
-    encode_message,
     encode_snapshot_message,
 )
-from huton.core.wire.snapshots import SNAPSHOT_FORMAT, SNAPSHOT_RESUME_SINCE
 from tests.node.cluster import LocalCluster, local_cluster, local_contents, wait_caught_up, write
 from tests.storage.harness import entry, open_lmdb_storage, persist, persist_term
 from tests.support.waiting import DEADLINE_S, until

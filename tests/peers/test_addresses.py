@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from huton.core.peers import AddressBook
 from huton.core.raft.types import Member, NodeId
-from huton.core.wire import MemberAddress
+from huton.core.wire.handshake import MemberAddress
 
 ME, OTHER = Member(NodeId("a#1"), "a:1"), Member(NodeId("b#2"), "b:1")
 

@@ -9,18 +9,8 @@ import pytest
 
 from huton.core.peers import PeerAuth, PeerConnection
 from huton.core.peers.auth import HandshakeSide
-from huton.core.wire import (
-    Challenge,
-    Frame,
-    FrameKind,
-    FrameReader,
-    Hello,
-    Refusal,
-    SignedHandshake,
-    decode_handshake,
-    encode_frame,
-    encode_handshake,
-)
+from huton.core.wire.frames import Frame, FrameKind, FrameReader, encode_frame
+from huton.core.wire.handshake import Challenge, Hello, Refusal, SignedHandshake, decode_handshake, encode_handshake
 from huton.errors import FrameError, NotCertified
 from huton.sim.tcp.streams import SimSocket
 from tests.peers.world import CLUSTER, SECOND, PeerWorld

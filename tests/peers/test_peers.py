@@ -7,7 +7,8 @@ import pytest
 from huton.core.peers.connections import DEFAULT_WARNING_KIND
 from huton.core.raft.messages import PreVote, RequestVoteReply
 from huton.core.raft.types import Index, Member, NodeId, Term
-from huton.core.wire import PROTOCOL_VERSION_MAX, PeerMessage
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.handshake import PROTOCOL_VERSION_MAX
 from huton.errors import DuplicateMember, OutdatedCopy, WrongCluster
 from tests.peers.world import CLUSTER, SECOND, FakeDisk, FakeNode, PeerWorld
 

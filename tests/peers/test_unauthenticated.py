@@ -7,7 +7,8 @@ import pytest
 from huton.core.peers import UNAUTHENTICATED_MAX
 from huton.core.peers.incoming import CONNECTIONS_PER_NODE_MAX, NON_MEMBERS_MAX
 from huton.core.raft.types import DATA_VERSION, NodeId
-from huton.core.wire import FrameKind, Hello, encode_frame, encode_handshake
+from huton.core.wire.frames import FrameKind, encode_frame
+from huton.core.wire.handshake import Hello, encode_handshake
 from huton.sim.tcp.streams import SimSocket
 from tests.peers.world import CLUSTER, PeerWorld
 

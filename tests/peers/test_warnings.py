@@ -6,7 +6,8 @@ import pytest
 
 from huton.core.peers import PeerReport
 from huton.core.raft.types import NodeId
-from huton.core.wire import FrameKind, Hello, encode_frame, encode_handshake
+from huton.core.wire.frames import FrameKind, encode_frame
+from huton.core.wire.handshake import Hello, encode_handshake
 from tests.peers.world import SECOND, PeerWorld
 
 FORGED = Hello(

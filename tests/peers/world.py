@@ -8,7 +8,10 @@ from collections.abc import Callable
 from huton.core.peers import AddressBook, PeerAuth, Peers
 from huton.core.raft.messages import AppendEntriesReply
 from huton.core.raft.types import Index, Member, NodeId, Term
-from huton.core.wire import AdminMessage, BootstrapMessage, DurableState, Hello, PeerMessage, ProcessId
+from huton.core.wire.admin import AdminMessage
+from huton.core.wire.bootstrap import BootstrapMessage
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.handshake import DurableState, Hello, ProcessId
 from huton.errors import DuplicateMember, OutdatedCopy, RemoteError
 from huton.sim.rng import UINT64_RANGE, KeyedRandom
 from huton.sim.tcp.peer_driver import PeerDriver

@@ -36,7 +36,7 @@ from huton.core.replica import (
     SubmitReads,
 )
 from huton.core.statemachine import ApplyContext, StateWriter
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from tests.storage.dict_state import DictState
 
 MS = 1_000_000

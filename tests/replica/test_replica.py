@@ -25,7 +25,7 @@ from huton.core.replica import (
     Submit,
 )
 from huton.core.statemachine import RESERVED_PREFIX
-from huton.core.wire import ForwardReads, ForwardWrites, OutcomeStatus, WriteAnswers, WriteOutcome
+from huton.core.wire.forwarding import ForwardReads, ForwardWrites, OutcomeStatus, WriteAnswers, WriteOutcome
 from huton.errors import CommandFailed, NoLeader, OutcomeUnknown, Overloaded
 from tests.replica.cluster import Cluster
 from tests.storage.dict_state import DictState

@@ -24,7 +24,7 @@ from huton.core.kv.results import CommandResult
 from huton.core.peers.handshake import error_from_refusal
 from huton.core.raft.types import DATA_VERSION, HardState, Index, NodeId, Snapshot, Term
 from huton.core.storage.layout import encode_entry, entry_key
-from huton.core.wire import admin, bootstrap, frames, handshake, messages, relay, rpc, snapshots
+from huton.core.wire import admin, bootstrap, forwarding, frames, handshake, messages, relay, rpc, snapshots
 from huton.core.wire.codec import Codec
 from tests.storage import harness
 from tests.storage.dict_state import DictState
@@ -262,7 +262,7 @@ def test_page_lists_the_error_for_each_refusal_reason() -> None:
     }
 
 
-@pytest.mark.parametrize("numbers", [frames.FrameKind, messages.OutcomeStatus])
+@pytest.mark.parametrize("numbers", [frames.FrameKind, forwarding.OutcomeStatus])
 def test_page_lists_each_enum_value(numbers: type[IntEnum]) -> None:
     """The page lists all values, in numeric order."""
     listed = ", ".join(f"{number.value} {number.name}" for number in numbers)

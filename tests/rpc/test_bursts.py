@@ -12,7 +12,7 @@ import huton
 import huton.sync
 from huton._runtime.rpc import server
 from huton.core.kv.queries import ValueQuery, encode_query
-from huton.core.wire import FrameReader
+from huton.core.wire.frames import FrameReader
 from huton.core.wire.rpc import ClientChallenge, ClientHello, QueryRequest, decode_client_frame, encode_client_frame
 from tests.support.waiting import DEADLINE_S, wait_until
 

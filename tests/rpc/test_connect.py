@@ -14,7 +14,7 @@ import pytest
 import trio
 
 import huton
-from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import ClientHello, ClientReply, NodeRequest, decode_client_frame, encode_client_frame
 from tests.node.test_tls import make_tls
 from tests.rpc.contract import check_node

@@ -12,7 +12,7 @@ import pytest
 from huton._runtime.rpc.client_protocol import PendingCalls
 from huton._runtime.rpc.failover import DIAL_TIMEOUT_NS, TICK_NS, Failover, MemberLink
 from huton._runtime.rpc.known_members import KnownMembers
-from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
     BeginSession,
     ClientHello,

@@ -23,7 +23,7 @@ from huton.core.kv.commands import (
     TransactionCommand,
     encode_command,
 )
-from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
     BeginSession,
     ClientHello,

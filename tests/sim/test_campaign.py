@@ -19,11 +19,10 @@ from huton.sim.campaign import (
     run_seeds,
 )
 from huton.sim.events import EVENTS, SITUATIONS
-from huton.sim.fault_kinds import NON_SWARM_FAULTS
+from huton.sim.fault_kinds import FAULTS, NON_SWARM_FAULTS, TIER_BY_FAULT
 from huton.sim.faults.generator import draw_schedule
-from huton.sim.options import TIERS
+from huton.sim.options import SECOND, TIERS
 from huton.sim.runner import RunReport, simulate
-from huton.sim.schedule import FAULTS, SECOND, TIER_BY_FAULT
 from tests.support.waiting import wait_until
 
 SHORT = 2 * SECOND

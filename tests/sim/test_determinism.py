@@ -13,8 +13,8 @@ import pytest
 
 import huton
 from huton.sim.faults.generator import draw_schedule
+from huton.sim.options import SECOND
 from huton.sim.runner import simulate
-from huton.sim.schedule import SECOND
 
 PACKAGE = Path(huton.__file__).parent
 

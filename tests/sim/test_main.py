@@ -21,9 +21,10 @@ from huton.sim.cli.summary import FAULT_NOUNS
 from huton.sim.fault_kinds import FAULTS
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.mutation.mutants import mutated_package, read_mutant
+from huton.sim.options import SECOND
 from huton.sim.profile import PROFILE_NAMES
 from huton.sim.runner import simulate
-from huton.sim.schedule import SECOND, read_schedule
+from huton.sim.schedule import read_schedule
 from tests.support.waiting import DEADLINE_S
 
 PACKAGE = Path(huton.__file__).parent

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from huton.sim.campaign import DEFAULT_PROFILES
+from huton.sim.fault_kinds import FAULTS
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import MS, SECOND, Options
 from huton.sim.pairwise import FEATURES, RARE_EVENTS, CampaignCoverage, PairwiseCoverage
-from huton.sim.schedule import FAULTS
 
 CALM = Options(nodes=3, election_timeout_ns=300 * MS)
 FIVE = Options(nodes=5, election_timeout_ns=300 * MS, chunk_ns=50 * MS)

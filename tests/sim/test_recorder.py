@@ -6,9 +6,9 @@ import pytest
 
 from huton.core.raft.events import Applied, Persisted
 from huton.core.raft.types import Role
+from huton.sim.options import SECOND
 from huton.sim.recorder import StepRecorder
 from huton.sim.runner import simulate
-from huton.sim.schedule import SECOND
 from huton.sim.world import World
 from tests.sim.worlds import calm_schedule, with_faults
 

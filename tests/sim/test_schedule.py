@@ -10,18 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from huton.sim.faults.generator import draw_schedule
-from huton.sim.options import NetworkOptions, Options, format_duration, parse_duration
+from huton.sim.options import SECOND, NetworkOptions, Options, format_duration, parse_duration
 from huton.sim.profile import PROFILE_NAMES
-from huton.sim.schedule import (
-    SECOND,
-    Fault,
-    Schedule,
-    ScheduleError,
-    Trigger,
-    change_schedule,
-    read_schedule,
-    write_schedule,
-)
+from huton.sim.schedule import Fault, Schedule, ScheduleError, Trigger, change_schedule, read_schedule, write_schedule
 
 HEADER = '{"v": 2, "seed": 5, "nodes": 3, "duration": "20s"}\n'
 

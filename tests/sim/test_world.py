@@ -11,9 +11,9 @@ import pytest
 from huton.errors import SafetyViolation
 from huton.sim.checks import Violation
 from huton.sim.faults.generator import draw_schedule
-from huton.sim.options import WorkloadOptions
+from huton.sim.options import SECOND, WorkloadOptions
 from huton.sim.runner import simulate
-from huton.sim.schedule import SECOND, Fault, Schedule
+from huton.sim.schedule import Fault, Schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World
 from tests.sim.worlds import calm_schedule

@@ -6,8 +6,8 @@ from typing import Any
 
 import attrs
 
-from huton.sim.options import NetworkOptions, Options, WorkloadOptions
-from huton.sim.schedule import SECOND, Schedule, read_schedule, write_schedule
+from huton.sim.options import SECOND, NetworkOptions, Options, WorkloadOptions
+from huton.sim.schedule import Schedule, read_schedule, write_schedule
 
 __all__ = ["calm_schedule", "with_faults"]
 

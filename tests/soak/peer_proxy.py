@@ -16,7 +16,7 @@ import attrs
 
 from huton._runtime.node.system import USER_TIMEOUT_MS
 from huton.config import Address
-from huton.core.wire import FrameReader
+from huton.core.wire.frames import FrameReader
 from huton.core.wire.handshake import Hello, decode_handshake, member_name
 from huton.errors import RemoteError
 

@@ -11,7 +11,7 @@ import pytest
 
 from huton.config import Address
 from huton.core.raft.types import NodeId
-from huton.core.wire import FrameKind, encode_frame
+from huton.core.wire.frames import FrameKind, encode_frame
 from huton.core.wire.handshake import Hello, encode_handshake
 from huton.sim.consistency.history import Operation
 from tests.soak.cluster import serving

@@ -11,7 +11,7 @@ from __future__ import annotations
 import sys
 
 from huton.sim.faults.generator import draw_schedule
-from huton.sim.schedule import SECOND
+from huton.sim.options import SECOND
 from specs.traces import check_traces, record_trace
 
 TRIES = 60

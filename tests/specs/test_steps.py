@@ -8,8 +8,8 @@ import pytest
 from click.testing import CliRunner
 
 from huton.core.raft.types import Configuration
+from huton.sim.options import SECOND
 from huton.sim.recorder import SoleCommit
-from huton.sim.schedule import SECOND
 from specs.__main__ import main
 from specs.steps import SpecTrace, make_trace
 from specs.tlc import SPECS_DIR

@@ -36,65 +36,70 @@ from huton.core.raft.types import (
     Term,
 )
 from huton.core.raft.validation import COUNT_BITS, NUMBER_BITS
-from huton.core.wire import (
-    Addresses,
+from huton.core.wire.admin import (
     AdminChangeMembers,
     AdminMessage,
     AdminQueryProgress,
     AdminReply,
     AdminTransferLeadership,
+    Compact,
+    CompactionStatus,
+    RedisPort,
+    decode_admin,
+    encode_admin,
+)
+from huton.core.wire.autopilot import Phase, PhaseApproved, PhaseReport
+from huton.core.wire.bootstrap import (
     BootstrapAborted,
     BootstrapDecided,
     BootstrapExcluded,
     BootstrapMessage,
     BootstrapNotice,
     BootstrapProposal,
-    Challenge,
-    DurableState,
-    ForwardReads,
-    ForwardWrites,
-    Hello,
     JoinAccepted,
     JoinRefused,
     JoinRequest,
-    MemberAddress,
+    decode_bootstrap,
+    encode_bootstrap,
+)
+from huton.core.wire.comparison import ScanResult, StateReport
+from huton.core.wire.forwarding import (
+    ForwardReads,
+    ForwardWrites,
+    LongWork,
     OutcomeStatus,
     PeerMessage,
-    ProcessId,
-    ReachablePeers,
     ReadAnswers,
+    WriteAnswers,
+    WriteOutcome,
+)
+from huton.core.wire.handshake import (
+    Addresses,
+    Challenge,
+    DurableState,
+    Hello,
+    MemberAddress,
+    ProcessId,
     Refusal,
     RefusalReason,
-    RelayedMessage,
-    RelayMessage,
     SignedHandshake,
+    decode_addresses,
+    decode_handshake,
+    encode_addresses,
+    encode_handshake,
+)
+from huton.core.wire.messages import decode_message, encode_message
+from huton.core.wire.relay import ReachablePeers, RelayedMessage, RelayMessage, decode_relay, encode_relay
+from huton.core.wire.shipping import ShippedNotice
+from huton.core.wire.snapshots import (
     SnapshotHeader,
     SnapshotMessage,
     SnapshotOffer,
     SnapshotReply,
     SnapshotRequest,
-    WriteAnswers,
-    WriteOutcome,
-    decode_addresses,
-    decode_admin,
-    decode_bootstrap,
-    decode_handshake,
-    decode_message,
-    decode_relay,
     decode_snapshot_message,
-    encode_addresses,
-    encode_admin,
-    encode_bootstrap,
-    encode_handshake,
-    encode_message,
-    encode_relay,
     encode_snapshot_message,
 )
-from huton.core.wire.admin import Compact, CompactionStatus, RedisPort
-from huton.core.wire.autopilot import Phase, PhaseApproved, PhaseReport
-from huton.core.wire.comparison import ScanResult, StateReport
-from huton.core.wire.forwarding import LongWork
-from huton.core.wire.shipping import ShippedNotice
 from huton.core.wire.subscriber_count import CensusKind, CensusQuery, CensusReply
 from huton.errors import FrameError
 from huton.sim.model.corrupt_messages import find_int_fields

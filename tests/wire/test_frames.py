@@ -12,16 +12,8 @@ from huton.core.kv.commands import COMMAND_BYTES_MAX
 from huton.core.raft.messages import AppendEntries
 from huton.core.raft.types import Entry, EntryKind, Index, NodeId, RaftConfig, Term
 from huton.core.raft.validation import COUNT_BITS, NUMBER_BITS
-from huton.core.wire import (
-    FRAME_BYTES_MAX,
-    HELLO_BYTES_MAX,
-    Frame,
-    FrameKind,
-    FrameReader,
-    decode_message,
-    encode_frame,
-    encode_message,
-)
+from huton.core.wire.frames import FRAME_BYTES_MAX, HELLO_BYTES_MAX, Frame, FrameKind, FrameReader, encode_frame
+from huton.core.wire.messages import decode_message, encode_message
 from huton.errors import FrameError
 
 HEADER_SIZE = 12

@@ -9,23 +9,17 @@ import pytest
 
 from huton.core.raft.types import Index, Member, NodeId, RequestId, Term
 from huton.core.storage.interface import Identity
-from huton.core.wire import (
-    HELLO_BYTES_MAX,
+from huton.core.wire.bootstrap import (
+    MEMBERS_MAX,
     BootstrapNotice,
     BootstrapProposal,
-    Hello,
-    OutcomeStatus,
-    WriteAnswers,
-    WriteOutcome,
-    common_version,
     decode_bootstrap,
-    decode_handshake,
-    downgrade_message,
     encode_bootstrap,
-    encode_handshake,
-    member_name,
 )
-from huton.core.wire.bootstrap import MEMBERS_MAX
+from huton.core.wire.forwarding import OutcomeStatus, WriteAnswers, WriteOutcome
+from huton.core.wire.frames import HELLO_BYTES_MAX
+from huton.core.wire.handshake import Hello, common_version, decode_handshake, encode_handshake, member_name
+from huton.core.wire.messages import downgrade_message
 from huton.errors import FrameError, RemoteError
 
 NODE = Identity("node-1", bytes(range(16))).node_id

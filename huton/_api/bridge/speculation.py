@@ -34,7 +34,8 @@ from huton._runtime.backend.ttl import ttl_ns
 from huton._util.declined import DECLINED, Declined
 from huton.core.kv.commands import check_bucket_name, check_key
 from huton.core.kv.conditions import AtRevision, LeaseHeld, RangeUnchanged, ValueIs
-from huton.core.kv.keyspace import KeyValue, prefix_end
+from huton.core.kv.entry import KeyValue
+from huton.core.kv.keyspace import prefix_end
 from huton.core.kv.limits import INTEGER_MAX
 from huton.core.kv.queues.commands import Settlement
 from huton.core.kv.queues.fields import QUEUES_SINCE

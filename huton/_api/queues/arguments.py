@@ -13,13 +13,14 @@ from huton._api.arguments import Seconds
 from huton._api.codecs import Coder, make_coder
 from huton._runtime.backend.ttl import ttl_ns
 from huton.core.kv.limits import INTEGER_MAX, KEYS_MAX, V9_KEY_BYTES_MAX, check_integer, describe_value, to_builtin
-from huton.core.kv.queues.commands import JobSettings, PutJobs
+from huton.core.kv.queues.commands import PutJobs
 from huton.core.kv.queues.fields import (
     JOB_BYTES_MAX,
     PRIORITY_MAX,
     QUEUE_NAME_BYTES_MAX,
     REASON_CHARACTERS_MAX,
     TRIES_MAX,
+    JobSettings,
 )
 from huton.errors import InvalidRequest, OversizedValue
 

@@ -35,8 +35,8 @@ from huton.core.kv.commands import (
     v9_refusal,
 )
 from huton.core.kv.conditions import LeaseHeld
-from huton.core.kv.entry import string_size
-from huton.core.kv.keyspace import KeyValue, get_entry, get_expiry, remaining_ns
+from huton.core.kv.entry import KeyValue, string_size
+from huton.core.kv.keyspace import get_entry, get_expiry, remaining_ns
 from huton.core.kv.limits import RAISED_LIMITS_SINCE
 from huton.core.kv.results import FailureResult, TransactionResult
 from huton.core.kv.transactions import is_too_large

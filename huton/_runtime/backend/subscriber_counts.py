@@ -9,7 +9,7 @@ from huton._runtime.backend.submit import WatchBackend, linearizable_state, requ
 from huton._runtime.worker_channels import CHANNELS_PATTERN, Announcement
 from huton.core.kv.values.messages import CHANNEL_BYTES_MAX
 from huton.core.replica.subscriber_count import QUERY_NAMES_MAX, Count, required_version
-from huton.core.wire import member_name
+from huton.core.wire.handshake import member_name
 from huton.core.wire.subscriber_count import CensusKind
 from huton.errors import NoLeader, RequestError
 

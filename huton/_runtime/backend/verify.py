@@ -13,8 +13,8 @@ from huton._runtime.node.local_node import LocalNode
 from huton.core.raft.events import Timeout
 from huton.core.raft.types import MemberRole, NodeId
 from huton.core.replica import Replica
-from huton.core.wire import member_name
 from huton.core.wire.comparison import COMPARISON_SINCE
+from huton.core.wire.handshake import member_name
 from huton.errors import RequestError
 
 POLL_INTERVAL_S: Final = 0.05

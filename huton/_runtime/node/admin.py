@@ -22,17 +22,16 @@ from huton.core.raft.events import ChangeMembers, TransferLeadership
 from huton.core.raft.membership import MEMBERSHIP_CHANGES_SINCE
 from huton.core.raft.types import Configuration, Member, MemberRole, NodeId, RaftStatus, RequestId
 from huton.core.replica import PrepareStop
-from huton.core.wire import (
+from huton.core.wire.admin import (
     AdminChangeMembers,
     AdminMessage,
     AdminQueryProgress,
     AdminReply,
     AdminRequest,
     AdminTransferLeadership,
-    Hello,
-    member_name,
 )
 from huton.core.wire.bootstrap import MEMBERS_MAX
+from huton.core.wire.handshake import Hello, member_name
 from huton.errors import (
     AdminRequestRefused,
     ConfigError,

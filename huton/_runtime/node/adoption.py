@@ -14,7 +14,7 @@ from huton.core.bootstrap.force_new_cluster import has_replaced
 from huton.core.bootstrap.protocol import decode_promise
 from huton.core.peers import AddressBook
 from huton.core.storage.interface import Storage
-from huton.core.wire import member_name
+from huton.core.wire.handshake import member_name
 from huton.errors import ConfigError, WrongCluster, WrongIdentity
 
 log = logging.getLogger("huton.node")

@@ -18,36 +18,36 @@ from huton._runtime.node.logs.errors import ErrorLog
 from huton._runtime.node.restore import InitialState
 from huton._runtime.node.version_hold import inherit_upgrade
 from huton.config import Config, DirectoryConfig
-from huton.core.bootstrap import (
+from huton.core.bootstrap.driver_interface import (
     AddressesResolved,
     AddressProbed,
     AdmitMember,
     Bootstrapped,
-    BootstrapProtocol,
     BootstrapReport,
-    BootstrapResponder,
     BootstrapTimeout,
     DialedAs,
     Effect,
     Event,
     Excluded,
     JoinCluster,
-    JoinProtocol,
     MessageReceived,
     PeerSeen,
-    PeerSurvey,
     ProbeAddress,
     RefuseRequests,
     SaveClusterInfo,
     Saved,
     SavePromise,
     SendMessage,
-    SingleNodeBootstrap,
 )
+from huton.core.bootstrap.join import JoinProtocol
+from huton.core.bootstrap.protocol import BootstrapProtocol
+from huton.core.bootstrap.responder import BootstrapResponder
+from huton.core.bootstrap.single_node import SingleNodeBootstrap
+from huton.core.bootstrap.survey import PeerSurvey
 from huton.core.raft.types import DATA_VERSION, Configuration, Member, MemberRole, NodeId
 from huton.core.storage.interface import ClusterInfo, Storage
-from huton.core.wire import BootstrapMessage, Hello, member_name
-from huton.core.wire.bootstrap import MEMBERS_MAX
+from huton.core.wire.bootstrap import MEMBERS_MAX, BootstrapMessage
+from huton.core.wire.handshake import Hello, member_name
 from huton.errors import StorageError, WrongCluster
 
 log = logging.getLogger("huton.bootstrap")

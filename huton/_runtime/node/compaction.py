@@ -22,8 +22,8 @@ from huton.core.raft.types import Index, NodeId, Snapshot
 from huton.core.replica import Replica
 from huton.core.replica.disk_queue import checkpoint_fits
 from huton.core.storage.interface import Storage
-from huton.core.wire import member_name
 from huton.core.wire.admin import ERROR_CHARACTERS_MAX, Compact, CompactionStatus
+from huton.core.wire.handshake import member_name
 from huton.errors import AdminRequestRefused, NoLeader, NoSpace, OutcomeUnknown, Overloaded, StorageError
 
 if TYPE_CHECKING:

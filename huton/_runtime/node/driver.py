@@ -62,8 +62,8 @@ from huton.core.replica import (
 )
 from huton.core.replica.outbox.outbox import Outbox
 from huton.core.storage.interface import Storage
-from huton.core.wire import PeerMessage, downgrade_message
-from huton.core.wire.messages import VERSIONED_MESSAGES
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.messages import VERSIONED_MESSAGES, downgrade_message
 from huton.errors import AdminRequestRefused, NoLeader, OutcomeUnknown, Overloaded, StorageError
 
 log = logging.getLogger("huton.node")

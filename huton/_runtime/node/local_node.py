@@ -53,8 +53,9 @@ from huton.core.raft.types import Configuration, Member, NodeId
 from huton.core.replica import DisputeChanged, StatesDiffer
 from huton.core.statemachine import StateReader
 from huton.core.storage.interface import FreeSpace, LiveState, Storage
-from huton.core.wire import DurableState, Frame, FrameReader, ProcessId
 from huton.core.wire.admin import COMPACTION_SINCE
+from huton.core.wire.frames import Frame, FrameReader
+from huton.core.wire.handshake import DurableState, ProcessId
 from huton.errors import (
     AdminRequestRefused,
     CorruptRecord,

@@ -11,7 +11,7 @@ from huton._runtime.node.driver import ReplicaDriver
 from huton._util.text import escape_controls
 from huton.config import Config
 from huton.core.raft.types import Member
-from huton.core.wire import member_name
+from huton.core.wire.handshake import member_name
 
 log = logging.getLogger("huton.node")
 

@@ -12,7 +12,7 @@ from typing import BinaryIO, Final
 import attrs
 import msgspec
 
-from huton._lmdb.directory import is_data_directory
+from huton._lmdb.markers import is_data_directory
 from huton._runtime.object_store import is_temporary, require_obstore
 from huton._util.system.files import is_stream, open_file, open_from_start
 from huton._util.system.fsync import sync_directory, sync_file

@@ -7,15 +7,8 @@ from typing import Final
 import trio
 
 from huton._runtime.node.transport.frames import expect_payload, next_frame
-from huton.core.wire import (
-    FrameKind,
-    FrameReader,
-    SnapshotMessage,
-    SnapshotReply,
-    decode_snapshot_message,
-    encode_frame,
-    encode_snapshot_message,
-)
+from huton.core.wire.frames import FrameKind, FrameReader, encode_frame
+from huton.core.wire.snapshots import SnapshotMessage, SnapshotReply, decode_snapshot_message, encode_snapshot_message
 from huton.errors import FrameError
 
 CHUNK_TIMEOUT_S: Final = 60.0

@@ -31,19 +31,16 @@ from huton._runtime.node.transport.frames import expect_payload
 from huton.core.raft.effects import SendSnapshot
 from huton.core.raft.types import NodeId, Term
 from huton.core.storage.interface import SnapshotReader, SnapshotWriter, Storage
-from huton.core.wire import (
-    FRAME_BYTES_MAX,
-    Frame,
-    FrameKind,
-    FrameReader,
+from huton.core.wire.frames import FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, encode_frame
+from huton.core.wire.snapshots import (
+    SNAPSHOT_FORMAT,
+    SNAPSHOT_RESUME_SINCE,
     SnapshotHeader,
     SnapshotOffer,
     SnapshotReply,
     SnapshotRequest,
     decode_snapshot_message,
-    encode_frame,
 )
-from huton.core.wire.snapshots import SNAPSHOT_FORMAT, SNAPSHOT_RESUME_SINCE
 from huton.errors import FrameError, RemoteError, StorageError
 
 # Snapshots of interrupted transfers are kept for a while, so that the next attempt can resume.

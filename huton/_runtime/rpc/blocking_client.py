@@ -21,7 +21,7 @@ from huton._util.fork_safety import close_in_children
 from huton._util.system.boot_clock import steady_clock_s
 from huton._util.system.forks import process_local_int
 from huton._util.system.signals import without_sigpipe
-from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
     ClientKeepAlive,
     ClientMessage,

@@ -27,7 +27,7 @@ import attrs
 from huton._runtime.rpc.client_protocol import PendingCalls
 from huton._runtime.rpc.handshake import STATUS_ID, STATUS_REQUEST, ClientHandshake, merge_status
 from huton._runtime.rpc.known_members import KnownMembers
-from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
     ClientKeepAlive,
     ClientMessage,

@@ -25,7 +25,8 @@ from huton.core.access.policy import DATA_ACCESS, FULL_ACCESS, Permissions
 from huton.core.kv.parts import PARTS_RPC_VERSION
 from huton.core.kv.queries import COLLECTIONS_RPC_VERSION
 from huton.core.statemachine import StateReader
-from huton.core.wire import FRAME_BYTES_MAX, Frame, FrameReader, member_name
+from huton.core.wire.frames import FRAME_BYTES_MAX, Frame, FrameReader
+from huton.core.wire.handshake import member_name
 from huton.core.wire.rpc import (
     RPC_VERSION,
     ClientChallenge,

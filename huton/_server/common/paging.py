@@ -8,8 +8,8 @@ import attrs
 
 from huton._runtime.backend.submit import ReadWriteBackend, linearizable_state
 from huton.core.kv.commands import check_range
-from huton.core.kv.entry import string_size
-from huton.core.kv.keyspace import KeyValue, scan
+from huton.core.kv.entry import KeyValue, string_size
+from huton.core.kv.keyspace import scan
 from huton.core.statemachine import StateReader
 
 if TYPE_CHECKING:

@@ -27,7 +27,8 @@ from huton.core.kv.commands import (
     encode_command,
     v9_refusal,
 )
-from huton.core.kv.keyspace import KeyValue, get_record, value_size
+from huton.core.kv.entry import KeyValue
+from huton.core.kv.keyspace import get_record, value_size
 from huton.core.kv.limits import RAISED_LIMITS_SINCE
 from huton.core.kv.trees.pages import LAST_NUMBER_KEY
 from huton.core.statemachine import StateReader

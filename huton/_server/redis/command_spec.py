@@ -11,40 +11,6 @@ import attrs
 from huton._server.redis.resp import Command, Reply
 from huton._server.redis.session import RedisSession
 from huton.core.kv.machine import KeyValue
-from huton.core.kv.redis.command_table import ALL_KEYS, DELETE, FIRST_KEY, READ, SLOW_READ, WRITE
-
-__all__ = [
-    "ADMIN",
-    "ALL_KEYS",
-    "ALWAYS",
-    "COMMANDS",
-    "CONNECTION",
-    "DELETE",
-    "FIRST_KEY",
-    "GENERIC",
-    "HIDDEN",
-    "READ",
-    "SCRIPTING",
-    "SERVER",
-    "SLOW_READ",
-    "STRING",
-    "TRANSACTIONS",
-    "WRITE",
-    "BlockingCommand",
-    "CommandGroup",
-    "CommandHandler",
-    "CommandKind",
-    "CommandSpec",
-    "Dispatch",
-    "LocalCommand",
-    "ReadCall",
-    "ReadCommand",
-    "SetCommand",
-    "WriteCommand",
-    "alone",
-    "read_key",
-    "read_keys",
-]
 
 
 @attrs.frozen

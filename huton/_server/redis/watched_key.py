@@ -10,7 +10,8 @@ import attrs
 from huton._runtime.backend.submit import ReadWriteBackend, linearizable_state
 from huton.core.kv.commands import check_key
 from huton.core.kv.conditions import AtRevision, Condition, ExpiryIs
-from huton.core.kv.keyspace import KeyValue, get_entry, get_expiry, remaining_ns, string_value
+from huton.core.kv.entry import KeyValue
+from huton.core.kv.keyspace import get_entry, get_expiry, remaining_ns, string_value
 from huton.core.statemachine import StateReader
 
 ATTEMPTS_MAX: Final = 1_000

@@ -10,7 +10,7 @@ import attrs
 
 from huton.core.raft.types import Member, MemberRole, NodeId
 from huton.core.storage.interface import ClusterInfo
-from huton.core.wire import BootstrapMessage
+from huton.core.wire.bootstrap import BootstrapMessage
 
 # ---------------------------------------------------------------------- events
 

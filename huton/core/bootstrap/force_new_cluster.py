@@ -15,7 +15,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from huton._util.version import HELD_VERSION_MIN
-from huton.core.kv.backup import BackupRecord, iter_backup_records, restored_records
+from huton.core.kv.backup import iter_backup_records, restored_records
+from huton.core.kv.backup_records import BackupRecord
 from huton.core.kv.machine import KeyValueMachine
 from huton.core.kv.timeline import raise_job_ids
 from huton.core.raft.types import (

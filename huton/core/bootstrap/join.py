@@ -25,7 +25,8 @@ from huton.core.bootstrap.force_new_cluster import has_replaced
 from huton.core.bootstrap.survey import CLUSTER_GONE, PeerSurvey
 from huton.core.raft.types import Configuration, Member, NodeId
 from huton.core.storage.interface import ClusterInfo
-from huton.core.wire import JoinAccepted, JoinRefused, JoinRequest, member_name
+from huton.core.wire.bootstrap import JoinAccepted, JoinRefused, JoinRequest
+from huton.core.wire.handshake import member_name
 
 JOIN_INTERVAL_NS: Final = 500_000_000
 """How often the join request is repeated."""

@@ -53,7 +53,8 @@ from huton.core.bootstrap.single_node import SingleNodeBootstrap
 from huton.core.bootstrap.survey import PeerSurvey
 from huton.core.raft.types import DATA_VERSION, Configuration, Member, MemberRole, NodeId
 from huton.core.storage.interface import ClusterInfo
-from huton.core.wire import (
+from huton.core.wire.bootstrap import (
+    MEMBERS_MAX,
     BootstrapAborted,
     BootstrapDecided,
     BootstrapExcluded,
@@ -62,9 +63,8 @@ from huton.core.wire import (
     BootstrapProposal,
     decode_bootstrap,
     encode_bootstrap,
-    member_name,
 )
-from huton.core.wire.bootstrap import MEMBERS_MAX
+from huton.core.wire.handshake import member_name
 from huton.errors import CorruptRecord, FrameError
 
 # Conversions between three forms of a new cluster's description: the accepted proposal that is stored on disk, the

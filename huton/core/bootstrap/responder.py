@@ -21,7 +21,7 @@ from huton.core.bootstrap.protocol import decision_message
 from huton.core.bootstrap.stale_identity import StaleIdentityCheck
 from huton.core.raft.types import Configuration, Member, NodeId
 from huton.core.storage.interface import ClusterInfo
-from huton.core.wire import (
+from huton.core.wire.bootstrap import (
     BootstrapAborted,
     BootstrapDecided,
     BootstrapExcluded,
@@ -29,8 +29,8 @@ from huton.core.wire import (
     JoinAccepted,
     JoinRefused,
     JoinRequest,
-    member_name,
 )
+from huton.core.wire.handshake import member_name
 
 EXPIRY_INTERVAL_NS: Final = 1_000_000_000
 """How often a member checks for non-members that it has not seen recently, in order to forget them."""

@@ -42,8 +42,8 @@ from huton.core.bootstrap.driver_interface import (
 )
 from huton.core.bootstrap.stale_identity import StaleIdentityCheck
 from huton.core.raft.types import Member, NodeId
-from huton.core.wire import BootstrapNotice, member_name
-from huton.core.wire.bootstrap import MEMBERS_MAX
+from huton.core.wire.bootstrap import MEMBERS_MAX, BootstrapNotice
+from huton.core.wire.handshake import member_name
 
 PEER_TIMEOUT_NS: Final = 3_000_000_000
 """How long to wait for a peer that does not respond."""

@@ -11,7 +11,7 @@ from typing import Final
 from huton.core.bootstrap.discovery import is_name_conflict
 from huton.core.bootstrap.driver_interface import BootstrapReport, DialedAs, Effect, RefuseRequests
 from huton.core.raft.types import Member
-from huton.core.wire import member_name
+from huton.core.wire.handshake import member_name
 
 DIAL_EXPIRY_NS: Final = 10_000_000_000
 """How long this node remembers that another cluster mistakes it for a member, after that cluster last dialled it.

@@ -29,8 +29,8 @@ from huton.core.bootstrap.driver_interface import (
 from huton.core.bootstrap.force_new_cluster import has_replaced
 from huton.core.bootstrap.single_node import NO_PEERS_WAIT_NS
 from huton.core.raft.types import NodeId
-from huton.core.wire import BootstrapNotice, member_name
-from huton.core.wire.bootstrap import MEMBERS_MAX
+from huton.core.wire.bootstrap import MEMBERS_MAX, BootstrapNotice
+from huton.core.wire.handshake import member_name
 
 PROBE_INTERVAL_NS: Final = 500_000_000
 """The pause between two probes of one address."""

@@ -55,22 +55,6 @@ from huton.core.kv.trees.pages import LAST_NUMBER_KEY
 from huton.core.statemachine import StateReader
 from huton.errors import CorruptRecord, FormatTooNew
 
-__all__ = [
-    "BackupKey",
-    "BackupReader",
-    "BackupRecord",
-    "BucketChunk",
-    "CollectionRecord",
-    "ElementsRecord",
-    "ReceiptRecord",
-    "SizeLimitRecord",
-    "backup_blocks",
-    "count_keys_in",
-    "empty_backup",
-    "iter_backup_records",
-    "restored_records",
-]
-
 FIRST_LINE: Final = b"huton-backup %d\n"
 
 FORMAT_VERSION: Final = 2

@@ -22,8 +22,9 @@ from huton.core.kv.commands import (
     encode_command,
     encode_result,
 )
+from huton.core.kv.entry import KeyValue
 from huton.core.kv.expiry import next_sweep_time
-from huton.core.kv.keyspace import KeyValue, bucket_key
+from huton.core.kv.keyspace import bucket_key
 from huton.core.kv.limits import RAISED_LIMITS_SINCE, limits_at
 from huton.core.kv.redis.additions import CALL_PREFIX, apply_additions
 from huton.core.kv.redis.calls import Call

@@ -20,10 +20,9 @@ from huton.core.kv.buckets import BucketUsage, bucket_usage
 from huton.core.kv.commands import KEYS_MAX, TTL_NS_MAX, TransactionCommand
 from huton.core.kv.conditions import Condition
 from huton.core.kv.coordination.turns import contended_locks
-from huton.core.kv.entry import CollectionEntry, string_size
+from huton.core.kv.entry import CollectionEntry, KeyValue, string_size
 from huton.core.kv.field_types import AtMostKeysMax, BucketName, Key, Keys, RangeBound, Revision
 from huton.core.kv.keyspace import (
-    KeyValue,
     count_keys,
     get_entry,
     get_expiry,

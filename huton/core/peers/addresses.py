@@ -14,8 +14,9 @@ from huton._util.address import is_address
 from huton._util.version import Upgrade, earliest_upgrade
 from huton.core.raft.types import Member, NodeId
 from huton.core.raft.validation import NUMBER_BITS, is_implausible_jump
-from huton.core.wire import MEMBER_ADDRESSES_MAX, MemberAddress, decode_addresses
 from huton.core.wire.codec import Codec
+from huton.core.wire.frames import MEMBER_ADDRESSES_MAX
+from huton.core.wire.handshake import MemberAddress, decode_addresses
 from huton.errors import CorruptRecord, FrameError
 
 UNKNOWN_ADDRESS: Final = ""

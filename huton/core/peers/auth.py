@@ -15,7 +15,7 @@ from typing import Final
 
 from huton.core.peers.connection import PeerConnection
 from huton.core.raft.types import NodeId
-from huton.core.wire import (
+from huton.core.wire.handshake import (
     NONCE_BYTES,
     Challenge,
     Hello,

@@ -15,7 +15,8 @@ import attrs
 from huton.core.raft.messages import AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply
 from huton.core.raft.types import Index, NodeId, Term
 from huton.core.raft.validation import is_implausible_jump
-from huton.core.wire import DurableState, Hello, PeerMessage, ProcessId
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.handshake import DurableState, Hello, ProcessId
 
 AGE_TOLERANCE_NS: Final = 1_000_000_000
 """The tolerance for network delay when the uptimes of two processes are compared.

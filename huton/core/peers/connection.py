@@ -6,7 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from huton.core.raft.types import NodeId
-from huton.core.wire import Frame, FrameKind, FrameReader, Hello, encode_frame, member_name
+from huton.core.wire.frames import Frame, FrameKind, FrameReader, encode_frame
+from huton.core.wire.handshake import Hello, member_name
 from huton.errors import NotCertified
 
 QUEUE_BYTES_MAX: int = 16 << 20

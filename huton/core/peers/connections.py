@@ -10,7 +10,7 @@ from huton.core.peers.connection import PeerConnection
 from huton.core.peers.dialer import DialPurpose
 from huton.core.peers.driver_interface import Close, Detach, Dial, Effect, Flush, PeerReport
 from huton.core.raft.types import NodeId
-from huton.core.wire import FRAME_BYTES_MAX, FrameKind
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameKind
 from huton.errors import (
     DuplicateMember,
     FrameError,

@@ -7,7 +7,7 @@ from typing import Final, Protocol
 
 from huton.core.peers.connection import PeerConnection
 from huton.core.raft.types import NodeId
-from huton.core.wire import Hello
+from huton.core.wire.handshake import Hello
 
 BACKOFF_MIN_NS: Final = 50_000_000
 """The first reconnect delay."""

@@ -12,7 +12,11 @@ import attrs
 from huton.core.peers.connection import PeerConnection
 from huton.core.raft.fast_struct import fast_struct
 from huton.core.raft.types import NodeId
-from huton.core.wire import AdminMessage, BootstrapMessage, DurableState, Frame, Hello, PeerMessage
+from huton.core.wire.admin import AdminMessage
+from huton.core.wire.bootstrap import BootstrapMessage
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.frames import Frame
+from huton.core.wire.handshake import DurableState, Hello
 from huton.errors import RemoteError
 
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from huton.core.wire import Frame, FrameKind, Refusal, RefusalReason
+from huton.core.wire.frames import Frame, FrameKind
+from huton.core.wire.handshake import Refusal, RefusalReason
 from huton.errors import (
     DuplicateMember,
     FrameError,

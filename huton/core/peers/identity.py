@@ -14,7 +14,7 @@ from huton.core.peers.connection import PeerConnection
 from huton.core.peers.driver_interface import PeerCallbacks
 from huton.core.peers.trusted_members import TrustedMembers
 from huton.core.raft.types import DATA_VERSION, Member, NodeId
-from huton.core.wire import Hello, ProcessId, common_version
+from huton.core.wire.handshake import Hello, ProcessId, common_version
 from huton.errors import ConfigError, DuplicateMember, OutdatedCopy, RemoteError
 
 

@@ -18,23 +18,20 @@ from huton.core.peers.outgoing import OutgoingConnections
 from huton.core.peers.unauthenticated import UnauthenticatedPool
 from huton.core.raft.messages import PreVote
 from huton.core.raft.types import NodeId
-from huton.core.wire import (
-    FRAME_BYTES_MAX,
-    Frame,
-    FrameKind,
+from huton.core.wire.admin import decode_admin
+from huton.core.wire.bootstrap import decode_bootstrap
+from huton.core.wire.frames import FRAME_BYTES_MAX, Frame, FrameKind
+from huton.core.wire.handshake import (
     Hello,
-    ReachablePeers,
     Refusal,
     RefusalReason,
     SignedHandshake,
     decode_addresses,
-    decode_admin,
-    decode_bootstrap,
     decode_handshake,
-    decode_message,
-    decode_relay,
     encode_handshake,
 )
+from huton.core.wire.messages import decode_message
+from huton.core.wire.relay import ReachablePeers, decode_relay
 from huton.errors import FrameError, NotCertified, RemoteError, WrongCluster
 
 _MESSAGE: Final = FrameKind.MESSAGE

@@ -22,10 +22,9 @@ from huton.core.peers.other_clusters import OtherClusters
 from huton.core.peers.relay import Relay
 from huton.core.peers.startup_check import StartupCheck
 from huton.core.raft.types import Member, NodeId
-from huton.core.wire import (
+from huton.core.wire.frames import Frame, FrameKind
+from huton.core.wire.handshake import (
     Challenge,
-    Frame,
-    FrameKind,
     Hello,
     MemberAddress,
     Refusal,

@@ -24,19 +24,12 @@ from huton.core.peers.incoming import UNAUTHENTICATED_MAX, IncomingConnections
 from huton.core.peers.outgoing import OutgoingConnections
 from huton.core.peers.relay import RELAY_VERSION_MIN
 from huton.core.raft.types import Member, NodeId
-from huton.core.wire import (
-    Addresses,
-    AdminMessage,
-    BootstrapMessage,
-    FrameKind,
-    Hello,
-    PeerMessage,
-    ProcessId,
-    encode_addresses,
-    encode_admin,
-    encode_bootstrap,
-    encode_message,
-)
+from huton.core.wire.admin import AdminMessage, encode_admin
+from huton.core.wire.bootstrap import BootstrapMessage, encode_bootstrap
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.frames import FrameKind
+from huton.core.wire.handshake import Addresses, Hello, ProcessId, encode_addresses
+from huton.core.wire.messages import encode_message
 
 ADDRESSES_VERSION_MIN: Final = 2
 """The first protocol version in which members gossip their addresses in ADDRESSES frames."""
@@ -202,7 +195,7 @@ class Peers:
         return self._clone_detector.is_admitted(hello)
 
     def protocol_version(self, node: NodeId) -> int:
-        """Return the protocol version for messages to *node*; see ``huton.core.wire.downgrade_message``."""
+        """Return the protocol version for messages to *node*; see ``huton.core.wire.messages.downgrade_message``."""
         link = self._links.get(node)
         # Relayed messages use the oldest version that supports relaying.
         return RELAY_VERSION_MIN if link is None or link.hello is None else link.hello.version_max

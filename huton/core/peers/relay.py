@@ -19,7 +19,10 @@ from huton.core.peers.connections import ConnectionTable
 from huton.core.peers.dialer import PeerLink
 from huton.core.peers.driver_interface import PeerCallbacks
 from huton.core.raft.types import NodeId
-from huton.core.wire import FrameKind, PeerMessage, ReachablePeers, RelayedMessage, encode_message, encode_relay
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.frames import FrameKind
+from huton.core.wire.messages import encode_message
+from huton.core.wire.relay import ReachablePeers, RelayedMessage, encode_relay
 
 RELAY_VERSION_MIN: Final = 2
 """The first protocol version with RELAY frames."""

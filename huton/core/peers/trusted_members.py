@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from huton.core.peers.auth import PeerAuth
 from huton.core.peers.driver_interface import PeerCallbacks
 from huton.core.raft.types import NodeId
-from huton.core.wire import Hello, MemberAddress
+from huton.core.wire.handshake import Hello, MemberAddress
 
 
 class TrustedMembers:

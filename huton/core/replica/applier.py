@@ -19,7 +19,7 @@ from huton.core.statemachine import RESERVED_PREFIX, StateMachine
 from huton.core.storage.checkpoint_batch import CheckpointBatch
 from huton.core.storage.interface import LiveState
 from huton.core.storage.overlay import Overlay
-from huton.core.wire import WriteOutcome
+from huton.core.wire.forwarding import WriteOutcome
 
 HOLDER_KEY: Final = RESERVED_PREFIX + b"o"
 """The record with the id of the member that vouches for a checkpoint. Under another id, the state is a copy."""

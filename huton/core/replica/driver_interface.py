@@ -21,7 +21,7 @@ from huton.core.replica.sessions.client import ClientSession
 from huton.core.replica.write_types import CommandSource
 from huton.core.storage.checkpoint_batch import CheckpointBatch
 from huton.core.storage.interface import LiveState
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.errors import RequestError
 
 __all__ = [

@@ -59,10 +59,9 @@ from huton.core.replica.subscriber_count import SubscriberCounter
 from huton.core.replica.watchers import Watchers
 from huton.core.statemachine import StateMachine, StateReader
 from huton.core.storage.interface import LiveState
-from huton.core.wire import OutcomeStatus, PeerMessage, WriteOutcome
 from huton.core.wire.autopilot import PhaseApproved, PhaseReport
 from huton.core.wire.comparison import StateReport
-from huton.core.wire.forwarding import LongWork
+from huton.core.wire.forwarding import LongWork, OutcomeStatus, PeerMessage, WriteOutcome
 from huton.core.wire.shipping import SHIPPED_NOTICE_SINCE, ShippedNotice
 from huton.core.wire.subscriber_count import CensusQuery, CensusReply
 

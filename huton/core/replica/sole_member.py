@@ -23,7 +23,7 @@ from huton.core.replica.driver_interface import ClientWrite, ReplicaConfig, Writ
 from huton.core.replica.requests.write_results import result_from_outcome
 from huton.core.replica.requests.writes import COMMAND_OVERHEAD_BYTES, PendingWrites
 from huton.core.replica.sessions.encoding import SessionCommands, encode_batch
-from huton.core.wire import OutcomeStatus, WriteOutcome
+from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.errors import RequestError
 
 ENTRY_BYTES_MAX: int = 1 << 16

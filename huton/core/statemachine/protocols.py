@@ -9,33 +9,8 @@ from collections.abc import Iterator
 from typing import Final, Protocol, runtime_checkable
 
 from huton.core.statemachine.context import (
-    CHANGE_OVERHEAD_BYTES,
-    COMMAND_CHANGES_BYTES_MAX,
-    ENTRY_FULL,
-    OMITTED,
     ApplyContext,
-    ChangeBuffer,
-    ChangeRecord,
 )
-
-__all__ = [
-    "CHANGE_OVERHEAD_BYTES",
-    "COMMAND_CHANGES_BYTES_MAX",
-    "ENTRY_FULL",
-    "FIRST_KEY",
-    "OMITTED",
-    "RESERVED_PREFIX",
-    "STATE_KEY_BYTES_MAX",
-    "ApplyContext",
-    "BatchApply",
-    "ChangeBuffer",
-    "ChangeRecord",
-    "Maintenance",
-    "StateMachine",
-    "StateReader",
-    "StateWriter",
-]
-
 
 STATE_KEY_BYTES_MAX: Final = 8192 + 100
 """The maximum length of a key in the state, in bytes: a bucket's longest key, after the prefix of any index."""

@@ -22,8 +22,8 @@ from huton.core.raft.state import RaftState
 from huton.core.raft.types import Configuration, Index, NodeId, RecoveredState, Role, Snapshot, Term
 from huton.core.replica import Event, PeerReachable, PrepareStop, Receive, Send
 from huton.core.statemachine import StateReader
-from huton.core.wire import PeerMessage
 from huton.core.wire.autopilot import Phase, PhaseApproved, PhaseReport
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.run_state import RunState

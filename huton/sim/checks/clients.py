@@ -10,7 +10,7 @@ from huton.core.raft.types import Index
 from huton.core.replica import Answer, LocalReadReady, Receive
 from huton.core.replica.requests.read_your_writes import APPLY_TIMEOUT_NS, BACKOFF_NS
 from huton.core.statemachine import ApplyContext
-from huton.core.wire import OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
+from huton.core.wire.forwarding import OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
 from huton.core.wire.messages import RELAYED_APPLIED_SINCE
 from huton.sim.base_check import Check, Violation
 from huton.sim.checks.reference_kv import BucketHistory

@@ -13,7 +13,7 @@ from huton.core.raft.state import RaftState
 from huton.core.raft.types import Index, Role, Snapshot, Term
 from huton.core.replica import Event, Send
 from huton.core.statemachine import StateReader
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
 

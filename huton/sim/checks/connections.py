@@ -14,7 +14,8 @@ from huton.core.raft.messages import AppendEntriesReply, RequestVote, RequestVot
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import HardState, Index, NodeId, Term
 from huton.core.replica import Receive
-from huton.core.wire import DurableState, Hello, PeerMessage, ProcessId
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.handshake import DurableState, Hello, ProcessId
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState

@@ -23,7 +23,7 @@ from huton.core.raft.state import RaftState
 from huton.core.raft.types import Role
 from huton.core.replica import Receive, Send
 from huton.core.replica.sessions.encoding import decode_commands
-from huton.core.wire import PeerMessage, ReadAnswers, WriteAnswers
+from huton.core.wire.forwarding import PeerMessage, ReadAnswers, WriteAnswers
 from huton.sim.base_check import Check
 from huton.sim.consistency.history import Operation
 from huton.sim.options import Options

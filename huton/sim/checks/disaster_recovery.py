@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from huton.core.kv.keyspace import KeyValue, get_record, list_buckets, record_expiry, remaining_ns, scan
+from huton.core.kv.entry import KeyValue
+from huton.core.kv.keyspace import get_record, list_buckets, record_expiry, remaining_ns, scan
 from huton.core.kv.receipts import scan_receipts
 from huton.core.kv.size_limit import limited_buckets
 from huton.core.raft.types import Index

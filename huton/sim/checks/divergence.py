@@ -10,8 +10,8 @@ from huton.core.raft.types import RecoveredState, Snapshot
 from huton.core.replica import Event, Receive, StatesDiffer
 from huton.core.replica.rolling_hash import HASH_MASK
 from huton.core.statemachine import StateReader
-from huton.core.wire import PeerMessage
 from huton.core.wire.comparison import StateReport
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import ObservedRaftState, RunState

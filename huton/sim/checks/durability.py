@@ -24,7 +24,7 @@ from huton.core.storage.layout import (
     encode_hard_state,
 )
 from huton.core.storage.memory import MemoryLog
-from huton.core.wire import ForwardReads, PeerMessage, ReadAnswers
+from huton.core.wire.forwarding import ForwardReads, PeerMessage, ReadAnswers
 from huton.sim.base_check import Check
 from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import ObservedRaftState, RunState

@@ -17,7 +17,7 @@ from huton.core.raft.state import RaftState
 from huton.core.replica import Receive, Send
 from huton.core.replica.driver_interface import Answer, LocalReadReady, SubmitReads
 from huton.core.statemachine import ApplyContext
-from huton.core.wire import ForwardReads, OutcomeStatus, PeerMessage, WriteAnswers
+from huton.core.wire.forwarding import ForwardReads, OutcomeStatus, PeerMessage, WriteAnswers
 from huton.errors import CommandFailed, Overloaded
 from huton.sim.base_check import Check
 from huton.sim.limits import LimitOptions, lowered_limits

@@ -12,7 +12,7 @@ from huton.core.raft.messages import Stored
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import LEADER, Term
 from huton.core.replica import Event, Receive, Send
-from huton.core.wire import ForwardReads, PeerMessage, ReadAnswers
+from huton.core.wire.forwarding import ForwardReads, PeerMessage, ReadAnswers
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import ObservedRaftState, RunState

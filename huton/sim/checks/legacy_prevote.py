@@ -15,7 +15,7 @@ from huton.core.raft.messages import AppendEntries, PreVote, PreVoteReply, Reque
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import NodeId, RecoveredState, Role, Term
 from huton.core.replica import Receive, Send
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.options import Options
 from huton.sim.run_state import RunState

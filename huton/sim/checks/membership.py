@@ -14,7 +14,7 @@ from huton.core.raft.messages import AppendEntries, AppendEntriesReply, PreVote,
 from huton.core.raft.state import LeaderTransfer, PendingChange, RaftState
 from huton.core.raft.types import Configuration, EntryKind, Index, NodeId, RecoveredState, Role, Term
 from huton.core.replica import Event, Receive, Send
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.checks.legacy_prevote import has_legacy_members
 from huton.sim.checks.votes import VoteDecision

@@ -17,8 +17,8 @@ from huton.core.raft.state import RaftState
 from huton.core.raft.types import DATA_VERSION, Configuration, Entry, EntryKind, Index, Member, NodeId, Snapshot, Term
 from huton.core.replica import Send
 from huton.core.statemachine import StateReader
-from huton.core.wire import PeerMessage, WriteAnswers
 from huton.core.wire.bootstrap import BootstrapDecided, BootstrapNotice, decode_bootstrap, encode_bootstrap
+from huton.core.wire.forwarding import PeerMessage, WriteAnswers
 from huton.core.wire.frames import FrameKind, FrameReader, encode_frame
 from huton.core.wire.messages import (
     APPLIED_SINCE,

@@ -10,7 +10,7 @@ from huton.core.raft.messages import AppendEntriesReply
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import EntryKind, Index, NodeId, Term
 from huton.core.replica import Event, Receive
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
 

@@ -25,7 +25,7 @@ from huton.core.replica import (
     SubmitReads,
 )
 from huton.core.replica.watchers import Watchers
-from huton.core.wire import ForwardWrites
+from huton.core.wire.forwarding import ForwardWrites
 from huton.errors import NoLeader
 from huton.sim.base_check import Check
 from huton.sim.observation.raft_copies import RaftStep, RaftSteps

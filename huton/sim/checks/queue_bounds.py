@@ -12,7 +12,7 @@ from huton.core.raft.types import INTERNAL_REQUEST_ID, RequestId
 from huton.core.replica import Send, Submit, SubmitReads
 from huton.core.replica.requests.forwarded import QUEUE_BYTES_FACTOR
 from huton.core.storage.overlay import Overlay
-from huton.core.wire import ForwardReads, PeerMessage
+from huton.core.wire.forwarding import ForwardReads, PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.run_state import RunState
 

@@ -21,7 +21,7 @@ from huton.core.raft.messages import (
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import Index, NodeId, Role, Term
 from huton.core.replica import Event, Receive, Send
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.reference_quorum import voter_sets
 from huton.sim.run_state import ObservedRaftState, RunState

@@ -11,7 +11,7 @@ from huton.core.raft.messages import AppendEntries, AppendEntriesReply
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import NodeId, Term
 from huton.core.replica import Event, Receive, Send
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.run_state import RunState
 

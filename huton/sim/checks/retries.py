@@ -17,7 +17,7 @@ from huton.core.replica.sessions.encoding import (
     unpack_outcomes,
 )
 from huton.core.replica.sessions.table import CLIENT_SESSION_ID_BASE, SessionTable
-from huton.core.wire import ForwardWrites, OutcomeStatus, WriteAnswers
+from huton.core.wire.forwarding import ForwardWrites, OutcomeStatus, WriteAnswers
 from huton.errors import NoLeader, Overloaded, StorageFull
 from huton.sim.base_check import Check
 from huton.sim.options import Options

@@ -13,8 +13,7 @@ from huton.core.raft.state import RaftState
 from huton.core.raft.types import NodeId, Role, Term
 from huton.core.replica import Receive
 from huton.core.replica.driver_interface import ApplySlice
-from huton.core.wire import PeerMessage
-from huton.core.wire.forwarding import LongWork
+from huton.core.wire.forwarding import LongWork, PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.reference_quorum import is_quorum, voter_sets
 from huton.sim.run_state import RunState

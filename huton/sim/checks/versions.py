@@ -16,7 +16,7 @@ from huton.core.raft.state import RaftState
 from huton.core.raft.types import Configuration, EntryKind, Index, NodeId, RecoveredState, Role, Term
 from huton.core.replica import Event, Receive, Send
 from huton.core.replica.sessions.encoding import decode_commands, is_client_session_command
-from huton.core.wire import ForwardWrites, PeerMessage
+from huton.core.wire.forwarding import ForwardWrites, PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.run_state import ObservedRaftState, RunState
 

@@ -17,7 +17,7 @@ from huton.core.raft.state import RaftState
 from huton.core.raft.types import HardState, NodeId, RecoveredState, Role, Snapshot, Term
 from huton.core.replica import Event, Receive, Send
 from huton.core.statemachine import StateReader
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.reference_quorum import is_quorum
 from huton.sim.run_state import ObservedRaftState, RunState

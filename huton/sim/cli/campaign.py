@@ -13,14 +13,7 @@ from typing import Final
 import attrs
 import click
 
-from huton.sim.campaign import (
-    DEFAULT_PROFILES,
-    CampaignConfig,
-    CampaignJournal,
-    CampaignStats,
-    run_schedules,
-    run_seeds,
-)
+from huton.sim.campaign import CampaignConfig, CampaignJournal, CampaignStats, run_schedules, run_seeds
 from huton.sim.cli.arguments import (
     EPILOG,
     EXIT_CLUSTER_FAILED,
@@ -40,6 +33,7 @@ from huton.sim.cli.explain import SHRUNK_DIR, explain_failure
 from huton.sim.cli.failures import failure_file, format_verdict, load_schedule, report_failure, worse_exit_code
 from huton.sim.dask_cluster import DaskClusterError, connect_to_dask, is_dask_address
 from huton.sim.events import SITUATIONS
+from huton.sim.mix import DEFAULT_PROFILES
 from huton.sim.profile import PROFILE_NAMES
 from huton.sim.runner import REAL_NODE_PROFILES, RunReport
 from huton.sim.shrink import BUDGET_S

@@ -17,10 +17,17 @@ from huton.core.raft.messages import (
     TimeoutNow,
 )
 from huton.core.raft.types import Configuration, Entry, EntryKind, Index, Member, MemberRole
-from huton.core.wire import ForwardReads, ForwardWrites, OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
 from huton.core.wire.autopilot import PhaseApproved, PhaseReport
 from huton.core.wire.comparison import StateReport
-from huton.core.wire.forwarding import LongWork
+from huton.core.wire.forwarding import (
+    ForwardReads,
+    ForwardWrites,
+    LongWork,
+    OutcomeStatus,
+    PeerMessage,
+    ReadAnswers,
+    WriteAnswers,
+)
 from huton.core.wire.shipping import ShippedNotice
 from huton.core.wire.subscriber_count import CensusQuery, CensusReply
 from huton.sim.explain.format_commands import format_entry_data, format_list, format_name

@@ -29,7 +29,7 @@ from huton.core.replica import (
     WriteSource,
 )
 from huton.core.statemachine import ChangeRecord
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.fault_kinds import Fault
 from huton.sim.runner import RunReport, run_world
 from huton.sim.schedule import Schedule

@@ -14,16 +14,13 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 import attr
 
-from huton.core.bootstrap import (
+from huton.core.bootstrap.driver_interface import (
     AdmitMember,
     Bootstrapped,
-    BootstrapProtocol,
-    BootstrapResponder,
     BootstrapTimeout,
     Effect,
     Event,
     Excluded,
-    JoinProtocol,
     MessageReceived,
     PeerSeen,
     SaveClusterInfo,
@@ -31,10 +28,12 @@ from huton.core.bootstrap import (
     SavePromise,
     SendMessage,
 )
-from huton.core.bootstrap.protocol import cluster_info_from, decode_promise
+from huton.core.bootstrap.join import JoinProtocol
+from huton.core.bootstrap.protocol import BootstrapProtocol, cluster_info_from, decode_promise
+from huton.core.bootstrap.responder import BootstrapResponder
 from huton.core.raft.types import Member, MemberRole, NodeId
 from huton.core.storage.interface import ClusterInfo, Identity
-from huton.core.wire import BootstrapMessage, decode_bootstrap, encode_bootstrap
+from huton.core.wire.bootstrap import BootstrapMessage, decode_bootstrap, encode_bootstrap
 from huton.sim.fault_kinds import Fault
 from huton.sim.faults.bootstrap_rules import CheckedProcess
 from huton.sim.options import MS, SECOND

@@ -7,17 +7,17 @@ from typing import Final
 
 import attrs
 
-from huton.core.bootstrap import (
-    BootstrapProtocol,
-    BootstrapResponder,
+from huton.core.bootstrap.driver_interface import (
     BootstrapTimeout,
     Effect,
     Event,
     JoinCluster,
-    JoinProtocol,
     MessageReceived,
     PeerSeen,
 )
+from huton.core.bootstrap.join import JoinProtocol
+from huton.core.bootstrap.protocol import BootstrapProtocol
+from huton.core.bootstrap.responder import BootstrapResponder
 from huton.core.raft.types import Member
 from huton.core.storage.interface import Identity
 from huton.core.wire.bootstrap import (

@@ -13,19 +13,19 @@ from typing import ClassVar
 
 import attr
 
-from huton.core.bootstrap import (
+from huton.core.bootstrap.driver_interface import (
     AddressesResolved,
     AddressProbed,
-    BootstrapProtocol,
-    BootstrapResponder,
     Effect,
     Excluded,
     JoinCluster,
-    JoinProtocol,
     ProbeAddress,
     SaveClusterInfo,
     SavePromise,
 )
+from huton.core.bootstrap.join import JoinProtocol
+from huton.core.bootstrap.protocol import BootstrapProtocol
+from huton.core.bootstrap.responder import BootstrapResponder
 from huton.core.raft.types import MemberRole
 from huton.core.storage.interface import ClusterInfo
 from huton.sim.faults.bootstrap import BootstrapNode, BootstrapRun

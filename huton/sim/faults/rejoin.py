@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 import attrs
 
-from huton.core.bootstrap import DialedAs, Effect, JoinCluster, PeerSeen, SaveClusterInfo, SavePromise
+from huton.core.bootstrap.driver_interface import DialedAs, Effect, JoinCluster, PeerSeen, SaveClusterInfo, SavePromise
 from huton.core.peers.dialer import BACKOFF_MAX_NS
 from huton.core.raft.types import Configuration, Member
 from huton.core.storage.interface import ClusterInfo, Identity
-from huton.core.wire import member_name
+from huton.core.wire.handshake import member_name
 from huton.sim.fault_kinds import Fault
 from huton.sim.faults.bootstrap import BootstrapNode, run_bootstrap
 from huton.sim.faults.discovery import DiscoveryRun

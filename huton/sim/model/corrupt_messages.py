@@ -7,7 +7,8 @@ from typing import Any, Final
 
 import msgspec
 
-from huton.core.wire import PeerMessage, decode_message, encode_message
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.messages import decode_message, encode_message
 from huton.errors import FrameError
 from huton.sim.rng import KeyedRandom
 

@@ -14,7 +14,7 @@ from huton.core.raft.types import Configuration, Index, NodeId, RecoveredState, 
 from huton.core.replica import Effect, Event, Replica
 from huton.core.statemachine import ApplyContext, StateReader
 from huton.core.storage.memory import MemoryStorage
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.options import Options
 from huton.sim.rng import KeyedRandom
 from huton.sim.violation import Violation

@@ -50,8 +50,8 @@ from huton.core.replica.clock_record import changed_record, restore_clock
 from huton.core.replica.outbox.outbox import Outbox
 from huton.core.storage.interface import ClockRecord, SnapshotWriter
 from huton.core.storage.memory import MemoryStorage
-from huton.core.wire import ForwardWrites, PeerMessage, downgrade_message
-from huton.core.wire.messages import VERSIONED_MESSAGES
+from huton.core.wire.forwarding import ForwardWrites, PeerMessage
+from huton.core.wire.messages import VERSIONED_MESSAGES, downgrade_message
 from huton.errors import CorruptRecord, OutcomeUnknown, SessionExpired, StorageFull
 from huton.sim.model.clock import SimClock
 from huton.sim.model.disk import SimDisk

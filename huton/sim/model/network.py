@@ -12,15 +12,9 @@ from typing import Final
 
 import attr
 
-from huton.core.wire import (
-    FRAME_BYTES_MAX,
-    FrameKind,
-    FrameReader,
-    PeerMessage,
-    decode_message,
-    encode_frame,
-    encode_message,
-)
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameKind, FrameReader, encode_frame
+from huton.core.wire.messages import decode_message, encode_message
 from huton.errors import RemoteError
 from huton.sim.model.corrupt_messages import corrupt_message
 from huton.sim.model.interfaces import ScriptedDeliveries

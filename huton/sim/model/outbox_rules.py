@@ -14,7 +14,7 @@ from huton.core.raft.messages import AppendEntries
 from huton.core.raft.types import Entry, NodeId
 from huton.core.replica.outbox import thrifty
 from huton.core.replica.outbox.outbox import Outbox
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.violation import Violation
 
 

@@ -16,7 +16,7 @@ from huton.core.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
-from huton.core.wire import ForwardReads, ForwardWrites, PeerMessage, ReadAnswers, WriteAnswers
+from huton.core.wire.forwarding import ForwardReads, ForwardWrites, PeerMessage, ReadAnswers, WriteAnswers
 
 KEPT_PER_KIND: Final = 3
 

@@ -11,7 +11,7 @@ from huton.core.raft.state import RaftState
 from huton.core.raft.types import HardState, Index, RecoveredState, Snapshot, Term
 from huton.core.replica import Event, Receive, Send
 from huton.core.statemachine import ApplyContext, StateReader
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.consistency.history import Operation
 from huton.sim.observation.scans import ScanObservation
 from huton.sim.observation.watch_model import WatchModel

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 import attrs
 
-from huton.core.kv.keyspace import KeyValue, count_keys, scan
+from huton.core.kv.entry import KeyValue
+from huton.core.kv.keyspace import count_keys, scan
 from huton.core.statemachine import StateReader
 
 

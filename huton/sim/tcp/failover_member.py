@@ -11,7 +11,7 @@ from huton._runtime.backend.waiting.watch_cursor import WatchCursor
 from huton._runtime.eventloop.coroutines import start_coroutine
 from huton._runtime.rpc.errors import error_reply
 from huton._runtime.rpc.server_protocol import RpcRequestHandler
-from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
     RPC_VERSION,
     ClientHello,

@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from huton.core.raft.types import DATA_VERSION, NodeId
-from huton.core.wire import FrameKind, Hello, PeerMessage, encode_frame, encode_handshake, encode_message
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.frames import FrameKind, encode_frame
+from huton.core.wire.handshake import Hello, encode_handshake
+from huton.core.wire.messages import encode_message
 from huton.sim.tcp.streams import SimSocket, SimTcp
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
-from huton.core.bootstrap import BootstrapResponder, BootstrapTimeout, PeerSeen
+from huton.core.bootstrap.driver_interface import BootstrapTimeout, PeerSeen
+from huton.core.bootstrap.responder import BootstrapResponder
 from huton.core.peers import AddressBook, PeerConnection, Peers
 from huton.core.peers.connections import ConnectionTable
 from huton.core.peers.peers import DIAL_BACK_TIMEOUT_NS
@@ -13,7 +14,10 @@ from huton.core.raft.events import PeerRestarted
 from huton.core.raft.messages import PreVote
 from huton.core.raft.types import Configuration, Member, NodeId, RecoveredState
 from huton.core.replica import Receive
-from huton.core.wire import AdminMessage, BootstrapMessage, DurableState, Hello, PeerMessage, ProcessId
+from huton.core.wire.admin import AdminMessage
+from huton.core.wire.bootstrap import BootstrapMessage
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.handshake import DurableState, Hello, ProcessId
 from huton.errors import DuplicateMember, OutdatedCopy, RemoteError
 from huton.sim.model.corrupt_messages import corrupt_message
 from huton.sim.model.network import SimNetwork

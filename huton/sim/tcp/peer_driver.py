@@ -11,7 +11,7 @@ from typing import Final
 
 from huton.core.peers import Close, Detach, Dial, Flush, PeerConnection, PeerReport, Peers, SaveAddresses
 from huton.core.raft.types import NodeId
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 from huton.sim.tcp.streams import CallLater, SimSocket, SimTcp
 from huton.sim.violation import Violation
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from huton._runtime.rpc.server_protocol import RpcRequestHandler
 from huton.core.replica import Answer, LocalReadReady, Replica, WriteSource
-from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import decode_client_frame
 from huton.errors import RequestError
 from huton.sim.tcp.addresses import rpc_address

@@ -14,7 +14,7 @@ from huton.core.raft.messages import AppendEntries, AppendEntriesReply
 from huton.core.raft.types import Role
 from huton.core.replica import Answer, Send
 from huton.core.replica.sessions.encoding import decode_commands
-from huton.core.wire import ForwardWrites
+from huton.core.wire.forwarding import ForwardWrites
 from huton.errors import CommandFailed, OutcomeUnknown, RequestError
 from huton.sim.explain.explanation import Explanation
 from huton.sim.explain.format_clients import format_client_io, format_payload

@@ -13,7 +13,7 @@ import attrs
 from huton.core.kv.bucket_writer import EXPIRED
 from huton.core.raft.types import RequestId
 from huton.core.replica import Answer
-from huton.core.wire import OutcomeStatus, WriteOutcome
+from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.errors import OutcomeUnknown
 from huton.sim.explain import Recording
 from huton.sim.explain.format_commands import format_outcome, format_value

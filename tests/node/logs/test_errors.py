@@ -20,7 +20,7 @@ from huton._runtime.node.logs.errors import ErrorLog, format_error
 from huton._runtime.node.read_snapshots import ReadSnapshot
 from huton._runtime.node.system import system_env
 from huton.config import Config
-from huton.core.bootstrap import BootstrapProtocol
+from huton.core.bootstrap.protocol import BootstrapProtocol
 from huton.core.peers import PeerConnection, Peers
 from huton.core.raft.messages import PreVoteReply
 from huton.core.raft.types import Term

@@ -15,16 +15,11 @@ from huton._runtime.node.transport.connections import PeerTransport
 from huton.config import Address, Config
 from huton.core.peers import AddressBook, Peers
 from huton.core.raft.types import Member, NodeId
-from huton.core.wire import (
-    AdminMessage,
-    BootstrapMessage,
-    DurableState,
-    Frame,
-    FrameReader,
-    Hello,
-    PeerMessage,
-    ProcessId,
-)
+from huton.core.wire.admin import AdminMessage
+from huton.core.wire.bootstrap import BootstrapMessage
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.frames import Frame, FrameReader
+from huton.core.wire.handshake import DurableState, Hello, ProcessId
 from huton.errors import RemoteError, WrongCluster
 from tests.node.cluster import free_address
 from tests.support.steady_clock import SteadyClock

@@ -16,22 +16,11 @@ from huton._runtime.node.transport import handshake_policy
 from huton.core.peers import connection, incoming
 from huton.core.raft.messages import PreVoteReply
 from huton.core.raft.types import DATA_VERSION, Member, NodeId, Term
-from huton.core.wire import (
-    FRAME_BYTES_MAX,
-    BootstrapAborted,
-    ForwardWrites,
-    FrameKind,
-    FrameReader,
-    Hello,
-    PeerMessage,
-    Refusal,
-    RefusalReason,
-    decode_handshake,
-    encode_bootstrap,
-    encode_frame,
-    encode_handshake,
-    encode_message,
-)
+from huton.core.wire.bootstrap import BootstrapAborted, encode_bootstrap
+from huton.core.wire.forwarding import ForwardWrites, PeerMessage
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameKind, FrameReader, encode_frame
+from huton.core.wire.handshake import Hello, Refusal, RefusalReason, decode_handshake, encode_handshake
+from huton.core.wire.messages import encode_message
 from huton.errors import WrongCluster
 from tests.node.cluster import single_node_config
 from tests.node.transport.harness import CLUSTER, RecordingNode

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from huton.core.peers import AddressBook
-from huton.core.wire import MemberAddress
+from huton.core.wire.handshake import MemberAddress
 from huton.errors import InvalidRequest
 from tests.node.cluster import LocalCluster, local_cluster, wait_caught_up
 from tests.storage.harness import open_lmdb_storage

@@ -7,7 +7,7 @@ import attrs
 from huton.core.raft.messages import AppendEntries, PreVoteReply
 from huton.core.raft.types import Entry, EntryKind, Index, NodeId, Term
 from huton.core.replica.outbox.commit_updates import COMMIT_UPDATE_DELAY_NS, CommitUpdates
-from huton.core.wire import WriteAnswers
+from huton.core.wire.forwarding import WriteAnswers
 
 A, B = NodeId("a"), NodeId("b")
 ENTRY = Entry(Term(1), EntryKind.COMMAND, 0, b"")

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from huton.core.raft.types import NodeId
 from huton.core.replica import Answer, Receive
 from huton.core.replica.sessions.encoding import decode_commands, encode_batch
-from huton.core.wire import ForwardWrites, PeerMessage
+from huton.core.wire.forwarding import ForwardWrites, PeerMessage
 from huton.errors import NoLeader, Overloaded
 from tests.replica.cluster import Cluster
 

@@ -12,7 +12,7 @@ from huton.core.replica.requests.read_your_writes import APPLY_TIMEOUT_NS, BACKO
 from huton.core.replica.requests.router import FOLLOWER_COMMIT_WRITES_MAX
 from huton.core.replica.sessions.client import ClientSession
 from huton.core.replica.sessions.table import CLIENT_SESSION_ID_BASE
-from huton.core.wire import OutcomeStatus, WriteAnswers
+from huton.core.wire.forwarding import OutcomeStatus, WriteAnswers
 from huton.errors import NoLeader, SessionExpired, command_failed
 from tests.replica.cluster import Cluster
 

@@ -9,7 +9,7 @@ from huton.core.replica import Answer, ReplicaConfig
 from huton.core.replica.requests.writes import Leadership, PendingWrites
 from huton.core.replica.sessions.encoding import REGISTER_SESSION, encode_batch, encode_command, pack_outcomes
 from huton.core.replica.sessions.table import ALREADY_ACKED
-from huton.core.wire import OutcomeStatus, WriteOutcome
+from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.errors import (
     CommandFailed,
     InvalidRequest,

@@ -26,7 +26,7 @@ from huton.core.replica.sessions.table import (
 from huton.core.storage.interface import Identity
 from huton.core.storage.memory import MemoryStorage
 from huton.core.storage.overlay import Overlay
-from huton.core.wire import OutcomeStatus, WriteOutcome
+from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.errors import SessionExpired
 from tests.replica.sessions.test_table import Counter
 from tests.storage.dict_state import DictState

@@ -24,7 +24,7 @@ from huton.core.statemachine import ApplyContext, StateReader, StateWriter
 from huton.core.storage.interface import Identity
 from huton.core.storage.memory import MemoryStorage
 from huton.core.storage.overlay import Overlay
-from huton.core.wire import OutcomeStatus, WriteOutcome
+from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.errors import CommandFailed, CorruptRecord
 from tests.storage.dict_state import DictState
 

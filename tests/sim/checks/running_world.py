@@ -9,7 +9,7 @@ from huton.core.raft.state import RaftState
 from huton.core.replica import Effect, Event
 from huton.sim.checks import Violation
 from huton.sim.model.member import SimMember
-from huton.sim.schedule import SECOND
+from huton.sim.options import SECOND
 from huton.sim.trace import Trace
 from huton.sim.world import World
 from tests.sim.worlds import calm_schedule

@@ -25,7 +25,7 @@ from huton.core.replica import Answer, Receive, Send, SubmitReads
 from huton.core.replica.requests.read_your_writes import APPLY_TIMEOUT_NS
 from huton.core.replica.sessions.table import Session
 from huton.core.statemachine import ApplyContext
-from huton.core.wire import ForwardReads, WriteAnswers
+from huton.core.wire.forwarding import ForwardReads, WriteAnswers
 from huton.sim.checks import CHECKS, Check
 from huton.sim.checks.acked_entries import AckedEntriesRetained
 from huton.sim.checks.clients import ReadYourWritesCheck

@@ -7,7 +7,7 @@ import pytest
 
 from huton.core.kv import expiry
 from huton.core.replica import Send
-from huton.core.wire import OutcomeStatus, WriteAnswers, WriteOutcome
+from huton.core.wire.forwarding import OutcomeStatus, WriteAnswers, WriteOutcome
 from huton.sim.base_check import blames_clocks
 from huton.sim.checks.exemptions import FailureCauses
 from huton.sim.fault_kinds import Fault

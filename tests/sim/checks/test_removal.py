@@ -10,7 +10,7 @@ from huton.core.kv.values.strings import Set
 from huton.core.raft.events import ChangeMembers
 from huton.core.raft.types import DATA_VERSION, Member, MemberRole
 from huton.sim import liveness
-from huton.sim.schedule import SECOND
+from huton.sim.options import SECOND
 from huton.sim.world import World
 from tests.sim.worlds import calm_schedule
 

@@ -12,7 +12,7 @@ from huton.core.raft.state import ReadRound
 from huton.core.raft.types import Entry, EntryKind, HardState, Index, Snapshot, Term
 from huton.core.replica import Receive
 from huton.core.replica.sessions.encoding import REGISTER_SESSION, encode_command
-from huton.core.wire import OutcomeStatus, WriteOutcome
+from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.sim.checks import durability
 from huton.sim.checks.cluster_time import ClusterTimeCheck
 from huton.sim.checks.counters import CounterAccuracy

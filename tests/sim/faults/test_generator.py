@@ -7,11 +7,11 @@ from functools import cache
 import attrs
 import pytest
 
-from huton.sim.fault_kinds import NON_SWARM_FAULTS
+from huton.sim.fault_kinds import FAULTS, NON_SWARM_FAULTS, TIER_BY_FAULT
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import SECOND, TIERS, Options
 from huton.sim.profile import PROFILE_NAMES, load_profile
-from huton.sim.schedule import FAULTS, TIER_BY_FAULT, Schedule
+from huton.sim.schedule import Schedule
 
 SEEDS = range(200)
 

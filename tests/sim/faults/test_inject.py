@@ -18,12 +18,13 @@ from huton.core.raft.types import Index
 from huton.core.replica import Effect, Event, Receive
 from huton.core.storage.layout import checksum_salt, encode_entry, entry_key
 from huton.sim.checks import Violation
+from huton.sim.fault_kinds import FAULTS
 from huton.sim.faults.inject import CLUSTER_FAULT_HANDLERS, NODE_FAULT_HANDLERS, resolve_targets
 from huton.sim.model import disk
 from huton.sim.model.network import SimNetwork
-from huton.sim.options import DiskOptions, WorkloadOptions
+from huton.sim.options import SECOND, DiskOptions, WorkloadOptions
 from huton.sim.runner import simulate
-from huton.sim.schedule import FAULTS, SECOND, Fault, Schedule, read_schedule
+from huton.sim.schedule import Fault, Schedule, read_schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World, collect_history
 from tests.sim.worlds import calm_schedule, with_faults

@@ -15,8 +15,8 @@ from huton.core.raft.state import RaftState
 from huton.core.raft.types import HardState, Index, Role, Term
 from huton.core.replica import Answer, Event, LocalReadReady, Receive
 from huton.sim.model.member import SimMember
-from huton.sim.options import ClockOptions, DiskOptions, WorkloadOptions
-from huton.sim.schedule import SECOND, Schedule
+from huton.sim.options import SECOND, ClockOptions, DiskOptions, WorkloadOptions
+from huton.sim.schedule import Schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World
 from tests.sim.worlds import calm_schedule, with_faults

@@ -12,11 +12,10 @@ import pytest
 
 from huton.core.raft.messages import AppendEntries, PreVote
 from huton.core.raft.types import Entry, EntryKind, Index, RequestId, Term
-from huton.core.wire import ForwardWrites, PeerMessage, ReadAnswers
+from huton.core.wire.forwarding import ForwardWrites, PeerMessage, ReadAnswers
 from huton.sim.model.network import HEADER_BYTES, SimNetwork, links_between
-from huton.sim.options import NetworkOptions
+from huton.sim.options import SECOND, NetworkOptions
 from huton.sim.rng import KeyedRandom
-from huton.sim.schedule import SECOND
 
 MESSAGE_COUNT = 4000
 

@@ -19,9 +19,9 @@ from huton.sim.checks import Violation
 from huton.sim.checks.redundant_sends import SnapshotNeeded
 from huton.sim.model.member import SimMember
 from huton.sim.model.snapshot_transfer import CHUNK_COUNT
-from huton.sim.options import DiskOptions
+from huton.sim.options import SECOND, DiskOptions
 from huton.sim.runner import simulate
-from huton.sim.schedule import SECOND, read_schedule
+from huton.sim.schedule import read_schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World
 from tests.sim.worlds import calm_schedule, with_faults

@@ -8,8 +8,7 @@ import pytest
 
 from huton.core.raft.state import RaftState
 from huton.core.replica import Effect, Event, Submit, SubmitReads
-from huton.sim.options import MS, WorkloadOptions
-from huton.sim.schedule import SECOND
+from huton.sim.options import MS, SECOND, WorkloadOptions
 from huton.sim.trace import Trace
 from huton.sim.world import World
 from tests.sim.worlds import calm_schedule, with_faults

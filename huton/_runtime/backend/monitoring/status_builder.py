@@ -34,7 +34,8 @@ from huton.core.kv.queues.reads import QueueCounts, queue_counts, scan_queue_nam
 from huton.core.kv.size_limit import limited_buckets
 from huton.core.raft.types import Member, MemberRole, NodeId
 from huton.core.statemachine import StateReader
-from huton.core.wire import AdminReply, member_name
+from huton.core.wire.admin import AdminReply
+from huton.core.wire.handshake import member_name
 from huton.errors import CorruptRecord, NoLeader
 
 LOCKS_COUNTED_MAX: Final = 1_000

@@ -54,7 +54,7 @@ from huton.core.kv.queues.fields import QueueName
 from huton.core.kv.timeline import read_timeline
 from huton.core.peers.eviction import EVICTION_WARNING_KIND, PendingConnections
 from huton.core.raft.types import Index
-from huton.core.wire import Frame, FrameReader
+from huton.core.wire.frames import Frame, FrameReader
 from huton.core.wire.rpc import ClientHello, ClientRefusal, ClientWelcome, encode_client_frame
 from huton.errors import (
     HutonError,

@@ -16,7 +16,7 @@ import trio
 from huton._runtime.backend.local import LocalBackend
 from huton._runtime.backend.server_context import NodeAdmin
 from huton._runtime.shared.directory import HTTP_PREFACE
-from huton.core.wire import FrameReader
+from huton.core.wire.frames import FrameReader
 from huton.core.wire.rpc import ClientHello, decode_client_frame
 from huton.errors import FrameError
 

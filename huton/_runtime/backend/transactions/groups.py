@@ -22,7 +22,8 @@ from huton._runtime.backend.remote.backend import RpcBackend
 from huton._runtime.backend.submit import submit_transaction
 from huton.core.kv.commands import Delete, SetMany, SetWithOptions, TransactionCommand
 from huton.core.kv.conditions import Condition
-from huton.core.kv.queues.commands import ChangeLimits, JobSettings, PutJobs, SettleJobs, Settlement
+from huton.core.kv.queues.commands import ChangeLimits, PutJobs, SettleJobs, Settlement
+from huton.core.kv.queues.fields import JobSettings
 from huton.core.kv.queues.limit_changes import LimitChange
 from huton.errors import (
     CommandFailed,

@@ -12,7 +12,7 @@ from huton._runtime.eventloop.env import Clock
 from huton.core.raft.effects import RoleChanged
 from huton.core.raft.types import LEADER, Configuration, Decision, DecisionKind, MemberRole, NodeId
 from huton.core.replica import DisputeChanged, StatesDiffer
-from huton.core.wire import member_name
+from huton.core.wire.handshake import member_name
 
 log = logging.getLogger("huton.node")
 

@@ -12,7 +12,7 @@ from huton._runtime.eventloop.env import Clock
 from huton._runtime.eventloop.ticker import sleep_aligned
 from huton.core.raft import Raft
 from huton.core.raft.types import NodeId
-from huton.core.wire import member_name
+from huton.core.wire.handshake import member_name
 
 log = logging.getLogger("huton.node")
 

@@ -22,15 +22,13 @@ from huton.core.peers.auth import HandshakeSide
 from huton.core.peers.connection import PeerConnection
 from huton.core.peers.handshake import error_from_refusal
 from huton.core.raft.types import DATA_VERSION, Member, NodeId
-from huton.core.wire import (
+from huton.core.wire.frames import FrameKind, FrameReader, encode_frame
+from huton.core.wire.handshake import (
     Challenge,
-    FrameKind,
-    FrameReader,
     Hello,
     Refusal,
     SignedHandshake,
     decode_handshake,
-    encode_frame,
     encode_handshake,
     member_name,
 )

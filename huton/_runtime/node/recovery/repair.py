@@ -20,8 +20,14 @@ from huton.core.raft.types import Index, Member, NodeId
 from huton.core.replica import Checkpoint
 from huton.core.replica.disk_queue import checkpoint_fits
 from huton.core.storage.interface import SnapshotWriter, Storage
-from huton.core.wire import FRAME_BYTES_MAX, FrameReader, SnapshotHeader, SnapshotReply, SnapshotRequest
-from huton.core.wire.snapshots import SNAPSHOT_FORMAT, SNAPSHOT_REQUEST_SINCE
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.snapshots import (
+    SNAPSHOT_FORMAT,
+    SNAPSHOT_REQUEST_SINCE,
+    SnapshotHeader,
+    SnapshotReply,
+    SnapshotRequest,
+)
 from huton.errors import FrameError, NoSpace, RemoteError, StorageError
 
 log = logging.getLogger("huton.snapshots")

@@ -24,8 +24,11 @@ from huton.config import Tls
 from huton.core.peers import Close, Detach, Dial, Flush, PeerConnection, PeerReport, Peers, SaveAddresses
 from huton.core.peers.outgoing import DIAL_TIMEOUT_NS
 from huton.core.raft.types import Member, NodeId
-from huton.core.wire import AdminMessage, BootstrapMessage, Frame, FrameReader, Hello, PeerMessage
-from huton.core.wire.forwarding import LongWork
+from huton.core.wire.admin import AdminMessage
+from huton.core.wire.bootstrap import BootstrapMessage
+from huton.core.wire.forwarding import LongWork, PeerMessage
+from huton.core.wire.frames import Frame, FrameReader
+from huton.core.wire.handshake import Hello
 from huton.errors import ConfigError, RemoteError
 
 # The socket of a peer connection, shared by its task and its reactor coroutines.

@@ -10,7 +10,7 @@ from typing import Final
 import trio
 
 from huton.core.peers.handshake import expect_payload
-from huton.core.wire import Frame, FrameReader
+from huton.core.wire.frames import Frame, FrameReader
 from huton.errors import FrameError
 
 __all__ = ["expect_payload", "next_frame"]

@@ -12,7 +12,7 @@ from huton.config import Config
 from huton.core.bootstrap.force_new_cluster import has_replaced
 from huton.core.peers import UNAUTHENTICATED_MAX, PeerAuth, Peers
 from huton.core.raft.types import Member, NodeId
-from huton.core.wire import Hello, member_name
+from huton.core.wire.handshake import Hello, member_name
 from huton.errors import NameTaken, OutdatedCopy, RemoteError, WrongCluster
 
 UNAUTHENTICATED_FILES_DIVISOR: Final = 8

@@ -15,8 +15,10 @@ from huton._runtime.node.logs.events import EventLog
 from huton._runtime.node.transport.handshake_policy import HandshakePolicy
 from huton._runtime.node.transport.redis_ports import RedisPorts
 from huton.core.raft.types import NodeId
-from huton.core.wire import AdminMessage, BootstrapMessage, DurableState, Hello, PeerMessage
-from huton.core.wire.admin import Compact, CompactionStatus, RedisPort
+from huton.core.wire.admin import AdminMessage, Compact, CompactionStatus, RedisPort
+from huton.core.wire.bootstrap import BootstrapMessage
+from huton.core.wire.forwarding import PeerMessage
+from huton.core.wire.handshake import DurableState, Hello
 from huton.errors import DuplicateMember, NameTaken, OutdatedCopy, RemoteError
 
 

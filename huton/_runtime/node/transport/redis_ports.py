@@ -14,8 +14,8 @@ from huton._runtime.node.transport.connections import PeerTransport
 from huton._util.address import Address, parse_address
 from huton.core.peers import Peers
 from huton.core.raft.types import NodeId
-from huton.core.wire import member_name
 from huton.core.wire.admin import REDIS_PORT_VERSION_MIN, RedisPort
+from huton.core.wire.handshake import member_name
 
 ANNOUNCEMENT_TTL_NS: int = 3_000_000_000
 """A member no longer counts as serving if its last announcement is older than this."""

@@ -22,8 +22,8 @@ from huton._util.pacing import pace
 from huton.core.kv.commands import COMMAND_DECODER, check_bucket_name, check_key, encode_command
 from huton.core.kv.machine import KeyValue
 from huton.core.kv.queries import HoldersQuery, LimitsQuery, Query, QueueCountsQuery, ReadContext, UnblockedJobsQuery
-from huton.core.kv.queues.commands import ChangeLimits, DeleteJobs, JobSettings, PurgeQueue, PutJobs
-from huton.core.kv.queues.fields import BATCH_JOBS_MAX
+from huton.core.kv.queues.commands import ChangeLimits, DeleteJobs, PurgeQueue, PutJobs
+from huton.core.kv.queues.fields import BATCH_JOBS_MAX, JobSettings
 from huton.core.kv.queues.limit_changes import LIMITS_SINCE, LimitChange
 from huton.core.kv.results import DeleteResult, JobsResult
 from huton.core.statemachine import StateReader

@@ -7,22 +7,14 @@ from __future__ import annotations
 
 from huton._runtime.backend.submit import remaining_ttl_ns, submit
 from huton._runtime.eventloop.env import Clock
-from huton._server.redis.command_spec import FIRST_KEY, GENERIC, READ, WRITE, WriteCommand, alone
+from huton._server.redis.command_spec import GENERIC, WriteCommand, alone
 from huton._server.redis.resp import Command, Reply
 from huton._server.redis.session import RedisSession
 from huton.core.kv.commands import TTL_NS_MAX, ChangeResult, Expire, check_key
 from huton.core.kv.limits import ExpireCondition
+from huton.core.kv.redis.command_table import FIRST_KEY, READ, WRITE
 from huton.core.kv.ttl import LONG_TTL_NS_MAX, LONG_TTL_SINCE, pack_time
-from huton.core.kv.values.expiry import EXPIRY_OPTIONS, MILLISECOND_NS, SECOND_NS, parse_expire, parse_ttl, ttl_reply
-
-__all__ = [
-    "EXPIRY_OPTIONS",
-    "MILLISECOND_NS",
-    "SECOND_NS",
-    "change_expiry",
-    "parse_packed_ttl",
-    "parse_ttl_ns",
-]
+from huton.core.kv.values.expiry import parse_expire, parse_ttl, ttl_reply
 
 
 def parse_packed_ttl(session: RedisSession, argument: bytes, unit: int, *, absolute: bool, name: bytes) -> int:

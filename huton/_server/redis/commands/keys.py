@@ -7,20 +7,7 @@ from collections.abc import Sequence
 from huton._runtime.backend.submit import linearizable_state, require_version, submit
 from huton._server.common.paging import KeyRange, read_page
 from huton._server.redis.calls import find_cursor, is_callable, submit_call
-from huton._server.redis.command_spec import (
-    ALL_KEYS,
-    DELETE,
-    FIRST_KEY,
-    GENERIC,
-    READ,
-    SERVER,
-    SLOW_READ,
-    WRITE,
-    WriteCommand,
-    alone,
-    read_key,
-    read_keys,
-)
+from huton._server.redis.command_spec import GENERIC, SERVER, WriteCommand, alone, read_key, read_keys
 from huton._server.redis.commands import legacy
 from huton._server.redis.resp import OK, Command, Reply
 from huton._server.redis.session import RedisSession
@@ -34,6 +21,7 @@ from huton.core.kv.commands import (
 from huton.core.kv.limits import KEY_BYTES_MAX, LIMITS
 from huton.core.kv.machine import KeyValue
 from huton.core.kv.redis.arguments import SCAN_COUNT_MAX, parse_scan_options
+from huton.core.kv.redis.command_table import ALL_KEYS, DELETE, FIRST_KEY, READ, SLOW_READ, WRITE
 from huton.core.kv.redis.patterns import compile_pattern
 from huton.core.kv.values.elements import make_cursor, parse_cursor
 from huton.core.kv.values.key_commands import check_flush_mode

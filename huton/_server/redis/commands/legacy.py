@@ -24,7 +24,7 @@ from huton.core.kv.commands import (
     check_key,
 )
 from huton.core.kv.conditions import AtRevision
-from huton.core.kv.keyspace import KeyValue
+from huton.core.kv.entry import KeyValue
 from huton.core.kv.ttl import pack_time
 from huton.core.kv.values.key_commands import NO_SUCH_KEY, SAME_OBJECT, parse_copy_options
 from huton.errors import CompareFailed, InvalidRequest, Overloaded

@@ -10,11 +10,7 @@ from huton._runtime.backend.submit import put, submit, submit_transaction, suppo
 from huton._server.common.tracebacks import clear_tracebacks
 from huton._server.redis.calls import is_callable, submit_call
 from huton._server.redis.command_spec import (
-    ALL_KEYS,
-    FIRST_KEY,
-    READ,
     STRING,
-    WRITE,
     CommandKind,
     Dispatch,
     SetCommand,
@@ -24,7 +20,7 @@ from huton._server.redis.command_spec import (
     read_keys,
 )
 from huton._server.redis.commands import legacy
-from huton._server.redis.commands.expiry import EXPIRY_OPTIONS, MILLISECOND_NS, SECOND_NS, parse_packed_ttl
+from huton._server.redis.commands.expiry import parse_packed_ttl
 from huton._server.redis.numbers import parse_integer
 from huton._server.redis.resp import OK, Command, Reply
 from huton._server.redis.session import RedisSession
@@ -46,7 +42,9 @@ from huton.core.kv.commands import (
 from huton.core.kv.commands import SetWithOptions as StoreItems
 from huton.core.kv.keyspace import string_value
 from huton.core.kv.machine import KeyValue
+from huton.core.kv.redis.command_table import ALL_KEYS, FIRST_KEY, READ, WRITE
 from huton.core.kv.results import DeleteResult, GetResult, IncrementResult, LengthResult, SumResult
+from huton.core.kv.values.expiry import EXPIRY_OPTIONS, MILLISECOND_NS, SECOND_NS
 from huton.core.kv.values.string_commands import parse_amount, parse_offset, parse_set_options, substring
 from huton.errors import CompareFailed, InvalidRequest, RemoteError
 

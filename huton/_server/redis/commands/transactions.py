@@ -32,7 +32,6 @@ from huton._runtime.eventloop.slices import DirectRunner
 from huton._server.redis.calls import is_callable, needs_call, submit_call
 from huton._server.redis.command_spec import (
     ADMIN,
-    ALL_KEYS,
     ALWAYS,
     COMMANDS,
     TRANSACTIONS,
@@ -64,9 +63,10 @@ from huton.core.kv.commands import (
     decode_command,
 )
 from huton.core.kv.conditions import Condition
-from huton.core.kv.keyspace import KeyValue, remaining_ns
+from huton.core.kv.entry import KeyValue
+from huton.core.kv.keyspace import remaining_ns
 from huton.core.kv.redis.arguments import is_redis_cursor
-from huton.core.kv.redis.command_table import CALLS_SINCE, TABLE
+from huton.core.kv.redis.command_table import ALL_KEYS, CALLS_SINCE, TABLE
 from huton.core.kv.results import FailureResult, FoundKey, GetResult, TransactionResult, encode_result
 from huton.core.kv.scripts.operation import SCRIPT_COMMANDS
 from huton.core.kv.transactions import TransactionPart, evaluate_reads, is_read_only

@@ -7,7 +7,7 @@ left. A later command of the same pipeline could otherwise overtake it.
 from __future__ import annotations
 
 from huton._runtime.backend.submit import linearizable_state, require_version
-from huton._server.redis.command_spec import ADMIN, SCRIPTING, SLOW_READ, WRITE, alone
+from huton._server.redis.command_spec import ADMIN, SCRIPTING, alone
 from huton._server.redis.resp import Command, ErrorReply, Reply
 from huton._server.redis.script_calls import (
     SCRIPTS_SINCE,
@@ -20,6 +20,7 @@ from huton._server.redis.script_calls import (
 from huton._server.redis.scripting import legacy
 from huton._server.redis.scripting.known_scripts import SCRIPTS, find_known_script
 from huton._server.redis.session import RedisSession
+from huton.core.kv.redis.command_table import SLOW_READ, WRITE
 from huton.core.kv.scripts.store import digest
 from huton.errors import StorageFull
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from huton._runtime.backend.submit import linearizable_state, submit_transaction
-from huton._server.redis.commands.expiry import EXPIRY_OPTIONS, MILLISECOND_NS, parse_ttl_ns
+from huton._server.redis.commands.expiry import parse_ttl_ns
 from huton._server.redis.numbers import parse_integer
 from huton._server.redis.resp import OK, Reply
 from huton._server.redis.session import RedisSession
@@ -23,6 +23,7 @@ from huton.core.kv.commands import (
 )
 from huton.core.kv.conditions import Condition, ValueIs
 from huton.core.kv.results import ChangeResult
+from huton.core.kv.values.expiry import EXPIRY_OPTIONS, MILLISECOND_NS
 from huton.errors import InvalidRequest, Overloaded
 
 

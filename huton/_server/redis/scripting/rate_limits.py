@@ -14,7 +14,7 @@ from huton._runtime.backend.submit import (
     submit_transaction,
     supports_transactions,
 )
-from huton._server.redis.commands.expiry import MILLISECOND_NS, SECOND_NS, parse_ttl_ns
+from huton._server.redis.commands.expiry import parse_ttl_ns
 from huton._server.redis.numbers import parse_integer
 from huton._server.redis.resp import Reply
 from huton._server.redis.script_calls import SCRIPTS_SINCE, evaluate_script
@@ -34,6 +34,7 @@ from huton.core.kv.commands import (
 from huton.core.kv.conditions import AtRevision, ValueIs
 from huton.core.kv.keyspace import get_entry
 from huton.core.kv.results import GetResult, IncrementResult
+from huton.core.kv.values.expiry import MILLISECOND_NS, SECOND_NS
 from huton.errors import Overloaded, RemoteError, StorageFull
 
 # ------------------------------------------------------------------- fixed windows

@@ -14,9 +14,8 @@ import msgspec
 from huton.core.kv.field_types import Revision
 from huton.core.kv.keyspace import prefix_end
 from huton.core.kv.limits import TTL_NS_MAX
-from huton.core.kv.queues.commands import JobSettings
 from huton.core.kv.queues.due_index import NEXT_DUE_KEY
-from huton.core.kv.queues.fields import JobKey, Payload, Priority, QueueName, Reason, ScheduleName
+from huton.core.kv.queues.fields import JobKey, JobSettings, Payload, Priority, QueueName, Reason, ScheduleName
 from huton.core.kv.queues.limit_changes import HolderName, LimitKey, LimitName, Rules
 from huton.core.kv.queues.limiter import ID_BYTES, RATE, limit_id
 from huton.core.kv.queues.state import (

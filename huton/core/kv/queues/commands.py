@@ -69,25 +69,6 @@ from huton.core.kv.results import (
 from huton.core.statemachine import ApplyContext, StateWriter
 from huton.errors import CommandFailed
 
-__all__ = [
-    "ChangeLimits",
-    "CreateMark",
-    "DeleteDeadJobs",
-    "DeleteJobs",
-    "DeleteMark",
-    "JobSettings",
-    "PurgeQueue",
-    "PutJobs",
-    "QueueCommand",
-    "QueueOperation",
-    "ReviveDeadJobs",
-    "ReviveJobs",
-    "SettleJobs",
-    "Settlement",
-    "TakeJobs",
-    "TakeJobsApart",
-]
-
 TAKE_BYTES_MAX: int = 4 << 20
 """A take ends before the values of its jobs exceed this size, but it returns at least one job."""
 

@@ -16,7 +16,7 @@ from typing import Final
 
 from huton.core.raft.messages import AppendEntries
 from huton.core.raft.types import NodeId
-from huton.core.wire import PeerMessage, WriteAnswers
+from huton.core.wire.forwarding import PeerMessage, WriteAnswers
 
 COMMIT_UPDATE_DELAY_NS: Final = 5_000_000
 """How long the leader delays an AppendEntries that only carries a new commit index."""

@@ -10,7 +10,7 @@ from huton.core.raft.messages import AppendEntries, AppendEntriesReply
 from huton.core.raft.types import LEADER, NodeId
 from huton.core.replica.outbox.commit_updates import CommitUpdates
 from huton.core.replica.outbox.thrifty import ThriftySender
-from huton.core.wire import PeerMessage
+from huton.core.wire.forwarding import PeerMessage
 
 
 class Outbox:

@@ -22,7 +22,7 @@ from huton.core.raft.messages import AppendEntries, AppendEntriesReply, Stored
 from huton.core.raft.progress import Progress
 from huton.core.raft.quorum import acknowledged_by_majority
 from huton.core.raft.types import Entry, Index, NodeId
-from huton.core.wire import ForwardReads, ForwardWrites, PeerMessage
+from huton.core.wire.forwarding import ForwardReads, ForwardWrites, PeerMessage
 
 APPEND_DELAY_NS: Final = 5_000_000
 """When the leader batches messages for a follower, it holds the first message for at least this long."""

@@ -20,7 +20,7 @@ from typing import Final
 
 from huton.core.raft.types import Index, NodeId, RequestId, Term
 from huton.core.replica.driver_interface import ReplicaConfig, Send
-from huton.core.wire import (
+from huton.core.wire.forwarding import (
     ForwardReads,
     ForwardWrites,
     OutcomeStatus,

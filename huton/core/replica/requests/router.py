@@ -21,7 +21,7 @@ from huton.core.replica.requests.writes import UNLIMITED_BYTES, Leadership, Pend
 from huton.core.replica.sessions.encoding import REGISTER_SESSION, pack_outcomes
 from huton.core.replica.sessions.table import ALREADY_ACKED
 from huton.core.replica.timeout_extension import LARGE_ENTRY_BYTES, TimeoutExtension
-from huton.core.wire import (
+from huton.core.wire.forwarding import (
     ForwardReads,
     ForwardWrites,
     OutcomeStatus,

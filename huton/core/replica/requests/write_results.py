@@ -7,7 +7,7 @@ from typing import Final
 from huton.core.replica.sessions.table import ALREADY_ACKED, RESULT_CACHE_FULL
 from huton.core.replica.write_types import Overtaken, SessionOver
 from huton.core.statemachine import ENTRY_FULL
-from huton.core.wire import OutcomeStatus, WriteOutcome
+from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.errors import (
     NoLeader,
     OutcomeUnknown,

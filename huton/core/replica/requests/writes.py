@@ -40,7 +40,7 @@ from huton.core.replica.sessions.encoding import (
 )
 from huton.core.replica.sessions.table import Session
 from huton.core.replica.write_types import CommandSource, RetriedCommand
-from huton.core.wire import OutcomeStatus, WriteOutcome
+from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.errors import (
     InvalidRequest,
     RequestError,

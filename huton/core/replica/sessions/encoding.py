@@ -13,7 +13,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from huton.core.wire import OutcomeStatus, WriteOutcome
+from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 
 REGISTER_SESSION: Final = b"\1"
 """The command that registers a session. Its result is the session id; see ``decode_session_id``."""

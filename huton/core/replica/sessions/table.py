@@ -44,7 +44,7 @@ from huton.core.replica.sessions.encoding import (
 )
 from huton.core.statemachine import RESERVED_PREFIX, ApplyContext, BatchApply, StateMachine, StateReader
 from huton.core.storage.overlay import Overlay
-from huton.core.wire import OutcomeStatus, WriteOutcome
+from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.errors import CommandFailed, CorruptRecord, StorageError
 
 SHORT_RESULT_BYTES_MAX: Final = 256

@@ -26,7 +26,7 @@ from huton.core.kv.commands import (
 from huton.core.kv.conditions import LockHeld
 from huton.core.kv.coordination.locks import get_lock, is_abandoned
 from huton.core.kv.coordination.turns import turn_lock_name
-from huton.core.kv.keyspace import KeyValue
+from huton.core.kv.entry import KeyValue
 from huton.core.kv.limits import RAISED_LIMITS_SINCE
 from huton.core.kv.queries import BucketsQuery, TurnsQuery
 from huton.core.kv.results import FailureResult, TransactionResult

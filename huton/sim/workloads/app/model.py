@@ -15,7 +15,8 @@ import attrs
 
 from huton.core.kv.absence_marks import get_mark, mark_key
 from huton.core.kv.buckets import BucketUsage
-from huton.core.kv.keyspace import KeyValue, record_expiry, record_revisions, record_value, scan_with_expired
+from huton.core.kv.entry import KeyValue
+from huton.core.kv.keyspace import record_expiry, record_revisions, record_value, scan_with_expired
 from huton.core.kv.results import BAD_COMMAND
 from huton.core.kv.ttl import LONG_TTL_NS_MAX, unpack_time
 from huton.core.statemachine import StateReader

@@ -13,7 +13,7 @@ from huton._runtime.eventloop.coroutines import CallbackFuture
 from huton._runtime.rpc.client_protocol import PendingCalls
 from huton._runtime.rpc.server_protocol import RpcRequestHandler
 from huton.core.access.policy import FULL_ACCESS, Permissions
-from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import ClientMessage, ClientReply, WriteRequest, decode_client_frame
 from huton.errors import OutcomeUnknown, RequestError
 from huton.sim.option_types import MS, SECOND

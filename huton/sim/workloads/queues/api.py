@@ -17,8 +17,8 @@ from huton._runtime.backend.leases.job_ledger import Isolation, Lease
 from huton.core.kv.commands import TransactionCommand, decode_command, decode_result
 from huton.core.kv.conditions import LeaseHeld
 from huton.core.kv.queues import commands
-from huton.core.kv.queues.commands import JobSettings, PutJobs
-from huton.core.kv.queues.fields import FAIR_TRIES_SINCE
+from huton.core.kv.queues.commands import PutJobs
+from huton.core.kv.queues.fields import FAIR_TRIES_SINCE, JobSettings
 from huton.core.kv.queues.reads import ready_at
 from huton.errors import Conflict, NoLeader, OutcomeUnknown, Overloaded, RequestError, StorageFull
 from huton.sim.options import MS, SECOND

@@ -11,7 +11,8 @@ from huton.core.kv import queries
 from huton.core.kv.commands import Increment, Set, TransactionCommand, encode_command
 from huton.core.kv.conditions import LeaseHeld
 from huton.core.kv.queues import commands
-from huton.core.kv.queues.commands import JobSettings, PutJobs, SettleJobs, Settlement, TakeJobs
+from huton.core.kv.queues.commands import PutJobs, SettleJobs, Settlement, TakeJobs
+from huton.core.kv.queues.fields import JobSettings
 from huton.core.kv.queues.limit_changes import Start
 from huton.core.kv.queues.reads import queue_counts, ready_at
 from huton.core.kv.queues.state import LAST_JOB_ID_KEY, QUEUE_NAMESPACE

@@ -13,8 +13,8 @@ import attrs
 from huton.core.kv import queries
 from huton.core.kv.conditions import LeaseHeld
 from huton.core.kv.queues import commands
-from huton.core.kv.queues.commands import JobSettings, QueueCommand, Settlement
-from huton.core.kv.queues.fields import ALONE, APART, FAIR_TRIES_SINCE, TOGETHER
+from huton.core.kv.queues.commands import QueueCommand, Settlement
+from huton.core.kv.queues.fields import ALONE, APART, FAIR_TRIES_SINCE, TOGETHER, JobSettings
 from huton.core.kv.queues.reads import JobInfo, QueueCounts
 from huton.core.kv.results import (
     BAD_COMMAND,

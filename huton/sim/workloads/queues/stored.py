@@ -9,7 +9,7 @@ import attrs
 import msgspec
 
 from huton.core.kv.keyspace import prefix_end
-from huton.core.kv.queues.commands import JobSettings
+from huton.core.kv.queues.fields import JobSettings
 from huton.core.kv.queues.limiter import BLOCKED
 from huton.core.kv.queues.state import LAST_JOB_ID_KEY, MARK_PREFIX, QUEUE_PREFIX, STATE_NAMES, decode_job, read_queue
 from huton.core.statemachine import StateReader

@@ -17,7 +17,7 @@ import msgspec
 from huton._runtime.rpc.client_protocol import PendingCalls
 from huton.core.kv.commands import Set, encode_command
 from huton.core.kv.queries import ValueQuery, encode_query
-from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import ClientReply, QueryRequest, decode_client_frame
 from huton.errors import OutcomeUnknown
 from huton.sim.consistency.history import Operation

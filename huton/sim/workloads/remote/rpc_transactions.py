@@ -10,8 +10,7 @@ from huton._runtime.rpc.errors import decode_error
 from huton._runtime.rpc.server_protocol import RpcRequestHandler
 from huton.core.kv.commands import VALUE_BYTES_MAX
 from huton.core.kv.queries import Query, encode_query
-from huton.core.wire import FrameReader
-from huton.core.wire.frames import FRAME_BYTES_MAX
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import ClientReply, QueryRequest, decode_client_frame
 from huton.sim.process_backend import ProcessDied
 from huton.sim.tcp.rpc_server import RpcServerProcess
