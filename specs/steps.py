@@ -26,8 +26,8 @@ from huton.core.raft.messages import (
     TimeoutNow,
 )
 from huton.core.raft.types import Configuration, EntryKind, NodeId, Role
-from huton.sim.recorder import CoreState, SoleCommit, StepRecord
 from huton.sim.reference_quorum import voter_sets
+from specs.recorder import CoreState, SoleCommit, StepRecord
 
 Value = int | str | frozenset["Value"] | dict[str, "Value"] | tuple["Value", ...]
 """A value that can be written in TLA+."""

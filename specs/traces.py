@@ -17,9 +17,9 @@ import attrs
 
 from huton.core.raft.events import Receive
 from huton.sim.options import SECOND
-from huton.sim.recorder import CoreState, StepRecord, StepRecorder
 from huton.sim.runner import simulate
 from huton.sim.schedule import Schedule
+from specs.recorder import CoreState, StepRecord, StepRecorder
 from specs.steps import ROLES, SpecTrace, Value, make_trace
 from specs.tlc import SPECS_DIR, TlcResult, run_tlc
 

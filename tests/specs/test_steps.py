@@ -9,8 +9,8 @@ from click.testing import CliRunner
 
 from huton.core.raft.types import Configuration
 from huton.sim.options import SECOND
-from huton.sim.recorder import SoleCommit
 from specs.__main__ import main
+from specs.recorder import SoleCommit
 from specs.steps import SpecTrace, make_trace
 from specs.tlc import SPECS_DIR
 from specs.traces import record_trace, uncovered_lines

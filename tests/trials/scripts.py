@@ -9,7 +9,16 @@ from huton.core.kv.redis.replies import FailureReply, decode_reply, error_text
 from huton.core.kv.scripts.operation import ScriptCall
 from huton.core.kv.scripts.store import digest
 from huton.errors import CommandFailed
-from huton.sim.workloads.script_cases import BUCKET, CASES, EXTENDED_API_STEPS, REFUSALS, SCAN_STEPS, TRIAL_STEPS, Step
+from huton.sim.workloads.script_cases import (
+    BUCKET,
+    CASES,
+    EXTENDED_API_STEPS,
+    REFUSALS,
+    SCAN_STEPS,
+    Step,
+    _command,
+    _eval,
+)
 from tests.trials.base import Trial
 
 TEXTS: Final = tuple(b"return %d" % number for number in range(5))
@@ -18,6 +27,41 @@ NEWER_STEPS: Final = tuple(
     for text in (b"redis.call('WAIT', 0, 0)", b"redis.call('XACK', 'none', 'g', 1)", b"cmsgpack.pack(1)")
 )
 """Steps that must fail in data version 9."""
+
+DOUBLES: Final = (
+    *("0.1", "-0.001234567", "1.234567e-4", "0.000001", "1e-7", "1234.5678901", "1.23456789012e+4", "12345.678901"),
+    *("4611686018427387904", "12345678901230000000", "1.00000000001e+19"),
+)
+"""Numbers as Redis 7.2 prints them, on both sides of each change of its notation."""
+
+TRIAL_STEPS: Final = (
+    _eval(
+        "return {" + ",".join([f"redis.call('ECHO', {text})" for text in DOUBLES]) + "}", [*map(str.encode, DOUBLES)]
+    ),
+    _eval("return redis.call('XREAD', 'STREAMS', 'none', 0) == false", 1),
+    _eval("#!lua flags=allow-stale\nreturn redis.call('SET', 'k', 1)", "OK"),
+    *[
+        _eval(f"return redis.{kind}_reply({arguments})", FailureReply("wrong number or type"))
+        for kind in ("error", "status")
+        for arguments in ("", "1", "'a', 'b'")
+    ],
+    *[
+        _command(f"SCRIPT {rest}", FailureReply("wrong number"))
+        for rest in ("", "LOAD", "LOAD a b", "EXISTS", "OTHER a")
+    ],
+    *[
+        _eval(f"return redis.pcall('SCAN', '{cursor}')", FailureReply("invalid cursor"))
+        for cursor in ("x", "7", "7" * 5_000)
+    ],
+    _eval("return redis.sha1hex({}) == redis.sha1hex('') and redis.sha1hex('a') ~= redis.sha1hex('')", 1),
+    _eval("return {pcall(function() return {err = 'E'} end)}", [1, FailureReply("E")]),
+    _eval("return {pcall(error, 'E', 0)}", [None, b"E"]),
+    _eval("return (pcall(redis.set_repl, -1))", None),
+    _eval("redis.setresp(3) return #redis.call('MGET', 'none')", 0),
+    _eval("redis.call('DEL', 'k') return redis.call('GET', 'k')", None, only_frees=True),
+    _eval("return redis.call('ECHO', type(redis.call('PUBLISH', 'scripts/c', 'm')))", b"number", (BUCKET,)),
+)
+"""Further steps. Adding them to the simulator's ``CASES`` would change the saved schedules."""
 
 
 class ScriptTrial(Trial):

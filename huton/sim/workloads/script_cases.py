@@ -156,35 +156,6 @@ REFUSALS: Final = (
 )
 """Steps that Redis would run. Each aborts its transaction with the expected error."""
 
-DOUBLES: Final = (
-    *("0.1", "-0.001234567", "1.234567e-4", "0.000001", "1e-7", "1234.5678901", "1.23456789012e+4", "12345.678901"),
-    *("4611686018427387904", "12345678901230000000", "1.00000000001e+19"),
-)
-"""Numbers as Redis 7.2 prints them, on both sides of each change of its notation."""
-
-TRIAL_STEPS: Final = (
-    _eval(
-        "return {" + ",".join([f"redis.call('ECHO', {text})" for text in DOUBLES]) + "}", [*map(str.encode, DOUBLES)]
-    ),
-    _eval("return redis.call('XREAD', 'STREAMS', 'none', 0) == false", 1),
-    _eval("#!lua flags=allow-stale\nreturn redis.call('SET', 'k', 1)", "OK"),
-    *[
-        _eval(f"return redis.{kind}_reply({arguments})", _error("wrong number or type"))
-        for kind in ("error", "status")
-        for arguments in ("", "1", "'a', 'b'")
-    ],
-    *[_command(f"SCRIPT {rest}", _error("wrong number")) for rest in ("", "LOAD", "LOAD a b", "EXISTS", "OTHER a")],
-    *[_eval(f"return redis.pcall('SCAN', '{cursor}')", _error("invalid cursor")) for cursor in ("x", "7", "7" * 5_000)],
-    _eval("return redis.sha1hex({}) == redis.sha1hex('') and redis.sha1hex('a') ~= redis.sha1hex('')", 1),
-    _eval("return {pcall(function() return {err = 'E'} end)}", [1, _error("E")]),
-    _eval("return {pcall(error, 'E', 0)}", [None, b"E"]),
-    _eval("return (pcall(redis.set_repl, -1))", None),
-    _eval(_RESP3 + "#redis.call('MGET', 'none')", 0),
-    _eval("redis.call('DEL', 'k') return redis.call('GET', 'k')", None, only_frees=True),
-    _eval("return redis.call('ECHO', type(redis.call('PUBLISH', 'scripts/c', 'm')))", b"number", (BUCKET,)),
-)
-"""Further steps, which only tests/trials/scripts.py runs. Adding to ``CASES`` would change the saved schedules."""
-
 _WRITE: Final = "return redis.call('SET', 'k', 'new')"
 
 _REFUSED_WRITES: Final = (

@@ -7,9 +7,9 @@ import pytest
 from huton.core.raft.events import Applied, Persisted
 from huton.core.raft.types import Role
 from huton.sim.options import SECOND
-from huton.sim.recorder import StepRecorder
 from huton.sim.runner import simulate
 from huton.sim.world import World
+from specs.recorder import StepRecorder
 from tests.sim.worlds import calm_schedule, with_faults
 
 

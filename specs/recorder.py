@@ -1,4 +1,4 @@
-"""Record every step of every Raft core in a run, for checking against the TLA+ specifications in ``specs/``.
+"""Record every step of every Raft core in a run, for checking against the TLA+ specifications.
 
 When a replica handles one event, it may step its Raft core (the Raft state machine) several times, and a normal trace
 shows only the final state. ``StepRecorder`` intercepts the replica's calls to the core and records each call. This
