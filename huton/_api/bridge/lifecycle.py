@@ -65,10 +65,6 @@ class NodeRunner:
         self._stop: trio.Event | None = None
         self._closed: trio.Event | None = None
 
-    @property
-    def is_closed(self) -> bool:
-        return self._closed is not None and self._closed.is_set()
-
     async def open(self) -> Node:
         """Open the node and return it. Raises the errors of ``open_node``."""
         self._stop, self._closed = trio.Event(), trio.Event()

@@ -262,12 +262,6 @@ def account_key(bucket: bytes) -> bytes:
     return b"m" + bucket
 
 
-def account_limit(record: bytes) -> int:
-    """Return the size limit in a bucket's "m" *record*."""
-    fields: _Fields = _decode(record)
-    return fields[0]
-
-
 def new_account(limit: int, generation: int) -> bytes:
     """Return the record for a bucket that gets a size *limit* at the revision *generation*, and is not measured yet."""
     return _encode((limit, 0, limit, 0, generation, _NO_ENTRY, _NO_ENTRY, b""))

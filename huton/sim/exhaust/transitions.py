@@ -100,13 +100,11 @@ class Transitions:
 
     Attributes:
         tokens: a bit mask for the actions that may be taken only a limited number of times, with one bit per use.
-        core_runs: the number of actions that ran on a Raft core.
     """
 
     def __init__(self, scope: Scope, *, exact_keys: bool = False) -> None:
         self._scope, self._exact_keys = scope, exact_keys
         self.nodes: dict[Hashable, MemberNode] = {}
-        self.core_runs = 0
         self._view_numbers: dict[View, int] = {}
         self._observations: dict[Hashable, int] = {}
         self._bits: dict[Packet, int] = {}
@@ -208,7 +206,6 @@ class Transitions:
         """Run *action* on a Raft core in the state *node*. Return None if the result is outside the scope's bounds."""
         process = self._spare[1] if self._spare is not None and self._spare[0] is node else node.process.copy()
         self._spare = None
-        self.core_runs += 1
         outcome = Outcome()
         try:
             process.perform(action, outcome)

@@ -303,20 +303,3 @@ LOOP_ADAPTERS: Final[Mapping[LoopKind, LoopAdapter]] = {
     "asyncio": LoopAdapter(_run_asyncio, asyncio.sleep),
     "plain": LoopAdapter(_run_sync, _no_sleep),
 }
-
-
-# ------------------------------------------------------------------ stack traces
-
-LIBRARY_MODULES: Final = ("huton", "trio", "asyncio", "outcome", "contextlib", "anyio", "selectors", "threading")
-"""Modules whose frames are omitted from a program's stack."""
-
-
-def user_stack(coroutine: Any) -> list[str]:
-    """Return the user-code frames in which *coroutine* is waiting, innermost last."""
-    lines = []
-    while coroutine is not None:
-        frame = getattr(coroutine, "cr_frame", None)
-        if frame is not None and frame.f_globals.get("__name__", "").partition(".")[0] not in LIBRARY_MODULES:
-            lines.append(f"{frame.f_code.co_filename}:{frame.f_lineno} in {frame.f_code.co_name}")
-        coroutine = getattr(coroutine, "cr_await", None)
-    return lines

@@ -6,7 +6,6 @@ The receiving node converts Unix timestamps to TTLs, because the cluster has no 
 from __future__ import annotations
 
 from huton._runtime.backend.submit import remaining_ttl_ns, submit
-from huton._runtime.eventloop.env import Clock
 from huton._server.redis.command_spec import GENERIC, WriteCommand, alone
 from huton._server.redis.resp import Command, Reply
 from huton._server.redis.session import RedisSession
@@ -23,9 +22,9 @@ def parse_packed_ttl(session: RedisSession, argument: bytes, unit: int, *, absol
     return pack_time(parse_ttl(argument, unit, origin, name=name, ttl_max_ns=_ttl_max_ns(session)))
 
 
-def parse_ttl_ns(clock: Clock, argument: bytes, unit: int, *, absolute: bool, name: bytes, minimum: int = 1) -> int:
-    """Convert the expiry in *argument* to a TTL of at most ``TTL_NS_MAX`` nanoseconds. See ``parse_ttl``."""
-    return parse_ttl(argument, unit, clock.utc() if absolute else 0, name=name, minimum=minimum, ttl_max_ns=TTL_NS_MAX)
+def parse_ttl_ns(argument: bytes, unit: int) -> int:
+    """Convert a script's relative expiry to a TTL of at most ``TTL_NS_MAX`` nanoseconds. See ``parse_ttl``."""
+    return parse_ttl(argument, unit, 0, name=b"eval", ttl_max_ns=TTL_NS_MAX)
 
 
 def _ttl_max_ns(session: RedisSession) -> int:

@@ -98,8 +98,6 @@ async def set_if_equal(session: RedisSession, keys: Sequence[bytes], arguments: 
     if time:
         if len(time) != 2 or time[0].upper() not in (b"EX", b"PX"):
             raise InvalidRequest("syntax error")
-        ttl = parse_ttl_ns(
-            session.server.clock, time[1], EXPIRY_OPTIONS[time[0].upper()][0], absolute=False, name=b"eval"
-        )
+        ttl = parse_ttl_ns(time[1], EXPIRY_OPTIONS[time[0].upper()][0])
     item = (check_key(keys[0]), check_value(new, session.backend.value_bytes_max))
     return OK if await _apply_if_held(session, keys[0], token, SetWithOptions(session.bucket, (item,), ttl)) else 0

@@ -69,14 +69,12 @@ async def increment_if_present(
 async def increment_for_seconds(session: RedisSession, keys: Sequence[bytes], arguments: Sequence[bytes]) -> Reply:
     """Increment a counter, as the ``limits`` library does. Set its TTL in seconds if the counter was 0 or absent."""
     amount = parse_integer(arguments[1])
-    return await _add(
-        session, check_key(keys[0]), amount, _parse_ttl(session, arguments[0], SECOND_NS), expire_at_sum=amount
-    )
+    return await _add(session, check_key(keys[0]), amount, parse_ttl_ns(arguments[0], SECOND_NS), expire_at_sum=amount)
 
 
 async def increment_for_milliseconds(session: RedisSession, keys: Sequence[bytes], arguments: Sequence[bytes]) -> Reply:
     """Increment a counter, as the ``cashews`` library does. Set its TTL in milliseconds if the new value is 1."""
-    ttl = _parse_ttl(session, arguments[1], MILLISECOND_NS)
+    ttl = parse_ttl_ns(arguments[1], MILLISECOND_NS)
     return await _add(session, check_key(keys[0]), parse_integer(arguments[0]), ttl, expire_at_sum=1)
 
 
@@ -103,7 +101,7 @@ async def count_points(session: RedisSession, keys: Sequence[bytes], arguments: 
 
     Return the counter's new value and its remaining TTL in milliseconds.
     """
-    key, ttl = check_key(keys[0]), _parse_ttl(session, arguments[1], SECOND_NS)
+    key, ttl = check_key(keys[0]), parse_ttl_ns(arguments[1], SECOND_NS)
     add = IncrementWithTtl(session.bucket, key, parse_integer(arguments[0]), ttl)
     return await _count(session, key, add, Expire(session.bucket, key, ttl, "endless"))
 
@@ -114,7 +112,7 @@ async def count_hit(session: RedisSession, keys: Sequence[bytes], arguments: Seq
     If the counter exists but has no TTL, it is reset first.
     """
     key = check_key(keys[0])
-    add = IncrementWithTtl(session.bucket, key, 1, _parse_ttl(session, arguments[0], MILLISECOND_NS))
+    add = IncrementWithTtl(session.bucket, key, 1, parse_ttl_ns(arguments[0], MILLISECOND_NS))
     return await _count(session, key, Expire(session.bucket, key, 0, "endless"), add)
 
 
@@ -138,10 +136,6 @@ async def get_hits(session: RedisSession, keys: Sequence[bytes], _arguments: Seq
     if entry is None:
         return [None, -2]
     return [entry.value, -1 if entry.ttl == inf else round(entry.ttl * 1_000)]
-
-
-def _parse_ttl(session: RedisSession, time: bytes, unit: int) -> int:
-    return parse_ttl_ns(session.server.clock, time, unit, absolute=False, name=b"eval")
 
 
 def _incremented_value(operation_result: object) -> int:
@@ -185,7 +179,7 @@ async def acquire_sliding_window(session: RedisSession, keys: Sequence[bytes], a
     """Add hits to a sliding-window rate limiter and return 1, or return None if the hits would exceed its limit."""
     limit, window_ns, hits = (
         parse_integer(arguments[0]),
-        _parse_ttl(session, arguments[1], SECOND_NS),
+        parse_ttl_ns(arguments[1], SECOND_NS),
         parse_integer(arguments[2]),
     )
     previous_key, current_key = map(check_key, keys)
@@ -222,7 +216,7 @@ async def get_sliding_window(session: RedisSession, keys: Sequence[bytes], argum
 
     The reply is ``[previous count, previous TTL, current count, current TTL]``, with the TTLs in milliseconds.
     """
-    stored, window_ns = await _read_windows(session, keys), _parse_ttl(session, arguments[0], SECOND_NS)
+    stored, window_ns = await _read_windows(session, keys), parse_ttl_ns(arguments[0], SECOND_NS)
     windows = _shift_windows(stored, window_ns)
     if windows is not stored and session.backend.data_version >= SCRIPTS_SINCE:
         # The stored shift decides when the next window starts. The reply does not depend on it.
