@@ -16,6 +16,7 @@ MOVED = {
     "huton.access": "huton.core.access",
     "huton.api": "huton._api",
     "huton.api.changes": "huton._runtime.backend.changes",
+    "huton.api.collections.no_codec": "huton._api.codecs",
     "huton.api.fencing": "huton._runtime.backend.fencing",
     "huton.api.metrics": "huton._runtime.backend.monitoring.metrics",
     "huton.api.status": "huton._runtime.backend.monitoring.status",

@@ -59,11 +59,10 @@ from huton._api.bridge.closable import pickle_as_calls
 from huton._api.bridge.forks import NodeLoop, pin_to_process
 from huton._api.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 from huton._api.bridge.trio_thread import Loop, enter_block
-from huton._api.codecs import Codec, CodecName, Coder, Entry, TypedCodecName, make_coder
+from huton._api.codecs import NO_CODEC, Codec, CodecName, Coder, Entry, TypedCodecName, make_coder
 from huton._api.coded_bucket import CodedBucketView, CodedTransactionBucket
 from huton._api.collections.deques import StoredDeque
 from huton._api.collections.dicts import StoredDict
-from huton._api.collections.no_codec import NO_CODEC
 from huton._api.collections.rankings import StoredRanking
 from huton._api.collections.sets import StoredSet
 from huton._api.collections.views_and_transactions import (

@@ -21,10 +21,10 @@ from huton._api.arguments import (
     parse_expire_when,
     parse_write_ttl,
 )
+from huton._api.codecs import NO_CODEC
 from huton._api.collections.access import AsyncAccess
 from huton._api.collections.deques import StoredDeque
 from huton._api.collections.dicts import StoredDict
-from huton._api.collections.no_codec import NO_CODEC
 from huton._api.collections.rankings import StoredRanking
 from huton._api.collections.sets import StoredSet
 from huton._api.collections.target import Target, make_target

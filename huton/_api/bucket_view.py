@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from typing import TypeVar, overload
 
 from huton._api.arguments import Key, check_batch, key_bytes
+from huton._api.codecs import NO_CODEC
 from huton._api.collections.access import ViewAccess
-from huton._api.collections.no_codec import NO_CODEC
 from huton._api.collections.target import make_target
 from huton._api.collections.views_and_transactions import DequeView, DictView, RankingView, SetView
 from huton._api.iteration import PageIterator, item_of, key_of, page_query, read_page_local, scan_query, value_of

@@ -18,7 +18,7 @@ from huton._api.values.pydantic_models import dump_model
 from huton._runtime.backend.changes import Batch, Change, K
 from huton._util.public import public
 from huton.core.kv.entry import CollectionEntry, KeyValue
-from huton.core.kv.limits import describe_value, to_builtin
+from huton.core.kv.limits import VALUE_BYTES_CAP, check_value, describe_value, to_builtin
 from huton.errors import InvalidRequest
 
 V = TypeVar("V")
@@ -425,3 +425,14 @@ def _typed_codec(name: object, value_type: Any) -> Codec[Any]:  # Any: a class o
 
 def _describe_type(value: object) -> str:
     return value.__name__ if isinstance(value, type) else describe_value(value)
+
+
+class _NoCodec(Coder[bytes, bytes]):
+    """Reports a value of the wrong type as ``Bucket.set`` does, without blaming a codec."""
+
+    def encode(self, value: bytes) -> bytes:
+        return check_value(value, VALUE_BYTES_CAP)
+
+
+NO_CODEC: Final = _NoCodec(make_coder(None).codec)
+"""The coder for the handles of a bucket that has neither a codec nor a key type."""

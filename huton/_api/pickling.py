@@ -24,12 +24,11 @@ import attrs
 
 from huton._api.bucket import Bucket
 from huton._api.bucket_view import BucketView
-from huton._api.codecs import Coder, UnpickledType, coder_arguments, make_coder
+from huton._api.codecs import NO_CODEC, Coder, UnpickledType, coder_arguments, make_coder
 from huton._api.coded_bucket import CodedBucket
 from huton._api.collections.access import TransactionAccess, ViewAccess
 from huton._api.collections.deques import StoredDeque
 from huton._api.collections.dicts import StoredDict
-from huton._api.collections.no_codec import NO_CODEC
 from huton._api.collections.rankings import StoredRanking
 from huton._api.collections.sets import StoredSet
 from huton._api.locks import Lock

@@ -7,8 +7,8 @@ from math import inf
 
 from huton._api.arguments import Items, Key, Seconds, Ttl, check_batch, item_bytes, key_bytes, parse_write_ttl
 from huton._api.bucket_view import BucketView
+from huton._api.codecs import NO_CODEC
 from huton._api.collections.access import TransactionAccess
-from huton._api.collections.no_codec import NO_CODEC
 from huton._api.collections.target import make_target
 from huton._api.collections.views_and_transactions import (
     TransactionDeque,

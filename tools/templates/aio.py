@@ -40,9 +40,8 @@ from huton._api.bridge.asyncio_lifetime import AsyncNodeContext
 from huton._api.bridge.forks import pin_to_process
 from huton._api.bridge.queue_tasks import TaskJobBlock, work_in_tasks
 from huton._api.bridge.trio_thread import enter_block
-from huton._api.codecs import Codec, CodecName, Coder, make_coder
+from huton._api.codecs import NO_CODEC, Codec, CodecName, Coder, make_coder
 from huton._api.coded_bucket import CodedBucketView, CodedTransactionBucket
-from huton._api.collections.no_codec import NO_CODEC
 from huton._api.collections.views_and_transactions import (
     DequeView,
     DictView,

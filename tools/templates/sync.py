@@ -20,9 +20,8 @@ from huton._api.bridge.queue_threads import work_in_threads
 from huton._api.bridge.single_command import begin_in_caller, commit_in_caller
 from huton._api.bridge.threads import call
 from huton._api.bridge.trio_thread import enter_block
-from huton._api.codecs import Codec, CodecName
+from huton._api.codecs import NO_CODEC, Codec, CodecName
 from huton._api.collections.access import BlockingAccess
-from huton._api.collections.no_codec import NO_CODEC
 from huton._api.open import make_client_config
 from huton._api.subscriptions import Message
 from huton._api.transact import call_blocking

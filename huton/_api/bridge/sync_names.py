@@ -21,7 +21,7 @@ from huton._api.bridge.queue_threads import ThreadJobBlock, work_in_threads
 from huton._api.bridge.single_command import begin_in_caller, commit_in_caller
 from huton._api.bridge.threads import ThreadBlock, call, current_thread, exit_lock_block, iterate, leadership_terms
 from huton._api.bridge.trio_thread import Loop, enter_block
-from huton._api.codecs import Codec, CodecName, Coder, Entry, TypedCodecName, make_coder
+from huton._api.codecs import NO_CODEC, Codec, CodecName, Coder, Entry, TypedCodecName, make_coder
 from huton._api.coded_bucket import CodedBucketView, CodedTransactionBucket
 from huton._api.collections.access import BlockingAccess
 from huton._api.collections.arguments import (
@@ -35,7 +35,6 @@ from huton._api.collections.arguments import (
     score_options,
     score_word,
 )
-from huton._api.collections.no_codec import NO_CODEC
 from huton._api.collections.pages import ListPager, ScanPager, score_pager
 from huton._api.collections.views_and_transactions import (
     DequeView,

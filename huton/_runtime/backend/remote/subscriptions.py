@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 import trio
@@ -21,10 +21,12 @@ from huton._runtime.backend.waiting.message_cursor import NAMES_MAX, MessageBack
 from huton._runtime.backend.waiting.watch_cursor import KEEP_ALIVE_NS
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._runtime.rpc.client_protocol import ROLLED_BACK_MESSAGE
-from huton.core.access.policy import Permissions
 from huton.core.kv.field_types import LockName, Revision
 from huton.core.replica.channels import Publication
 from huton.errors import MessagesLost, NoLeader
+
+if TYPE_CHECKING:  # Clients also load this module, and need no access policy.
+    from huton.core.access.policy import Permissions
 
 MESSAGES_MIN_VERSION: Final = 3
 """The first RPC version (``huton.core.wire.rpc``) in which clients can subscribe."""
