@@ -45,7 +45,8 @@ class Finding:
     """What the current code would do to a run of *task*.
 
     Attributes:
-        names: the steps, waits or timeouts that differ. For "unchecked", the task comes first.
+        names: the steps, waits or timeouts that differ. For "unchecked", the task comes first. An unread event lists
+            nothing, because unchanged code must pass.
         reason: why the run is broken or unchecked.
     """
 
@@ -131,9 +132,7 @@ class Replayer:
         elif not attempt.waits:
             task._dump_result(ending.result())
         finding = _difference(task.name, context, state, unreached)
-        if attempt.waits and (reason := _unfit_result(context, history)):
-            return Finding(task.name, "unchecked", (task.name, *finding.names), reason)
-        return finding
+        return _with_unread(finding, context, history) if attempt.waits else finding
 
     def _failure(self, task: str, attempt: Attempt, error: BaseException) -> Finding:
         """Return the finding for *error*. A hook could prevent it, unless a stored value does not fit."""
@@ -162,22 +161,30 @@ def _difference(task: str, context: Context | AsyncContext, state: State, unreac
     if context._blocks.held_up and not new:
         return Finding(task, "unused records", tuple(dict.fromkeys(context._blocks.held_up)))
     if not unreached:
-        return Finding(task, "same")
+        warning = context._path.warning  # A cancelled call can differ although the replay has reached it.
+        return Finding(task, "same") if warning is None else Finding(task, "unused records", (task,), warning)
     waits = [name for _, name in attempt.waits if not is_timeout(name)]
     if not new and (awaited := _awaited(state)) is not None and awaited not in waits:
         new = waits
     return Finding(task, "new step" if new else "unused records", tuple(new or unreached))
 
 
-def _unfit_result(context: Context | AsyncContext, history: History) -> str | None:
-    """Describe a stored result of a child that no longer fits. Nothing tells whether the workflow will read it."""
+def _with_unread(finding: Finding, context: Context | AsyncContext, history: History) -> Finding:
+    """Correct the *finding* of a waiting run for the stored values that it has yet to read.
+
+    Nothing tells whether the workflow will read a child's result, and only the wait for an event declares its type.
+    """
     for name, child in context._children.items():
         if (found := history.find("result", name)) is not None and found[1].error is None:
             try:
                 child._task._load_result(found[1].value, found[1].exact)
             except huton.InvalidRequest as error:
-                return f"it fails if it reads the result of the child {name!r}: {_describe(error)}"
-    return None
+                reason = f"it fails if it reads the result of the child {name!r}: {_describe(error)}"
+                return Finding(finding.task, "unchecked", (finding.task, *finding.names), reason)
+    for kind, name in history.records if finding.verdict == "same" else ():
+        if kind == "event" and not is_timeout(name) and name not in context._used:
+            return Finding(finding.task, "unchecked", (), f"it has yet to read the event {name!r}, which may not fit")
+    return finding
 
 
 def _awaited(state: State) -> str | None:

@@ -313,6 +313,22 @@ def test_a_dry_run_does_not_vouch_for_an_unread_result_that_does_not_fit(tasks, 
     assert Replayer(new, ASYNCIO, 60).check(run.id).verdict == verdict
 
 
+@simulated
+def test_a_dry_run_leaves_an_unread_event_unchecked(tasks):
+    @tasks.workflow
+    def flow(context):
+        for name in ("go", "amount", "end"):
+            context.event(name)
+
+    run, findings = flow.enqueue(), []
+    for name in ("amount", "go"):
+        run.send(name, 5)
+        findings.append(Replayer(tasks, ASYNCIO, 60).check(run.id))
+
+    assert [(each.verdict, each.names) for each in findings] == [("unchecked", ()), ("same", ())]
+    assert "the event 'amount'" in findings[0].reason
+
+
 @pytest.mark.parametrize(("has_hook", "verdict"), [(True, "unchecked"), (False, "broken")])
 @simulated
 def test_a_dry_run_does_not_blame_the_code_for_the_hooks_that_it_skips(tasks, has_hook, verdict):

@@ -58,11 +58,12 @@ Verdicts:
   new step        it would first run a new step or wait; what follows is unchecked
   unused records  it would skip a saved step, wait or timeout
   unchecked       it writes outside its steps, takes too long, may need its hooks,
-                  or has yet to read a child's result that no longer fits
+                  or has yet to read an event, or a result that no longer fits
   broken          it would stop or fail, or its task is unknown
 
 \b
-Exit code 1: a run is broken, or has another difference that --allow does not cover.""",
+Exit code 1: a run is broken, or has another difference that --allow does not cover.
+An unread event is always allowed, because early events are normal.""",
 )
 @click.argument("target", metavar="MODULE[:NAME]")
 @click.argument("ids", metavar="[ID]...", nargs=-1)
@@ -95,7 +96,6 @@ def replay(
     """Replay unfinished runs with the huton.tasks.Tasks object NAME in MODULE.
 
     This calls no step or hook, and writes nothing. The code between a workflow's steps does run.
-    It cannot check the type of an event that a run has yet to read.
     For other tasks, it checks that the stored arguments still fit.
     """
     from huton.tasks._calls.runtimes import ASYNCIO, TRIO
