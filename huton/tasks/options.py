@@ -104,8 +104,9 @@ class TaskOptions(TypedDict, total=False):
         own_loop: run an async function in an event loop of its own, because it blocks. By default, tasks share one, and
             the worker logs a warning about a task that blocks it.
         strict: stop a workflow's run with ``ReplayMismatch`` if a replay would begin a new step, or return, before it
-            has reached all saved steps. By default, the run continues, with one warning in the log and in
-            ``RunInfo.warnings``. A strict plain workflow must call its steps from one thread.
+            has reached all saved steps, or would finish a call that the workflow had cancelled. By default, the run
+            continues, with one warning in the log and in ``RunInfo.warnings``. A strict plain workflow must call its
+            steps from one thread. On trio, a strict workflow begins no call in a cancelled scope, except as cleanup.
     """
 
     name: str

@@ -7,6 +7,8 @@ A program is a tree, whose nodes are ``(kind, name, seconds, children)``:
     step, plain     an async or a plain step
     retried         a step whose first try fails
     rejected        a step whose result cannot be stored; the workflow catches that
+    transact, start ``context.transact`` or ``context.start``
+    enqueue         ``Task.aenqueue``
     sleep, nap      ``context.sleep``, or a native sleep
     seq, group      children in turn, or in a task group or nursery
     gather          children in ``asyncio.gather``
@@ -42,6 +44,7 @@ from huton.tasks import Tasks
 
 WORKERS = ("threads", "asyncio", "trio")
 LEAVES = ("step", "step", "plain", "sleep", "retried", "rejected")
+WRITES = ("transact", "start", "enqueue")
 NATIVE_TIMEOUTS = ("timeout", "wait", "wait on")
 
 SEEDS_PER_CLUSTER = 10
@@ -68,6 +71,7 @@ class Program:
     tree: tuple
     worker: str
     is_strict: bool
+    child: object = None
     calls: Counter = attrs.Factory(Counter)
     returns: Counter = attrs.Factory(Counter)
     paths: defaultdict = attrs.Factory(lambda: defaultdict(set))
@@ -80,7 +84,7 @@ class Program:
             parents += ["block"] * 2
         else:
             parents += ["timeout"] * 2 + ["wait", "wait on"] * (worker != "trio")
-        leaves = LEAVES + ("nap",) * (random.random() < 0.4)
+        leaves = LEAVES + ("nap",) * (random.random() < 0.4) + WRITES * (seed % 5 in (2, 3))
         return cls(generate(random, 3, leaves, parents, count()), worker, is_strict=seed % 2 == 1)
 
     async def run(self, context):
@@ -134,6 +138,10 @@ class Program:
 
         if kind in ("sleep", "nap"):
             await (context.sleep(name, seconds) if kind == "sleep" else self.sleep(seconds))
+        elif kind == "transact":
+            await context.transact(name, lambda _: None)
+        elif kind in WRITES:
+            await (context.start(name, self.child, name) if kind == "start" else self.child.aenqueue(name))
         elif kind == "retried":
             await context.using(tries=2, backoff=0.1).step(name, step)
         else:
@@ -191,7 +199,9 @@ def has_stopped(info):
 
 def check(seeds):
     """Return the verdict for each of *seeds*, which must share a kind of worker."""
-    programs, tasks = {seed: Program.of(seed) for seed in seeds}, Tasks("unused")
+    tasks = Tasks("unused")
+    child = tasks.task(lambda name: None, name="child")
+    programs = {seed: attrs.evolve(Program.of(seed), child=child) for seed in seeds}
 
     async def flow(context, seed: int):
         await programs[seed].run(context)

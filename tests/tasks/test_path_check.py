@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 
 import pytest
+import trio
 
 import huton
 from huton.tasks import StepFailed, TaskFailed, Tasks
 from huton.tasks._calls.runtimes import ASYNCIO
 from huton.tasks._replay import Replayer
 from tests.tasks import native_programs
-from tests.tasks.simulated import simulated, start_worker
+from tests.tasks.simulated import simulated, start_worker, start_worker_on
 
 
 @pytest.mark.slow
@@ -132,6 +133,139 @@ def test_a_timeout_that_expires_between_steps_is_noticed(tasks, strict):
     time.sleep(2)
 
     assert (len(effects), len(run.info().errors), len(run.info().warnings)) == ((1, 1, 0) if strict else (2, 0, 1))
+
+
+def start_late_call(tasks, worker, method, delays, *, strict):
+    """Start a run that makes a call within a deadline of 1 s, each time after the next of *delays*."""
+    expiries, mail = [], tasks.task(lambda: None, name="mail", queue="mail")
+
+    @tasks.workflow(strict=strict)
+    async def flow(context):
+        with trio.move_on_after(1) as scope:
+            await trio.to_thread.run_sync(time.sleep, delays.pop(0) if delays else 0)
+            if method == "transact":
+                await context.transact("offer", lambda _: None)
+            else:
+                await (context.start("offer", mail) if method == "start" else mail.aenqueue())
+        expiries.append(scope.cancelled_caught)
+        await context.sleep("pause", 0.1)
+
+    start_worker_on(tasks, worker, queues=["default"])
+    return flow.enqueue(), expiries
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("worker", ["trio"])
+@pytest.mark.parametrize("strict", [False, True])
+@pytest.mark.parametrize("method", ["enqueue", "transact", "start"])
+@simulated
+def test_a_cancelled_call_is_cancelled_again_or_reported(tasks, worker, method, strict):
+    run, expiries = start_late_call(tasks, worker, method, [1.1], strict=strict)
+    run.result(10)
+    info = run.info()
+
+    if strict:
+        assert (expiries, info.warnings, [step.name for step in info.steps]) == ([True, True], [], ["pause"])
+    else:
+        assert (expiries, ["had cancelled" in each for each in info.warnings]) == ([True, False], [True])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("worker", ["trio"])
+@simulated
+def test_a_strict_run_stops_if_the_cancellation_comes_too_late(tasks, worker, monkeypatch):
+    monkeypatch.setattr("huton.tasks._workflows.steps.BUSY_S", 0.2)
+    run, expiries = start_late_call(tasks, worker, "transact", [1.1], strict=True)
+    time.sleep(3)
+
+    assert expiries == [True]
+    assert "would finish the call 'offer', which the workflow had cancelled" in run.info().errors[-1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("worker", ["trio"])
+@simulated
+def test_a_saved_call_that_only_a_replay_cancels_is_reported(tasks, worker):
+    run, expiries = start_late_call(tasks, worker, "enqueue", [0, 1.1], strict=False)
+    run.result(10)
+
+    assert expiries == [False, True]
+    assert "without reaching the saved step 'enqueue " in run.info().warnings[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_cleanup", [False, True])
+@simulated
+def test_a_call_that_a_failed_try_has_cancelled_may_finish(tasks, has_cleanup):
+    errors = [ConnectionError()]
+
+    @tasks.workflow(strict=True, backoff=0, tries=1 if has_cleanup else 2)
+    async def flow(context):
+        booking = asyncio.create_task(context.transact("book", lambda _: 7))
+        await asyncio.sleep(0)
+        if errors:
+            booking.cancel()
+            await asyncio.wait([booking])
+        if has_cleanup:
+            await context.step("clean up", int)
+        if errors:
+            raise errors.pop()
+        return await booking
+
+    start_worker(tasks)
+    run = flow.enqueue()
+    with suppress(TaskFailed):
+        run.result(5)
+
+    assert (run.retry(), run.result(5)) == (has_cleanup, 7)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("worker", ["asyncio"])
+@pytest.mark.parametrize("own_loop", [False, True])
+@simulated
+def test_a_timeout_in_a_generator_is_not_lost_silently_under_awork(tasks, worker, own_loop, caplog):
+    @asynccontextmanager
+    async def approval(context):
+        yield await asyncio.wait_for(context.event("approved"), 1)
+
+    @tasks.workflow(own_loop=own_loop)
+    async def flow(context):
+        await asyncio.gather(context.sleep("no generator", 0.1))
+        async with approval(context):
+            pass
+
+    start_worker_on(tasks, worker)
+    run = flow.enqueue()
+    time.sleep(3)
+
+    assert (run.info().status, caplog.text.count("never expires")) == (("failed", 0) if own_loop else ("waiting", 1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_native", [False, True])
+@simulated
+def test_a_heartbeat_stops_a_strict_run_only_with_a_native_sleep(tasks, is_native):
+    @tasks.workflow(strict=True)
+    async def flow(context):
+        async def beat():
+            for number in range(100):
+                await context.step(f"beat {number}", int)
+                await (asyncio.sleep(0.4) if is_native else context.sleep(f"rest {number}", 0.4))
+
+        heartbeat = asyncio.create_task(beat())
+        await context.step("work", asyncio.sleep, 1.5)
+        heartbeat.cancel()
+        await context.sleep("pause", 0.1)
+        await context.step("report", int)
+
+    start_worker(tasks)
+    run = flow.enqueue()
+    time.sleep(3)
+    info = run.info()
+
+    assert "report" not in [step.name for step in info.steps] if is_native else info.status == "successful"
+    assert ["move any heartbeat" in each for each in info.errors] == [True] * is_native
 
 
 @pytest.mark.parametrize("strict", [False, True])

@@ -18,6 +18,7 @@ are modules of ``huton.tasks._workflows``.
     idle                 how many of those futures have never ended
     warning              how a replay has first left the saved steps (``path_check``); ``RunInfo`` shows it
     optional/NAME        true for a call of ``enqueue`` that a replay may skip
+    abandoned/N          the name of a call that the workflow has cancelled
     restart              the revision up to which a replay may skip any step, or 0 until the next replay knows it
 
 An entry can have a *cause*, which is a saved step. It is void once ``Run.retry`` has deleted that step.
@@ -35,6 +36,7 @@ from huton._runtime.runs.store import RunStore
 INTERRUPTED: Final = "interrupted"
 
 RESTART_KEY: Final = "restart"
+ABANDONED_PREFIX: Final = "abandoned"
 
 PAGE_ENTRIES: Final = 50
 """How many entries share a record. A change rewrites only its own page."""

@@ -30,6 +30,7 @@ from huton._runtime.runs.tracebacks import exc_info
 from huton.tasks._calls.attempt import Attempt, leaves
 from huton.tasks._calls.connection import Connection, SpeculativeTransaction
 from huton.tasks._calls.overruns import KilledStep, Overrun
+from huton.tasks._calls.replay_log import ABANDONED_PREFIX
 from huton.tasks._calls.retries import may_retry, requested_retry, unwrapped
 from huton.tasks._calls.runtimes import ASYNCIO, BLOCKING, Runtime, complete
 from huton.tasks._calls.supervisor import EXIT_S, HANDOVER_S, POLL_S, Supervisor
@@ -421,6 +422,8 @@ class _Execution:
             if attempt.replay_log is not None:
                 if is_last and any(step in causes for _, step in attempt.raised[: attempt.handled]):
                     attempt.replay_log.allow_restart()
+                if is_last:  # After ``Run.retry``, these calls may finish.
+                    attempt.replay_log.truncate(ABANDONED_PREFIX, 0)
                 state = attempt.replay_log.save(store, state)
             attempt.name, failed = state.name, state.with_description(description)
             self._mark_abandoned(store, state)

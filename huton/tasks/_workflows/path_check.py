@@ -2,16 +2,24 @@
 
 A replay that breaks this rule may have taken another path. The rule needs no knowledge of the cause, which can be a
 deployment, a native timeout, or a value that the workflow has computed outside its steps.
+
+A call that the workflow has cancelled is *abandoned*. Its effect may be saved all the same, so the saved steps do not
+show that the workflow went on without its result. The replay log lists such calls, and a replay must cancel them again.
+``Context.step`` needs no entry, because it saves the cancellation in place of its result.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import asyncio
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from typing import Final
+
+import trio
 
 from huton._runtime.runs.records import WARNING_KEY, StepKind
 from huton.tasks._calls.attempt import Attempt
-from huton.tasks._calls.replay_log import RESTART_KEY, ReplayLog
+from huton.tasks._calls.replay_log import ABANDONED_PREFIX, RESTART_KEY, ReplayLog
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.enqueues import Enqueues
 from huton.tasks._workflows.history import History
@@ -19,13 +27,23 @@ from huton.tasks.errors import ReplayMismatch
 
 EFFECTS: Final[tuple[StepKind, ...]] = ("step", "transact", "start")
 
+ADVICE: Final = (
+    "If the code has changed, restore it. Otherwise move any heartbeat, native sleep, native timeout or changing value "
+    "into a step, or use context.sleep and context.timeout. To let this run continue on the new path, drop strict=True"
+)
+
 
 class PathCheck:
-    """The check of one replay. *used* has the names of the steps that the workflow has reached so far."""
+    """The check of one replay. *used* has the names of the steps that the workflow has reached so far.
+
+    Attributes:
+        warning: what this replay has added to the replay log, if anything.
+    """
 
     def __init__(
         self, attempt: Attempt, history: History, replay_log: ReplayLog, used: Collection[str], enqueues: Enqueues
     ) -> None:
+        self.warning: str | None = None
         self._attempt: Final = attempt
         self._history: Final = history
         self._replay_log: Final = replay_log
@@ -34,6 +52,36 @@ class PathCheck:
         self._is_done = not history.records or (not attempt.is_strict and replay_log.get(WARNING_KEY) is not None)
         if replay_log.get(RESTART_KEY) == 0:
             replay_log.put(RESTART_KEY, history.revision)
+        self._abandoned: Final[dict[str, None]] = {}  # By earlier replays, or listed by this one.
+        while (name := replay_log.get(f"{ABANDONED_PREFIX}/{len(self._abandoned)}")) is not None:
+            self._abandoned[name] = None
+        self._cancelled: Final[list[str]] = []  # Those that ``list_abandoned`` has yet to list.
+        self._dropped: Final[set[str]] = set()  # Saved calls that only this replay has cancelled.
+
+    @contextmanager
+    def calling(self, kind: StepKind, name: str) -> Iterator[None]:
+        """Surround the call *name*, and note if the workflow cancels it, except in reaction to a failure."""
+        attempt, before = self._attempt, self._replay_log.latest
+        try:
+            yield
+        except (asyncio.CancelledError, trio.Cancelled):
+            if not attempt.is_over and attempt.handled == len(attempt.raised) and name not in self._abandoned:
+                has_cause = (latest := self._replay_log.latest) is not before and latest and latest.name != name
+                if (kind, name) in self._history.records and not has_cause:
+                    self._dropped.add(name)
+                else:
+                    self._cancelled.append(name)
+            raise
+
+    def list_abandoned(self) -> None:
+        """Add the cancelled calls to the replay log, because the workflow carries on without them."""
+        for name in self._cancelled:
+            self._replay_log.put(f"{ABANDONED_PREFIX}/{len(self._abandoned)}", name)
+            self._abandoned[name] = None
+        self._cancelled.clear()
+
+    def is_abandoned(self, name: str) -> bool:
+        return name in self._abandoned
 
     def excuse(self, enqueue: str) -> None:
         """Let later replays skip the call *enqueue*. It reacts to a failed step, which may succeed in the next try."""
@@ -43,12 +91,13 @@ class PathCheck:
         """Return the oldest saved step that the replay has not reached, as it is about to begin *new_step*."""
         if self._is_done:
             return None
-        since, repeated, used = self._replay_log.get(RESTART_KEY) or 0, set(self._enqueues.repeated), self._used
+        since = self._replay_log.get(RESTART_KEY) or 0
+        # A saved step with the name of the new one belongs to another method.
+        reached = {*self._used, *self._enqueues.repeated} - {*self._dropped, new_step}
         unreached = [
             (created, kind, name)
             for (kind, name), (created, _) in self._history.records.items()
-            # A saved step with the name of the new one belongs to another method.
-            if (name not in used or name == new_step) and kind in EFFECTS and name not in repeated and created > since
+            if name not in reached and kind in EFFECTS and created > since
         ]
         for _, kind, name in sorted(unreached):
             found = self._history.find(kind, name)
@@ -57,24 +106,20 @@ class PathCheck:
         self._is_done = True
         return None
 
-    def check(self, new_step: str | None) -> bool:
-        """Before *new_step* or the workflow's end, stop a strict run that has skipped a step, or else warn.
+    def check(self, new_step: str | None) -> None:
+        """Before *new_step* or the workflow's end, ``report`` a saved step that the replay has skipped."""
+        if (skipped := self.skipped(new_step)) is not None:
+            action = "return" if new_step is None else f"begin the step {new_step!r}"
+            self.report(f"{action} without reaching the saved step {skipped!r}")
 
-        Returns:
-            Whether the replay log has a new warning.
-        """
-        if (skipped := self.skipped(new_step)) is None:
-            return False
-        action = "return" if new_step is None else f"begin the step {new_step!r}"
+    def report(self, action: str) -> None:
+        """Stop a strict run whose replay is about to take *action*. Warn of any other run, but only once."""
         if self._attempt.is_strict:
-            advice = "Restore the earlier code, or cancel the run. To let it continue on this path, drop strict=True"
-            self._attempt.refuse(
-                ReplayMismatch(f"the replay would {action} without reaching the saved step {skipped!r}. {advice}")
-            )
+            self._attempt.refuse(ReplayMismatch(f"the replay would {action}. {ADVICE}"))
             raise Suspended
-        warning = f"a replay went on to {action} without reaching the saved step {skipped!r}"
-        message = "%s may have changed its path: %s. To stop such runs, declare the workflow with strict=True"
-        self._attempt.logger.warning(message, self._attempt, warning)
-        self._replay_log.put(WARNING_KEY, warning)
+        if self._replay_log.get(WARNING_KEY) is None:
+            self.warning = f"a replay went on to {action}"
+            message = "%s may have changed its path: %s. To stop such runs, declare the workflow with strict=True"
+            self._attempt.logger.warning(message, self._attempt, self.warning)
+            self._replay_log.put(WARNING_KEY, self.warning)
         self._is_done = True
-        return True

@@ -45,7 +45,7 @@ from huton.tasks._workflows.blocks import (
     time_left,
     timers_of,
 )
-from huton.tasks._workflows.branches import Branches
+from huton.tasks._workflows.branches import BUSY_S, Branches
 from huton.tasks._workflows.enqueues import Enqueues, arguments_to_keep
 from huton.tasks._workflows.history import LAST, History, Order, order_of
 from huton.tasks._workflows.outcomes import RecordedOutcome
@@ -211,6 +211,8 @@ class BaseContext:
             elif branches is not None:
                 with stepping(blocks) if blocks else nullcontext():
                     await branches.turn(order, is_step=True)
+                if self._path.is_abandoned(name):
+                    await self._await_cancellation(runtime, branches, name)
                 branches.reach(step)
             attempt.handled = max(attempt.handled, reacts_to)
             if step.kind == "rejected":
@@ -223,12 +225,22 @@ class BaseContext:
             with stepping(blocks):
                 await branches.turn(Order(*order), is_step=True)
 
+    async def _await_cancellation(self, runtime: Runtime, branches: Branches, name: str) -> None:
+        """Report an abandoned call whose turn has come. A strict run first gives its timeout the time to expire."""
+        with branches.working():
+            await runtime.sleep(BUSY_S if self._attempt.is_strict else 0)
+        self._path.report(f"finish the call {name!r}, which the workflow had cancelled")
+
     async def _admit(self, runtime: Runtime, kind: StepKind, name: str, blocks: tuple[Block, ...]) -> None:
         """Return once a new step may begin: after the saved outcomes, and unless one of *blocks* has expired."""
         attempt, branches = self._attempt, self._branches_for(runtime)
         while True:
             if branches is not None:
                 await branches.turn(LAST, within=blocks, is_step=True)
+                if runtime is TRIO and attempt.is_strict and sys.exception() is None:  # Cleanup may still begin.
+                    await trio.lowlevel.checkpoint_if_cancelled()
+                if self._path.is_abandoned(name):
+                    await self._await_cancellation(runtime, branches, name)
             elif blocks and (block := first_due(blocks)):
                 self._blocks.unwind(block)
             # A busy branch may be on its way to the saved step. A strict run waits, and another one checks later.
@@ -252,8 +264,10 @@ class BaseContext:
     async def _check_return(self, runtime: Runtime) -> None:
         """Apply the ``PathCheck`` to a workflow whose function has returned."""
         attempt = self._attempt
-        has_ended = not (attempt.waits or attempt.is_lost or attempt.is_timed_out)
-        if has_ended and self._path.check(None) and attempt.new_steps is None:
+        if attempt.waits or attempt.is_lost or attempt.is_timed_out:
+            return
+        self._path.check(None)
+        if self._path.warning is not None and attempt.new_steps is None:
             save = self._replay_log.save
             await attempt.commit_from_task(runtime, lambda store: save(store, attempt.own(store.state(self.id))))
 
@@ -281,6 +295,7 @@ class BaseContext:
         failures = list(attempt.failures) if is_reaction else []
         if is_reaction:
             attempt.handled = len(attempt.raised)
+            self._path.list_abandoned()
         elif any(each.kind != "event" and each.error != list(STEP_CANCELLED) for each in attempt.failures):
             self._path.excuse(name)
 
@@ -486,7 +501,8 @@ class BaseContext:
             except Exception as error:
                 raise _step_failed(name, error) from error
 
-        return self._load(await self._once(runtime, "transact", name, operation), kind)
+        with self._path.calling("transact", name):
+            return self._load(await self._once(runtime, "transact", name, operation), kind)
 
     async def _enqueue(self, runtime: Runtime, task: Task[..., Any], call: Call) -> str:
         """Enqueue *call* unless an earlier replay has, and return the id of its run."""
@@ -512,7 +528,8 @@ class BaseContext:
             return await self._save(runtime, "transact", name, lambda _: value)
 
         check = partial(self._enqueues.check, task.name, name, branches)
-        with self._enqueues.recording(task, call, name), nullcontext() if branches is None else branches.watching():
+        watching = nullcontext() if branches is None else branches.watching()
+        with self._path.calling("transact", name), self._enqueues.recording(task, call, name), watching:
             saved_id: str = (await self._once(runtime, "transact", name, operation, check=check)).value
             if runtime is TRIO:  # Otherwise the call could return although an expiry is recorded before it.
                 await trio.lowlevel.checkpoint_if_cancelled()
@@ -606,7 +623,8 @@ class BaseContext:
 
         self._begin(name)
         self._attempt.has_children = True
-        step = await self._once(runtime, "start", name, operation)
+        with self._path.calling("start", name):
+            step = await self._once(runtime, "start", name, operation)
         child = self._children[name] = Child(step.value, name, task)
         self._add_shortcut(step, lambda: repeat(child).__next__)
         return child
