@@ -1,4 +1,4 @@
-"""Workflows that 0.5.0 has suspended resume correctly, also if the upgrade renames a function and adds a field."""
+"""Workflows that a release has suspended resume correctly, also if the upgrade renames a function and adds a field."""
 
 from __future__ import annotations
 
@@ -63,12 +63,13 @@ BEFORE = "tasks.work(burst=True); send('nudge', 2_000)"
 AFTER = "send('other', 2_500); send('paid', 4_000); send('archived', 4_000); [run.result(0) for run in runs.values()]"
 
 
-def test_expired_and_running_timeouts_hold_after_an_upgrade(tmp_path):
+@pytest.mark.parametrize("commit", ["7a52dae2", "7cad2922"], ids=["0.5.0", "0.6.0"])
+def test_expired_and_running_timeouts_hold_after_an_upgrade(tmp_path, commit):
     def run(python, program):
         output = subprocess.check_output([*python, "-c", program], cwd=tmp_path, text=True, timeout=4 * DEADLINE_S)
         return sorted(output.splitlines())
 
-    before = run(released_python("7a52dae2", tmp_path / "release"), SHOP + BEFORE)
+    before = run(released_python(commit, tmp_path / "release"), SHOP + BEFORE)
     edited = SHOP.replace("single", "renamed").replace("name: str", "name: str\n    note: str = ''")
 
     assert before[4:] == ["release expired", "release nested"]
