@@ -19,10 +19,28 @@ alerts.
 |---|---|---|---|
 """
 
+LABELS: Final = """
+## Labels
+
+| label | values |
+|---|---|
+| `protocol` | `http` or `redis` |
+| `kind` | `read`, `write` or `other` |
+| `error` | The first word of a Redis error reply, or the HTTP status |
+| `part` | `log` or `data` |
+| `secret` | `password` or `token` |
+| `role` | A role from the [status](http.md#status) |
+| `state` | `ready`, `delayed`, `leased` or `dead` |
+| `status` | The status of a task's [run](http.md#tasks) |
+
+While there are more than 100 queues, one that has been empty for 10 minutes is deleted, and its next job restarts its
+totals.
+"""
+
 
 def metrics_page(source: str) -> str:
     """Return the page, given the *source* of the module that defines the metrics."""
-    return HEAD.lstrip() + "".join(sorted(rows(ast.parse(source))))
+    return HEAD.lstrip() + "".join(sorted(rows(ast.parse(source)))) + LABELS
 
 
 def rows(module: ast.Module) -> Iterator[str]:
