@@ -12,6 +12,7 @@ from huton.core.raft.types import RequestId
 from huton.core.replica import Answer, ClientWrite, Submit, SubmitReads, WriteSource
 from huton.core.replica.sessions.client import ClientSession
 from huton.core.replica.sessions.encoding import OPEN_CLIENT_SESSION
+from huton.core.replica.write_types import RetriedCommand
 from huton.errors import NoLeader, OutcomeUnknown, RequestError
 from huton.sim.model.member import RequestOutcome, SimMember
 from huton.testing.calls import current_call
@@ -50,7 +51,7 @@ class SimulatedRequests:
     ) -> None:
         """Queue *command* for *member*. *callback* receives the result in *thread*."""
         data = command.command if isinstance(command, ClientWrite) else command() if callable(command) else command
-        proposal: WriteSource = command if isinstance(command, ClientWrite) else data
+        proposal: WriteSource = command if isinstance(command, ClientWrite | RetriedCommand) else data
         id = self._register(member, thread, callback, data)
         self._writes.setdefault(member, []).append((id, proposal))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from huton._runtime.rpc.client_protocol import SESSION_IDLE_NS, Loan, PendingCalls
+from huton._runtime.rpc.client_protocol import RESEND_DELAY_NS, SESSION_IDLE_NS, Loan, PendingCalls
 from huton.core.wire import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
     BeginSession,
@@ -297,3 +297,21 @@ def test_a_lent_session_is_not_used_in_another_cluster() -> None:
         client.calls.resume_write(0, loan, b"c", print, sent_at=0, reply=None)
     client.calls.return_session(loan)
     assert (client.calls.session, client.calls.min_read_revision(), client.sent_messages()) == (None, 0, [])
+
+
+def test_a_write_that_keeps_retrying_ends_only_with_its_outcome_or_its_client() -> None:
+    client, results = connected_client(), []
+    first, _ = (client.calls.write(0, command, results.append, keeps_retrying=True) for command in (b"a", b"b"))
+    client.grant_session()
+    sent = write_ids(client.sent_messages())
+
+    assert client.calls.expire(TIMEOUT), "a silent member must start the search for another one"
+    client.calls.handle_reply(TIMEOUT, ClientReply(first, b"", error="OutcomeUnknown"))
+    assert (client.sent_messages(), results) == ([], [])
+    client.calls.expire(TIMEOUT + RESEND_DELAY_NS)
+    assert write_ids(client.sent_messages()) == sent[:1]
+    client.calls.handle_reply(TIMEOUT + RESEND_DELAY_NS, ClientReply(first, b"done"))
+    client.calls.close()
+
+    assert results[0] == b"done"
+    assert [type(result) for result in results[1:]] == [OutcomeUnknown]

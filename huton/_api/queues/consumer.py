@@ -234,7 +234,7 @@ class Consumer:
                 self._version_check_at = batch.sent_at + IDLE_CHECK_NS
                 await backend.wait_for_cluster()  # A remote client learns of an upgrade only by asking.
             ledger.version = backend.data_version
-            # An unknown outcome could hide leased jobs, so a node in this process retries until it knows the outcome.
+            # An unknown outcome could hide leased jobs, so the backend retries until it knows the outcome.
             result = decode_result(await backend.submit(RetriedCommand(partial(encode_command, batch.command))))
             if not isinstance(result, TakeResult | SettleResult):
                 raise RemoteError(f"unexpected result {type(result).__name__} for {type(batch.command).__name__}")

@@ -140,7 +140,7 @@ class _Attempt:
     async def _put_back(self, allow_close: Callable[[], None]) -> None:
         popped, self._popped = self._popped, None
         try:
-            # Other errors mean that the node is closing, or that a remote client cannot learn the outcome.
+            # Other errors mean that the node is closing, or that a remote client's session has expired.
             with suppress(HutonError, trio.ClosedResourceError):
                 for part in () if popped is None else popped.split():
                     await self._write_until_accepted(PutBack(self._call.bucket, part))
@@ -155,5 +155,5 @@ class _Attempt:
             await trio.sleep(RETRY_NS / 1e9)
 
     async def _write(self, command: Command) -> bytes:
-        # An unknown outcome could hide a popped element, so a node in this process retries until it knows the outcome.
+        # An unknown outcome could hide a popped element, so the backend retries until it knows the outcome.
         return await self._backend.submit(RetriedCommand(partial(encode_command, command)))

@@ -163,18 +163,20 @@ class RpcClient(ABC):
             self.guard.check_usable()
             raise ReadOnly(f"{self.write_refusal}; nothing was written")
 
-    async def write(self, command: bytes, min_version: int = 1) -> bytes:
+    async def write(self, command: bytes, min_version: int = 1, *, keeps_retrying: bool = False) -> bytes:
         """Execute *command* exactly once, and return its result.
 
         Args:
             command: the encoded command, as stored in the log.
             min_version: the RPC version that the node must support; likewise in the methods below.
+            keeps_retrying: whether to wait beyond the timeout while the outcome is unknown.
 
         Raises:
             RequestError: the write failed or its outcome is unknown. The subclass gives the reason.
         """
         self.check_writable()
-        return await self._call(partial(self.calls.write, self._clock.now(), command), min_version)
+        start = partial(self.calls.write, self._clock.now(), command, keeps_retrying=keeps_retrying)
+        return await self._call(start, min_version)
 
     async def query(self, query: bytes, min_version: int = 1, *, since: int | None = None) -> bytes:
         """Run *query* on the node, and return its result.

@@ -71,6 +71,9 @@ NOT_UPGRADED_MESSAGE: Final = (
 TIMED_OUT_SHARE: Final = 0.9
 """An error that arrives after this share of the node's timeout is taken for that timeout."""
 
+RESEND_DELAY_NS: Final = 250_000_000
+"""How long a write that keeps retrying waits after a node has failed to learn its outcome."""
+
 Result = bytes | RequestError
 ResultCallback = Callable[[Result], object]
 
@@ -85,6 +88,8 @@ class _PendingWrite:
         first_sent_at: when it was first sent.
         send_count: how many times it was sent.
         retried_at, error: when and how it last timed out in the node; see ``PendingCalls.node_timeout_ns``.
+        keeps_retrying: whether it outlasts its deadline while its outcome is unknown; see ``RetriedCommand``.
+        must_resend: whether such a write is sent again at its deadline, because the node has given up on it.
     """
 
     command: bytes
@@ -97,6 +102,8 @@ class _PendingWrite:
     send_count: int = 0
     retried_at: int = 0
     error: RequestError | None = None
+    keeps_retrying: bool = False
+    must_resend: bool = False
 
 
 @attr.s(auto_attribs=True)
@@ -236,11 +243,14 @@ class PendingCalls:
         if self.version < min_version:
             raise NotUpgraded(NOT_UPGRADED_MESSAGE)
 
-    def write(self, now: int, command: bytes, callback: ResultCallback, min_version: int = 1) -> int:
+    def write(
+        self, now: int, command: bytes, callback: ResultCallback, min_version: int = 1, *, keeps_retrying: bool = False
+    ) -> int:
         """Queue the write *command*, and return its id for ``abort``. *callback* receives the result or the error."""
         self._last_id += 1
         id = self._last_id
-        self._writes[id] = _PendingWrite(command, callback, now + self._timeout_ns, min_version)
+        write = self._writes[id] = _PendingWrite(command, callback, now + self._timeout_ns, min_version)
+        write.keeps_retrying = keeps_retrying
         self._unsequenced.append(id)
         self._send_new_writes(now)
         return id
@@ -276,11 +286,16 @@ class PendingCalls:
             request.deadline = now + self._timeout_ns
 
     def expire(self, now: int) -> bool:
-        """Fail the calls that have timed out, and return whether there were any."""
-        before = len(self)
+        """Fail or resend the calls that have timed out, and return whether there were any."""
+        before, is_overdue = len(self), False
         for id, write in list(self._writes.items()):
             if write.deadline > now:
                 continue  # A resumed write may be older than those before it.
+            if write.keeps_retrying and write.send_count:
+                write.deadline, is_overdue = now + self._timeout_ns, True
+                if write.must_resend and self._is_resumed:
+                    self._send_write(id)
+                continue
             self.abort(id)
             if write.send_count:
                 write.callback(OutcomeUnknown(f"{self.describe_target()}; the write may have happened"))
@@ -295,10 +310,12 @@ class PendingCalls:
         if self._connected and not (self._is_resumed or self._check_id):
             self._check_position()
         self._send_new_writes(now)
-        return len(self) < before
+        return is_overdue or len(self) < before
 
     def close(self) -> None:
         """Fail all pending calls, and end the session."""
+        for write in self._writes.values():
+            write.keeps_retrying = False
         self.expire(1 << 63)
         self._unsequenced.clear()
         if self._loan is not None:
@@ -474,7 +491,7 @@ class PendingCalls:
         write = self._writes[id]
         session = write.session
         assert session is not None, "the write has a sequence number"
-        write.send_count += 1
+        write.send_count, write.must_resend = write.send_count + 1, False
         self._send(WriteRequest(id, session.id, write.sequence, session.acked_below, write.command))
 
     # ------------------------------------------------------------------ replies
@@ -574,6 +591,11 @@ class PendingCalls:
                 self._wait_for_leader(now, id, write)
             else:
                 self._send_write(id)
+            return
+        if write.keeps_retrying and (
+            type(result) is OutcomeUnknown or (type(result) in (NoLeader, Overloaded) and write.send_count > 1)
+        ):
+            write.deadline, write.must_resend = now + RESEND_DELAY_NS, True
             return
         if isinstance(result, SessionOver):
             result = SessionExpired(f"the session has expired; {IN_DOUBT_MESSAGE}")

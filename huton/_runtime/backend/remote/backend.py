@@ -32,6 +32,7 @@ from huton.core.kv.commands import Acquire, TransactionCommand, decode_command, 
 from huton.core.kv.limits import INTEGER_MAX, check_revision
 from huton.core.kv.queries import Query, ReadPoint, TransactionQuery, ValueQuery, encode_query
 from huton.core.replica import CommandSource
+from huton.core.replica.write_types import RetriedCommand
 from huton.errors import InvalidRequest, NoLeader, NotShared, Overloaded, RequestError
 
 R = TypeVar("R")
@@ -106,7 +107,8 @@ class RpcBackend:
 
     def submit(self, command: CommandSource, min_version: int = 1) -> Awaitable[bytes]:
         data, revoked = command if isinstance(command, bytes) else command(), self.connection.held_leases.revoked
-        return self.connection.client.write(_invalidate_fences(data, revoked) if revoked else data, min_version)
+        data = _invalidate_fences(data, revoked) if revoked else data
+        return self.connection.client.write(data, min_version, keeps_retrying=isinstance(command, RetriedCommand))
 
     async def query(self, query: Query[R], min_revision: int | None = None) -> R:
         since = None if min_revision is None else check_revision(min_revision)
