@@ -4,7 +4,17 @@ from random import Random
 
 import pytest
 
-from tests.routes.promises import crossings, test_checkpoints, test_data, test_locks, test_queues, test_tasks  # noqa: F401
+from tests.routes.promises import (  # noqa: F401
+    crossings,
+    test_checkpoints,
+    test_data,
+    test_locks,
+    test_queues,
+    test_servers,
+    test_task_options,
+    test_tasks,
+    test_workflows,
+)
 from tests.routes.test_routes import MODES, search
 
 
@@ -18,8 +28,9 @@ def test_many_examples(tmp_path, mode):
 @pytest.mark.parametrize("name", crossings.SCENARIOS)
 def test_many_crossings(name):
     scenario = crossings.SCENARIOS[name]
-    for _ in range(5):
-        crossings.run(scenario, crossings.random_example(scenario, Random()))
+    for route in crossings.routes(scenario):
+        for _ in range(3):
+            crossings.run(scenario, crossings.random_example(scenario, route, Random()))
 
 
 @pytest.mark.real_time

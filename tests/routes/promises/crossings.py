@@ -2,7 +2,13 @@
 
 A *scenario* is an async function that checks some promises through the public API. It runs on one member, the *caller*,
 and can run functions on a second member. A *crossing* is an event that meets the scenario's write. Each starts when
-that write reaches a log or the network, so it needs no luck. ``table.toml`` lists the promises of each scenario.
+that write reaches a log or the network, so it needs no luck. ``table.toml`` lists the promises of each scenario,
+and its *routes*, the ways in which the caller uses huton:
+
+    async       ``huton.open`` or ``huton.aio.open``, on a simulated member
+    threads     ``huton.sync.open``, on a simulated member
+    connect     ``huton.connect``, to real nodes on virtual time
+    servers     the Redis or the HTTP port of such a node
 """
 
 from __future__ import annotations
@@ -10,23 +16,30 @@ from __future__ import annotations
 import time
 import tomllib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from functools import partial
+from inspect import isawaitable
 from math import inf
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest import mock
 
 import anyio
 import attrs
 import pytest
+import trio
 
 import huton
 import huton.aio
+import huton.sync
 import huton.testing
 from huton.testing.call_recorder import record_calls
+from huton.testing.faults import make_schedule
 from huton.testing.runtime.cooperative_thread import current
 from huton.testing.runtime.stdlib_patches import patch_stdlib
+from tests.routes.promises.real_nodes import CLIENT, CutNetwork, RealCluster
+from tests.routes.promises.threads import InThreads
 
 CONFLICT, UNKNOWN, LOST_LEASE, CANCEL, FAILOVER = CROSSINGS = (
     "conflict",
@@ -40,6 +53,7 @@ TABLE = tomllib.loads(Path(__file__).with_name("table.toml").read_text())
 MARK = b"the crossed write"
 """By default, the first command that contains these bytes is interrupted."""
 
+REAL_ROUTES = ("connect", "servers")
 DIRECTORY = Path("simulated").absolute()
 REQUEST_TIMEOUT_S = 5
 CUT_S = {UNKNOWN: 6.5, LOST_LEASE: 4.4, FAILOVER: 3.0}
@@ -65,6 +79,7 @@ class Example:
     loop: str
     variant: int
     seed: int
+    route: str = "async"
 
 
 @attrs.define
@@ -87,22 +102,34 @@ class Trial:
     Attributes:
         node: the caller's node.
         lease: a duration for locks and leases, which runs out only if the example has that crossing.
+        downtime: how long all members are down after a scenario has returned a function.
+        cut: how long the caller is cut off, in seconds.
         reached: the crossings whose effect was observed.
     """
 
     def __init__(self, cluster: huton.testing.SyncCluster, example: Example) -> None:
         self.cluster, self.example, self.random = cluster, example, Random(example.seed)
         self.lease = 1 if self.has(LOST_LEASE) else 30
+        self.cut = max(CUT_S.get(crossing, 0) for crossing in example.crossings)
         self.reached: set[str] = set()
-        self._simulation, self._leader = cluster._simulation, cluster.leader
+        self.downtime, self._leader = 0, cluster.leader
         self.other, follower = (name for name in cluster.names if name != self._leader)
         self.caller = self._leader if example.is_leader else follower
         self._on_interruption: list[Callable[[], object]] = []
+        self._stops: list[Callable[[], object]] = []
         self._interrupted_at = self._healed_at = 0.0
         self._scope = self._after_restart = self._start_on_other = None
 
     def has(self, crossing: str) -> bool:
         return crossing in self.example.crossings
+
+    @property
+    def _simulation(self) -> Any:
+        return self.cluster._simulation
+
+    @property
+    def is_healed(self) -> bool:
+        return bool(self._interrupted_at) and self.cluster.now >= self._healed_at
 
     def choose(self, *alternatives: Any) -> Any:
         return alternatives[self.example.variant % len(alternatives)]
@@ -114,21 +141,32 @@ class Trial:
         results, waiters = [], []
 
         async def run(node: Any) -> None:
-            results.append(await function(node, *args))
+            with anyio.CancelScope() as scope:
+                self._stops.append(partial(self._own_sender(), scope.cancel))
+                results.append(await function(node, *args))
             for wake in waiters:
                 wake()
 
         async def wait() -> Any:
             if not results:
-                waiters.append(partial(current.thread.send, (done := anyio.Event()).set))
+                waiters.append(partial(self._own_sender(), (done := anyio.Event()).set))
                 await done.wait()
             return results[0]
 
         self._start_on_other(run)
         return wait
 
+    def _own_sender(self) -> Callable[[Callable[[], object]], object]:
+        """Return a function that passes a callback to the current event loop."""
+        return current.thread.send
+
     async def elsewhere(self, function: Callable[..., Awaitable[Any]], *args: Any) -> Any:
         return await self.start(function, *args)()
+
+    def stop_elsewhere(self) -> None:
+        """Cancel all functions that the second member is running."""
+        for stop in self._stops:
+            stop()
 
     def start_at_interruption(self, function: Callable[..., Awaitable[Any]], *args: Any) -> None:
         self._on_interruption.append(partial(self.start, function, *args))
@@ -149,17 +187,24 @@ class Trial:
                 outcome.error = error
         if self._scope.cancelled_caught:
             self.reached.add(CANCEL)
+        if isinstance(outcome.error, huton.OutcomeUnknown):
+            self.reached.add(UNKNOWN)
         if isinstance(outcome.error, huton.LockLost | huton.LeaseLost):
             self.reached.add(LOST_LEASE)
         if isinstance(outcome.error, huton.NoLeader | huton.OutcomeUnknown) and not self.has(LOST_LEASE):
             waited = self.cluster.now - self._interrupted_at
-            assert waited > REQUEST_TIMEOUT_S - 0.5, "a failover within the request timeout must only delay a call"
+            assert waited > REQUEST_TIMEOUT_S - 0.5, f"{outcome.error!r} after only {waited:.1f} s"
         self.note_failover()
         self._scope = None
 
     def note_failover(self) -> None:
         if self._interrupted_at and self.cluster.leader not in (None, self._leader):
             self.reached.add(FAILOVER)
+
+    def note_timeout(self) -> None:
+        """Call this after a take or a blocking pop, which outlasts the request timeout instead of raising an error."""
+        if self._interrupted_at and self.cluster.now - self._interrupted_at > REQUEST_TIMEOUT_S:
+            self.reached.add(UNKNOWN)
 
     def aim(self, marker: bytes = MARK) -> None:
         members = [name for name in self.cluster.names if (name != self.caller) == self.example.is_replicated]
@@ -171,19 +216,22 @@ class Trial:
     def _interrupt(self) -> None:
         if self._scope is None or self._interrupted_at:
             return
-        cut = max([CUT_S.get(crossing, 0) for crossing in self.example.crossings], default=0)
+        cut = self.cut
         if self.has(FAILOVER) and not self.example.is_leader:
             # The short cut loses the request or the reply. During a long one, the quorum needs the old leader back.
             cut, downtime = (0.3, cut) if cut == CUT_S[FAILOVER] else (cut, 0.5)
             self._after(0.1, partial(self.cluster.kill, self._leader, back_after=downtime))
         if cut:
-            self.cluster.partition(self.caller, seconds=cut)
+            self._cut_off(cut)
         if self.has(CANCEL):
             # With a further crossing, the caller gives up near the end of the cut.
-            self._after(max(0, cut - 0.2), partial(self._thread.send, self._scope.cancel))
+            self._after(max(0, cut - 0.2), partial(self._send_to_caller, self._scope.cancel))
         self._interrupted_at, self._healed_at = self.cluster.now, self.cluster.now + cut
         for action in self._on_interruption:
             action()
+
+    def _cut_off(self, seconds: float) -> None:
+        self.cluster.partition(self.caller, seconds=seconds)
 
     async def write(
         self,
@@ -196,7 +244,7 @@ class Trial:
         """Make a crossed write, which must contain ``MARK``.
 
         Args:
-            body: makes the write in a transaction.
+            body: makes the write in a transaction. It may be async.
             direct: makes it without one, given ``holding``, and returns its revision if it learns that.
             rivals: each of them runs on the second member during one attempt, and must cause a conflict.
             fence: ``holding`` or ``finishing``. Without them, the write takes its own lock if it must lose one.
@@ -209,8 +257,9 @@ class Trial:
             if attempts:
                 self.reached.add(CONFLICT)
             attempts.append(transaction)
-            transaction.bucket("contended").get("key")
-            body(transaction)
+            await self.node.bucket("contended").within(transaction).get("key")
+            if isawaitable(pending := body(transaction)):
+                await pending
             if len(attempts) <= len(rivals):
                 await self.elsewhere(rivals[len(attempts) - 1])
             else:
@@ -284,7 +333,9 @@ class Trial:
                 group.start_soon(run, node)
 
     async def _call(self, scenario: Scenario, node: Any) -> None:
-        self.node, self._thread = node, current.thread
+        self.node, self._send_to_caller = node, self._own_sender()
+        if self.example.route == "threads":
+            self.node = InThreads(await anyio.to_thread.run_sync(huton.sync.open, DIRECTORY))
         if self._after_restart:
             await self._after_restart()
             return
@@ -297,7 +348,61 @@ class Trial:
     def _lose_power(self) -> None:
         for member in self._simulation.world.members.values():
             member.crash(surviving_fraction=0.0)
-        self.cluster.heal()
+        if self.downtime:
+            self._after(self.downtime, partial(self.cluster.restart, "*"))
+        else:
+            self.cluster.heal()
+
+
+class RealTrial(Trial):
+    """A run on real nodes, which do not lose power. The caller is a client near one member."""
+
+    cluster: RealCluster
+
+    @classmethod
+    def start_nodes(cls, scenario: Scenario, example: Example) -> set[str]:
+        async def main() -> None:
+            async with trio.open_nursery() as nursery, AsyncExitStack() as stack:
+                trial, trial._nursery = cls(cluster, example), nursery
+                trial._start_on_other = lambda run: nursery.start_soon(run, cluster.nodes[trial.other])
+                trial.node, trial._send_to_caller = cluster.nodes[trial.caller], trial._own_sender()
+                if example.route == "connect":
+                    trial.node = await stack.enter_async_context(huton.connect(cluster.address(trial.caller)))
+                if finish := await scenario(trial):
+                    await finish()
+                reached.update(trial.reached)
+                nursery.cancel_scope.cancel()
+
+        cluster, reached = RealCluster(example.seed), set()
+        cluster.run(main, has_servers=example.route == "servers")
+        return reached
+
+    async def dial(self, port: int) -> trio.abc.Stream:
+        """Connect to a server of the caller's member."""
+        address = self.cluster.address(self.caller, port)
+        return await CutNetwork(self.cluster, CLIENT).connect(address.host, address.port)
+
+    def _own_sender(self) -> Callable[[Callable[[], object]], object]:
+        return lambda callback: callback()
+
+    def aim(self, marker: bytes = MARK) -> None:
+        def on_send(sender: str, receiver: str, data: bytes, has_arrived: bool) -> None:
+            if receiver not in (self.caller, CLIENT) and has_arrived == self.example.is_replicated and marker in data:
+                self._interrupt()
+
+        self.cluster.on_send = on_send
+
+    def _after(self, seconds: float, action: Callable[[], object]) -> None:
+        async def wait() -> None:
+            await trio.sleep(seconds)
+            action()
+
+        self._nursery.start_soon(wait)
+
+    def _cut_off(self, seconds: float) -> None:
+        # In a failover, a remote client loses its member, and must resend the write to another one.
+        moves = self.example.route == "connect" and seconds <= CUT_S[FAILOVER]
+        self.cluster.partition(self.caller if moves else (self.caller, CLIENT), seconds=seconds)
 
 
 Scenario = Callable[[Trial], Awaitable[Callable[[], Awaitable[None]] | None]]
@@ -324,8 +429,18 @@ async def until(condition: Callable[[], object]) -> None:
 
 def run(scenario: Scenario, example: Example) -> set[str]:
     """Run one example, and return the crossings that it has reached."""
+
+    def schedule(seed: int, nodes: int) -> Any:
+        default, changes = make_schedule(seed, nodes), TABLE[scenario.__name__].get("options", {})
+        return attrs.evolve(default, options=attrs.evolve(default.options, **changes))
+
     try:
-        with huton.testing.open_cluster(seed=example.seed) as cluster:
+        if example.route in REAL_ROUTES:
+            return RealTrial.start_nodes(scenario, example)
+        with (
+            mock.patch("huton.testing.simulation.make_schedule", schedule),
+            huton.testing.open_cluster(seed=example.seed) as cluster,
+        ):
             (trial := Trial(cluster, example)).run(scenario)
     except BaseException as error:
         error.add_note(repr(example))
@@ -333,55 +448,81 @@ def run(scenario: Scenario, example: Example) -> set[str]:
     return trial.reached
 
 
-def applicable(scenario: Scenario) -> list[str]:
+def routes(scenario: Scenario) -> list[str]:
+    return TABLE[scenario.__name__].get("routes", ["async"])
+
+
+def applicable(scenario: Scenario, route: str) -> list[str]:
     row = TABLE[scenario.__name__]
-    return [crossing for crossing in CROSSINGS if crossing not in row.get("cannot", {}) | row.get("omitted", {})]
+    missing = [*row.get("cannot", {}), *row.get("omitted", {}), *[CANCEL] * (route == "threads")]
+    return [crossing for crossing in CROSSINGS if crossing not in missing]
 
 
-def fixed_examples(scenario: Scenario, crossing: str) -> Iterator[Example]:
-    """Yield examples of *crossing*: before and after replication, on both roles, and in the retry after a conflict."""
-    number, retry = CROSSINGS.index(crossing), {CONFLICT}.intersection(applicable(scenario))
-    for variant in range(3 if crossing == CONFLICT else TABLE[scenario.__name__].get("examples", 3)):
+def example_count(scenario: Scenario) -> int:
+    return TABLE[scenario.__name__].get("examples", 3)
+
+
+def fixed_examples(scenario: Scenario, route: str, crossing: str) -> Iterator[Example]:
+    """Yield examples of *crossing*: before and after replication, on both roles, and in the retry after a conflict.
+
+    A further route gets only the example in which the leader is interrupted after replication.
+    """
+    number, retry = CROSSINGS.index(crossing), {CONFLICT}.intersection(applicable(scenario, route))
+    count = example_count(scenario)
+    if crossing == CONFLICT:  # Without an interruption, the examples differ less.
+        count = 3 if count >= 3 else 1
+    for variant in range(count) if route == routes(scenario)[0] else [1]:
         yield Example(
             crossings=frozenset({crossing, *(retry if variant in (2, 3) else ())}),
             is_replicated=variant % 3 > 0,
             is_leader=variant % 2 == 1,
-            loop=("trio", "asyncio")[(variant + number) % 2],
+            loop=("trio", "asyncio")[(variant + number) % 2] if route == "async" else "trio",
             variant=variant,
             seed=10 * variant + number,
+            route=route,
         )
 
 
-def random_example(scenario: Scenario, random: Random) -> Example:
+def random_example(scenario: Scenario, route: str, random: Random) -> Example:
     """Return an example that combines two or more crossings. It need not reach all of them."""
-    crossings = applicable(scenario)
+    crossings = applicable(scenario, route)
     return Example(
         crossings=frozenset(random.sample(crossings, random.randint(2, len(crossings)))),
         is_replicated=random.random() < 0.5,
         is_leader=random.random() < 0.5,
-        loop=random.choice(["trio", "asyncio"]),
+        loop=random.choice(["trio", "asyncio"]) if route == "async" else "trio",
         variant=random.randrange(6),
         seed=random.randrange(10**6),
+        route=route,
     )
 
 
 SCENARIOS: dict[str, Scenario] = {}
 
 
-def crossed(scenario: Scenario) -> Callable[[str], None]:
-    """Turn *scenario* into a test for each crossing that applies, and one for combinations."""
+def crossed(scenario: Scenario) -> Callable[[str, str], None]:
+    """Turn *scenario* into a test for each route and each crossing that applies, and one for combinations.
+
+    A scenario with fewer than three examples leaves the combinations to the nightly search.
+    """
     SCENARIOS[scenario.__name__] = scenario
+    cases = [(route, crossing) for route in routes(scenario) for crossing in applicable(scenario, route)]
+    if example_count(scenario) >= 3:
+        cases.append((routes(scenario)[0], "combined"))
 
     @pytest.mark.slow
-    @pytest.mark.parametrize("crossing", [*applicable(scenario), "combined"])
-    def test(crossing: str) -> None:
-        with patch_stdlib(), record_calls():  # Otherwise, each example would pay for the patches.
+    @pytest.mark.parametrize(("route", "crossing"), cases)
+    def test(route: str, crossing: str) -> None:
+        with ExitStack() as patches:
+            if route not in REAL_ROUTES:  # Otherwise, each example would pay for the patches.
+                patches.enter_context(patch_stdlib())
+                patches.enter_context(record_calls())
             if crossing == "combined":
                 random = Random(scenario.__name__)
                 for _ in range(2):
-                    run(scenario, random_example(scenario, random))
+                    run(scenario, random_example(scenario, route, random))
             else:
-                for example in fixed_examples(scenario, crossing):
+                for example in fixed_examples(scenario, route, crossing):
                     missed = example.crossings - run(scenario, example)
                     assert not missed, f"{example} did not reach {sorted(missed)}"
 

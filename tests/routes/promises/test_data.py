@@ -6,10 +6,12 @@ import itertools
 import time
 from contextlib import suppress
 from functools import partial
+from unittest import mock
 
 import anyio
 
 import huton
+from huton.core.replica import subscribers
 from huton.testing import Operation, check_linearizable
 from tests.routes.promises.crossings import CANCEL, CONFLICT, LOST_LEASE, MARK, crossed, until
 
@@ -371,3 +373,92 @@ async def test_a_subscriber_gets_each_message_once(trial):
     assert messages == streams[1]["messages"] == sorted(messages)
     assert [message for message in messages if message[1] != MARK] == [(each, b"other") for each in sorted(revisions)]
     outcome.check(len(messages) - len(revisions))
+
+
+@crossed
+async def test_a_slow_consumer_is_told_what_it_has_missed(trial):
+    """The second member writes more than the node keeps, while the caller reads neither its watch nor its messages."""
+    bucket, known, batches, messages, count = trial.node.bucket("data"), {}, [], [], 12
+    start = await bucket.set_many({"deleted": b"", "kept": b""})
+
+    async def flood(node):
+        await node.bucket("data").delete("deleted")
+        for number in range(count):
+            async with node.transaction() as transaction:
+                transaction.bucket("data").set(b"%d" % (number % 3), bytes([number]) * 4000)
+                transaction.publish("channel", bytes([number]) * 4000)
+        await node.bucket("data").set("brief", b"", ttl=trial.cut + 3)
+
+    async def receive():
+        batches.append(await watch.next())
+        batches[-1].update(known)
+
+    async with bucket.watch() as watch, trial.node.subscribe("channel") as subscription:
+        await receive()
+        with mock.patch.object(subscribers, "QUEUED_BYTES_MAX", 20_000):
+            trial.start_at_interruption(flood)
+            await trial.write(lambda each: each.bucket("data").set("key", MARK), partial(bucket.set, "key", MARK))
+            await trial.settle()
+            while await bucket.get("brief") is None:
+                await anyio.sleep(0.2)
+        with anyio.fail_after(20):
+            while not (b"brief" in known and batches[-1].complete):
+                await receive()
+            assert known == {entry.key: entry.value for entry in await bucket.scan()}
+            assert [batch.revision >= start for batch in batches[1:] if batch.reset] == [True]
+            while b"brief" in known:
+                await receive()
+            assert [change.kind for change in batches[-1].changes] == ["expired"]
+            with suppress(huton.MessagesLost):
+                while True:
+                    messages.append((await subscription.next()).data[0])
+
+    assert messages == list(range(len(messages)))
+
+
+@crossed
+async def test_time_passes_while_all_members_are_down(trial):
+    """One voter's wall clock jumps ahead by an hour."""
+    bucket, trial.downtime = trial.node.bucket("data"), 30
+    await bucket.set("lasting", b"", ttl=100)
+    began = trial.cluster.now
+    await trial.write(
+        lambda each: each.bucket("data").set("key", MARK, ttl=25), partial(bucket.set, "key", MARK, ttl=25)
+    )
+    await trial.settle()
+    await bucket.set("brief", b"", ttl=25)
+    trial.cluster.step_clock(trial.choose(trial.other, trial.caller), 3600)
+
+    async def after_restart():
+        bucket = trial.node.bucket("data")
+        assert await bucket.get_many(["key", "brief"]) == [None, None]
+        assert -0.5 < await bucket.ttl("lasting") - (100 + began - trial.cluster.now) < 2
+
+    return after_restart
+
+
+@crossed
+async def test_a_pop_takes_one_element(trial):
+    """A pop that may wait loses no element, nor does a pop in the transaction that stores its result."""
+    deque, popped, stored = trial.node.bucket("data").as_deque(MARK), [], trial.node.bucket("data").as_deque("stored")
+    timeout, elements = trial.choose(0, 30, 30), [b"1", b"2", b"3"]
+    await deque.extend(elements)
+
+    async def body(transaction):
+        data = trial.node.bucket("data").within(transaction)
+        await data.as_deque("stored").append(await data.as_deque(MARK).popleft())
+
+    async def direct(**fence):
+        popped.append(await deque.popleft(timeout=timeout, **fence))
+        trial.note_timeout()
+
+    outcome = await trial.write(body, None if trial.has(LOST_LEASE) else direct)
+    await trial.settle()
+    await anyio.sleep(1)
+
+    async def drain(deque):
+        return [await deque.popleft() for _ in range(await deque.count())]
+
+    found = [*popped, *await drain(stored), *await drain(deque)]
+    may_lose = not timeout and not outcome.has_returned and trial.example.crossings.isdisjoint({CONFLICT, LOST_LEASE})
+    assert found == elements or (may_lose and found == elements[1:])

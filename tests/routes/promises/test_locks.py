@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import time
 from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 
@@ -123,11 +122,11 @@ async def test_an_interrupted_request_leaves_no_holder(trial):
         await rival()
         await anyio.sleep(0.1)
 
-    ttl, began = min(trial.lease, 9), time.monotonic()
+    ttl, began = min(trial.lease, 9), trial.cluster.now
     with trial.crossed():
         async with holders.hold(trial.node, ttl=ttl, timeout=trial.choose(None, None, 0)) as lock:
             await trial.node.bucket("data").set("key", b"", holding=lock)
-    if time.monotonic() - began > ttl:  # Any grant that was on its way has expired.
+    if trial.cluster.now - began > ttl:  # Any grant that was on its way has expired.
         trial.reached.add(LOST_LEASE)
     await trial.settle()
     # A request whose outcome is unknown may hold the lock until its TTL ends.
@@ -154,9 +153,9 @@ async def test_a_limiter_admits_at_most_its_tokens(trial):
 
     async def press(node):
         for _ in range(8):
-            call = time.monotonic()
+            call = trial.cluster.now
             if await node.rate_limit("busy", 1, per=1, burst=2):
-                admitted.append((call, time.monotonic()))
+                admitted.append((call, trial.cluster.now))
             await anyio.sleep(0.1)
 
     if trial.has(CONFLICT):
@@ -187,3 +186,29 @@ async def test_a_limiter_admits_at_most_its_tokens(trial):
         assert (await hit(trial.node, 0)).remaining == left
 
     return after_restart
+
+
+@crossed
+async def test_a_waiter_outlasts_an_outage(trial):
+    """Another write of the caller is crossed, while it waits with a short TTL for the second member's lock."""
+    holders, bucket, may_release = Holders(trial, trial.choose("lock", "election")), trial.node.bucket("data"), []
+
+    async def hold(node):
+        async with holders.hold(node, ttl=30):
+            await until(lambda: may_release)
+
+    async def wait():
+        async with holders.hold(trial.node, ttl=1) as lock:
+            await bucket.set("next", b"", holding=lock)
+
+    trial.start(hold)
+    await until(lambda: holders.inside)
+    with anyio.fail_after(20):
+        async with anyio.create_task_group() as group:
+            group.start_soon(wait)
+            await anyio.sleep(0.3)
+            await trial.write(lambda each: each.bucket("data").set("key", MARK), partial(bucket.set, "key", MARK))
+            await trial.settle()
+            may_release.append(True)
+
+    assert len(holders.fences) == 2

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from contextlib import suppress
 from datetime import datetime
@@ -11,7 +12,7 @@ from itertools import pairwise
 import anyio
 
 import huton
-from tests.routes.promises.crossings import CONFLICT, LOST_LEASE, MARK, UNKNOWN, crossed, until
+from tests.routes.promises.crossings import CONFLICT, LOST_LEASE, MARK, crossed, until
 
 
 async def drain(queue):
@@ -145,7 +146,7 @@ async def test_only_a_failure_uses_a_try(trial):
         if not refused:
             refused.append(job)
             raise huton.Overloaded("refused") if trial.choose(True, False) else huton.StorageFull("refused")
-        failed.append((job.attempt, time.monotonic()))
+        failed.append((job.attempt, trial.cluster.now))
         raise ValueError("broken")
 
     async def watch(job):
@@ -181,24 +182,23 @@ async def test_jobs_keep_their_order_and_delay(trial):
     queue, priorities = trial.node.queue(MARK, lease=trial.lease, backoff=0), [0, 1, 0, -1, 1, 0]
     trial.random.shuffle(priorities)
     jobs = [(-priority, await queue.put(b"", priority=priority)) for priority in priorities]
-    ready_at, late = time.monotonic() + 10, await queue.put(b"", priority=5, delay=10)
+    ready_at, late = trial.cluster.now + 10, await queue.put(b"", priority=5, delay=10)
     expected = [id for _, id in sorted(jobs)]
 
     job = await queue.take() if trial.has(LOST_LEASE) or trial.choose(False, False, True) else None
     with trial.crossed() as outcome:
         await (job or await queue.take()).release()
+        trial.note_timeout()
     if job and outcome.error:
         trial.note_loss(job)
     await trial.settle()
     await anyio.sleep(1)
-    if not job and trial.has(UNKNOWN) and (await queue.get(expected[0])).state == "leased":
-        del expected[0]  # Like a client of a shared node, a simulated program can lose the reply to a take.
 
     taken = [(job.id, job.attempt) for job in await drain(queue)]
     assert [each for each in taken if each[0] != late] == [(id, 1) for id in expected]
     if (late, 1) not in taken:
         assert (await queue.take()).id == late
-    assert time.monotonic() >= ready_at - 0.05
+    assert trial.cluster.now >= ready_at - 0.05
 
 
 @crossed
@@ -227,3 +227,72 @@ async def test_each_slot_is_enqueued_once(trial):
 
     assert [later - earlier for earlier, later in pairwise(slots)] == [every] * (len(slots) - 1)
     assert 0 <= time.time() - slots[-1] < every + 0.5
+
+
+@crossed
+async def test_a_stopping_worker_finishes_or_releases_its_jobs(trial):
+    """The write of one job is crossed during the grace period. A second job hangs, and a third has not started."""
+    queue, started, ended = trial.node.queue("jobs", lease=trial.lease, backoff=0), [], []
+    ids, stop, grace = (
+        [await queue.put(value) for value in (b"hangs", b"writes", b"waits")],
+        anyio.Event(),
+        trial.cut + 2,
+    )
+
+    async def handle(job):
+        started.append(job.value)
+        if job.value == b"hangs":
+            await anyio.sleep_forever()
+        await anyio.sleep(0.1)
+        stop.set()
+        try:
+            await trial.write(lambda each: each.bucket("data").set("key", MARK), holding=job.token)
+            ended.append(job.value)
+        finally:
+            trial.note_loss(job)
+
+    with anyio.fail_after(grace + 2):
+        await queue.work(handle, concurrency=2, stop=stop, grace=grace)
+    await trial.settle()
+    await anyio.sleep(1)
+
+    assert sorted(started) == [b"hangs", b"writes"]
+    assert ended or trial.has(LOST_LEASE)
+    left = ids if trial.has(LOST_LEASE) else ids[::2]
+    assert sorted((job.id, job.attempt) for job in await drain(queue)) == [(id, 1) for id in left]
+
+
+@crossed
+async def test_only_the_job_that_crashes_workers_ends_up_dead(trial):
+    """The take of the first worker is crossed. Each worker is a process of its own on the caller's member."""
+    queue, workers, finished = trial.node.queue(MARK, lease=1, tries=trial.choose(2, 3), backoff=0), [], []
+    ids = [await queue.put(value) for value in (b"innocent", b"crashes", b"innocent")]
+
+    async def handle(job):
+        if len(workers) == 1:
+            trial.note_timeout()
+        else:
+            trial.reached.add(LOST_LEASE)
+        await anyio.sleep(0.1 if job.value == b"crashes" else 0.3)
+        if job.value == b"crashes":
+            workers.append(False)
+            os._exit(0)
+        finished.append(job.id)
+
+    async def work(node):
+        await node.queue(MARK).work(handle, concurrency=3)
+
+    async def count_unfinished(node):
+        counts = await node.queue(MARK).counts()
+        return counts.ready + counts.delayed + counts.leased
+
+    with trial.crossed():
+        while await trial.elsewhere(count_unfinished):
+            if not workers or not workers[-1]:
+                workers.append(True)
+                trial.cluster.start(work, on=trial.caller, loop=trial.example.loop)
+            await anyio.sleep(0.5)
+    await trial.settle()
+
+    assert [job.id for job in await queue.dead()] == [ids[1]]
+    assert set(finished) == {ids[0], ids[2]}

@@ -1,9 +1,9 @@
 """The table names real tests, and leaves out no section of the guarantees."""
 
 import re
+from importlib import import_module
 from pathlib import Path
 
-from tests.routes.promises import test_checkpoints, test_data, test_locks, test_queues, test_tasks
 from tests.routes.promises.crossings import CROSSINGS, TABLE
 
 ROOT = Path(__file__).parents[3]
@@ -11,7 +11,8 @@ ROWS = {name: row for name, row in TABLE.items() if name != "elsewhere"}
 
 
 def test_each_row_has_a_test_and_each_test_a_row():
-    modules = (test_checkpoints, test_data, test_locks, test_queues, test_tasks)
+    paths = [path for path in Path(__file__).parent.glob("test_*.py") if path.name != Path(__file__).name]
+    modules = [import_module(f"tests.routes.promises.{path.stem}") for path in paths]
 
     assert set(ROWS) == {name for module in modules for name in vars(module) if name.startswith("test_")}
 

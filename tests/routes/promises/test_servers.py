@@ -1,0 +1,112 @@
+"""The promises about writes, for Redis and HTTP clients. A cancelled client closes its connection."""
+
+from __future__ import annotations
+
+import json
+
+import anyio
+import h11
+
+import huton
+from tests.routes.promises.crossings import CONFLICT, LOST_LEASE, MARK, crossed, take_lock
+from tests.routes.promises.real_nodes import HTTP, REDIS
+
+ERRORS = {
+    b"-NOLEADER": huton.NoLeader,
+    b"-OUTCOMEUNKNOWN": huton.OutcomeUnknown,
+    503: huton.NoLeader,
+    504: huton.OutcomeUnknown,
+}
+SCRIPT = b"redis.call('RPUSH', 'left', ARGV[1]); return redis.call('RPUSH', 'right', ARGV[1])"
+
+
+async def send_redis(stream, *commands):
+    """Send a pipeline, and return the lines of its replies."""
+    for command in (*commands, (b"ECHO", b"end")):
+        words = b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in command)
+        await stream.send_all(b"*%d\r\n%s" % (len(command), words))
+    replies = b""
+    while not replies.endswith(b"$3\r\nend\r\n"):
+        replies += (data := await stream.receive_some())
+        assert data, "the server closed the connection"
+    for line in (lines := replies.splitlines()[:-2]):
+        if line.startswith(b"-"):
+            raise ERRORS[line.split()[0]](line.decode())
+    return lines
+
+
+async def send_http(trial, method, target, *lines):
+    """Send JSON *lines* on a new connection, and return the status and the body of the response."""
+    client, body, events = h11.Connection(h11.CLIENT), "\n".join(map(json.dumps, lines)).encode(), []
+    request = h11.Request(
+        method=method, target=target, headers=[("Host", "localhost"), ("Content-Length", str(len(body)))]
+    )
+    async with await trial.dial(HTTP) as stream:
+        await stream.send_all(client.send(request) + client.send(h11.Data(body)))
+        while not isinstance(event := client.next_event(), h11.EndOfMessage):
+            if event is h11.NEED_DATA:
+                client.receive_data(await stream.receive_some())
+            else:
+                events.append(event)
+    if (status := events[0].status_code) in ERRORS:
+        raise ERRORS[status](str(status))
+    return status, b"".join(event.data for event in events[1:])
+
+
+@crossed
+async def test_a_redis_script_or_transaction_is_atomic(trial):
+    """A conflict needs ``WATCH``, so the script then runs within ``MULTI``."""
+    bucket = trial.node.bucket("data")
+    commands = trial.choose([(b"RPUSH", key, MARK) for key in (b"left", b"right")], [(b"EVAL", SCRIPT, b"0", MARK)])
+    if len(commands) > 1 or trial.has(CONFLICT):
+        commands = [(b"MULTI",), *commands, (b"EXEC",)]
+
+    async with await trial.dial(REDIS) as stream:
+        await send_redis(stream, (b"SELECT", b"data"))
+        if trial.has(CONFLICT):
+            await send_redis(stream, (b"WATCH", b"contended"))
+            await trial.elsewhere(lambda node: node.bucket("data").set("contended", b""))
+            assert (await send_redis(stream, *commands))[-1] == b"*-1"
+            await send_redis(stream, (b"WATCH", b"contended"))
+            trial.reached.add(CONFLICT)
+        with trial.crossed() as outcome:
+            assert (await send_redis(stream, *commands))[-1] == b":1"
+    await trial.settle()
+
+    outcome.check(count := await bucket.as_deque("left").count())
+    assert await bucket.as_deque("right").count() == count
+
+
+@crossed
+async def test_an_http_transaction_is_atomic_and_fenced(trial):
+    bucket, statuses = trial.node.bucket("data"), []
+    revision = await bucket.set("left", b"first")
+
+    async def commit(revision):
+        line = {"bucket": "data", "value": MARK.decode()}
+        lines = [line | {"key": "left", "mod_revision": revision}, line | {"key": "right"}]
+        statuses.append((await send_http(trial, "PUT", f"/v1/transaction?lock=guard&fence={fence}", *lines))[0])
+        return statuses[-1]
+
+    fence = json.loads((await send_http(trial, "PUT", f"/v1/locks/guard?token=a&ttl={trial.lease}"))[1])["fence"]
+    successor = trial.start(take_lock, "guard")
+    if trial.has(CONFLICT):
+        stale, revision = revision, await trial.elsewhere(lambda node: node.bucket("data").set("left", b"rival"))
+        assert await commit(stale) == 412
+        trial.reached.add(CONFLICT)
+    with trial.crossed() as outcome:
+        if await commit(revision) == 412 and trial.has(LOST_LEASE):
+            raise huton.LockLost("status 412")
+    await trial.settle()
+    if trial.has(LOST_LEASE):
+        trial.reached.add(LOST_LEASE)
+    else:
+        await send_http(trial, "DELETE", "/v1/locks/guard?token=a")
+    with anyio.fail_after(5):
+        next_fence = await successor()
+
+    left, right = await bucket.get_entry("left"), await bucket.get_entry("right")
+    outcome.check(right is not None)
+    assert (left.value == MARK) == (right is not None)
+    assert left.mod_revision < next_fence
+    assert await commit(left.mod_revision) == 412
