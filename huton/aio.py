@@ -2240,8 +2240,7 @@ class Queue(Generic[V]):
         If the caller stops waiting while a job is being taken for it, the job is released.
 
         Unlike ``work``, this call and ``jobs`` do not keep apart the jobs that were running when a worker died, because
-        their caller may need several jobs at once. Through a shared node or ``connect``, a take whose reply does not
-        arrive within ``request_timeout`` can use a try.
+        their caller may need several jobs at once.
 
         Args:
             timeout: after how many seconds to return None, if no job is ready; 0 does not wait for a job.
