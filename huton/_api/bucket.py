@@ -492,6 +492,8 @@ class Bucket:
     def within(self, transaction: Transaction) -> Bucket:
         """Return this bucket as a part of *transaction*, which must belong to the same node.
 
+        Shared nodes and clients also accept each other's transactions, if they belong to one cluster.
+
         Unlike the reads of ``Transaction.bucket``, its reads never block an event loop, and accept cancellation and
         timeouts. The transaction stays usable after that, but a cancelled write may have become a part of it.
         Concurrent calls in one transaction run one at a time.
