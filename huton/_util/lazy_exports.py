@@ -1,7 +1,7 @@
 """Let a package export names without importing their modules in advance.
 
-A remote client needs only a few modules of ``huton.core.wire``, ``huton.core.replica`` and ``huton.core.raft``. Loading
-the others would lengthen the client's startup.
+A remote client needs only a few modules of ``huton.core.replica`` and ``huton.core.raft``. Loading the others would
+lengthen the client's startup.
 """
 
 from __future__ import annotations

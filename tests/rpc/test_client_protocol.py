@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from huton._runtime.rpc.client_protocol import RESEND_DELAY_NS, SESSION_IDLE_NS, Loan, PendingCalls
-from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
     BeginSession,
     ClientMessage,

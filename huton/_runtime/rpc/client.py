@@ -18,7 +18,7 @@ from huton._runtime.eventloop.wakeup import TaskWaiter, Wakeup
 from huton._runtime.rpc.client_protocol import Loan, PendingCalls, Result, ResultCallback
 from huton._runtime.rpc.handshake import ClientHandshake
 from huton._runtime.rpc.send_buffer import SendBuffer
-from huton.core.wire import FRAME_BYTES_MAX, FrameReader
+from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
     ClientKeepAlive,
     ClientMessage,

@@ -13,24 +13,8 @@ import msgspec
 from huton._util.address import is_address
 from huton.core.raft.types import Index, Member, MemberRole
 from huton.core.wire.codec import Codec
-from huton.core.wire.handshake import MEMBER_ADDRESSES_MAX, ValidNodeId, is_valid_member
-
-__all__ = [
-    "COMPACTION_SINCE",
-    "ERROR_CHARACTERS_MAX",
-    "REDIS_PORT_VERSION_MIN",
-    "AdminChangeMembers",
-    "AdminMessage",
-    "AdminQueryProgress",
-    "AdminReply",
-    "AdminRequest",
-    "AdminTransferLeadership",
-    "Compact",
-    "CompactionStatus",
-    "RedisPort",
-    "decode_admin",
-    "encode_admin",
-]
+from huton.core.wire.frames import MEMBER_ADDRESSES_MAX
+from huton.core.wire.handshake import ValidNodeId, is_valid_member
 
 _NUMBER: Final = msgspec.Meta(ge=0, le=(1 << 63) - 1)
 _Id = Annotated[int, _NUMBER]

@@ -18,21 +18,6 @@ from huton.core.raft.validation import COUNT_BITS
 from huton.core.wire.codec import Codec
 from huton.core.wire.handshake import ClusterId, DataVersion, ValidNodeId, is_valid_member
 
-__all__ = [
-    "MEMBERS_MAX",
-    "BootstrapAborted",
-    "BootstrapDecided",
-    "BootstrapExcluded",
-    "BootstrapMessage",
-    "BootstrapNotice",
-    "BootstrapProposal",
-    "JoinAccepted",
-    "JoinRefused",
-    "JoinRequest",
-    "decode_bootstrap",
-    "encode_bootstrap",
-]
-
 MEMBERS_MAX: Final = 64
 """The maximum number of initial members, and of nodes listed in a ``BootstrapNotice``."""
 

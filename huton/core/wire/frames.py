@@ -13,16 +13,6 @@ from zlib import crc32
 
 from huton.errors import FrameError
 
-__all__ = [
-    "FRAME_BYTES_MAX",
-    "HELLO_BYTES_MAX",
-    "MEMBER_ADDRESSES_MAX",
-    "Frame",
-    "FrameKind",
-    "FrameReader",
-    "encode_frame",
-]
-
 MEMBER_ADDRESSES_MAX: Final = 64
 """The maximum number of addresses in one message, which equals the maximum cluster size."""
 

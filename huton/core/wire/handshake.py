@@ -26,32 +26,6 @@ from huton.core.wire.codec import Codec
 from huton.core.wire.frames import MEMBER_ADDRESSES_MAX
 from huton.errors import RemoteError
 
-__all__ = [
-    "MEMBER_ADDRESSES_MAX",
-    "NONCE_BYTES",
-    "PROTOCOL_VERSION_MAX",
-    "PROTOCOL_VERSION_MIN",
-    "Addresses",
-    "Challenge",
-    "ClusterId",
-    "DataVersion",
-    "DurableState",
-    "Hello",
-    "MemberAddress",
-    "ProcessId",
-    "Refusal",
-    "RefusalReason",
-    "SignedHandshake",
-    "ValidNodeId",
-    "common_version",
-    "decode_addresses",
-    "decode_handshake",
-    "encode_addresses",
-    "encode_handshake",
-    "is_valid_member",
-    "member_name",
-]
-
 PROTOCOL_VERSION_MIN: Final = 1
 PROTOCOL_VERSION_MAX: Final = 5
 

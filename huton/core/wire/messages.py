@@ -29,29 +29,12 @@ from huton.core.wire.forwarding import (
     ForwardReads,
     ForwardWrites,
     LongWork,
-    OutcomeStatus,
     PeerMessage,
     ReadAnswers,
     WriteAnswers,
-    WriteOutcome,
 )
 from huton.core.wire.shipping import ShippedNotice
 from huton.core.wire.subscriber_count import CensusQuery, CensusReply
-
-__all__ = [
-    "RELAYED_APPLIED_SINCE",
-    "VERSIONED_MESSAGES",
-    "ForwardReads",
-    "ForwardWrites",
-    "OutcomeStatus",
-    "PeerMessage",
-    "ReadAnswers",
-    "WriteAnswers",
-    "WriteOutcome",
-    "decode_message",
-    "downgrade_message",
-    "encode_message",
-]
 
 RELAYED_APPLIED_SINCE: Final = 5
 """From this data version, every member supports ``WriteAnswers.applied``."""

@@ -8,9 +8,8 @@ import attrs
 import msgspec
 
 from huton.core.wire.codec import Codec
-from huton.core.wire.handshake import MEMBER_ADDRESSES_MAX, ValidNodeId
-
-__all__ = ["ReachablePeers", "RelayMessage", "RelayedMessage", "decode_relay", "encode_relay"]
+from huton.core.wire.frames import MEMBER_ADDRESSES_MAX
+from huton.core.wire.handshake import ValidNodeId
 
 
 @attrs.frozen

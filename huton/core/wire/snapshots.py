@@ -13,19 +13,6 @@ from huton.core.raft.validation import COUNT_BITS, NUMBER_BITS
 from huton.core.wire.codec import Codec
 from huton.core.wire.handshake import is_valid_member
 
-__all__ = [
-    "SNAPSHOT_FORMAT",
-    "SNAPSHOT_REQUEST_SINCE",
-    "SNAPSHOT_RESUME_SINCE",
-    "SnapshotHeader",
-    "SnapshotMessage",
-    "SnapshotOffer",
-    "SnapshotReply",
-    "SnapshotRequest",
-    "decode_snapshot_message",
-    "encode_snapshot_message",
-]
-
 SNAPSHOT_FORMAT: Final = 2
 """The snapshot format that this node uses, which stores blocks of records.
 
