@@ -482,15 +482,18 @@ def test_a_replay_does_not_repeat_enqueue_many(tasks):
     assert [info.status for info in tasks.runs()] == ["successful"] * 3
 
 
+@pytest.mark.parametrize("in_thread", [False, True])
 @simulated
-def test_a_task_may_wait_for_a_slot_that_a_timeout_will_free(tasks, caplog):
+def test_a_task_may_wait_for_a_slot_that_a_timeout_will_free(tasks, caplog, in_thread):
     api = tasks.limit("api", total=2)
     inner = tasks.task(lambda: "done", name="inner", limit=api)
     waits = tasks.task(lambda: inner.enqueue().result(), name="waits", limit=api)
 
     @tasks.task(limit=api)
     async def gives_up():
-        await asyncio.wait([waiter := asyncio.create_task((await inner.aenqueue()).aresult())], timeout=17)
+        run = await inner.aenqueue()
+        waiter = asyncio.create_task(asyncio.to_thread(run.result) if in_thread else run.aresult())
+        await asyncio.wait([waiter], timeout=17)
         return waiter.cancel()
 
     bounded, run = gives_up.enqueue(), waits.enqueue()

@@ -94,6 +94,7 @@ class Attempt:
         is_lost: whether the run was cancelled, or the lease has ended.
         is_timed_out: whether the function has exceeded its time limit.
         has_abandoned_step: whether a step has exceeded its own time limit, and may have left a thread behind.
+        is_async: whether the function is a coroutine function.
         is_killable: whether another process kills such a thread after the try.
         watchdog: enforces the time limits of the steps that must run in the thread of their hooks.
         overrun: the step that this replay must take over from an earlier call in the same try.
@@ -138,6 +139,7 @@ class Attempt:
     is_lost: bool = False
     is_timed_out: bool = False
     has_abandoned_step: bool = False
+    is_async: bool = False
     is_killable: bool = False
     watchdog: Watchdog | None = None
     overrun: Overrun | None = None

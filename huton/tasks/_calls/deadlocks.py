@@ -43,8 +43,9 @@ class DeadlockCheck:
             message = f"{self._attempt} waits for {state.name}[{self._id}], which has the same limit and needs its slot"
             raise self._attempt.final(huton.InvalidRequest(message))
         if not self._is_announced:
-            # An async task may have a timeout around its wait, and a process is killed at its time limit.
-            is_endless = self._runtime is BLOCKING and not (self._attempt.is_killable and await self._is_timed(node))
+            # An async task may have a timeout around its wait, even in a thread. A process is killed at its time limit.
+            may_give_up = self._runtime is not BLOCKING or self._attempt.is_async
+            is_endless = not may_give_up and not (self._attempt.is_killable and await self._is_timed(node))
             await self._attempt.update(self._runtime, blocked_on=[state.queue, self._id], is_wait_endless=is_endless)
             self._is_announced = True
         bucket, problem = node.bucket(self._attempt.connection.bucket), None

@@ -117,7 +117,7 @@ class Supervisor:
         If the result is an ``Overrun``, call this again for ``Attempt.successor``. If it is still
         ``attempt.overrun``, the replay could not reach the step beside its old thread.
         """
-        attempt.is_killable = self._report_limit is not None
+        attempt.is_async, attempt.is_killable = function.is_async, self._report_limit is not None
         watched, timeout = (
             _Watched(attempt, state, attempt.connection.node()),
             inf if state.timeout is None else state.timeout,
