@@ -18,7 +18,7 @@ RELEASES: Final = {1: "0.1.0", 7: "0.2.0", 9: "0.3.0", 10: "0.4.0", 11: "0.6.0",
 
 WAITING_FIXES: Final = {
     11: "timelines of backups, and safe writes after a rollback of all disks",
-    12: "Lua's struct, and a BITFIELD that always aborts a WATCH",
+    12: "Lua's struct, a BITFIELD that always aborts a WATCH, and limits that put urgent runs first in a busy queue",
 }
 """What a cluster lacks while it is held below each data version."""
 

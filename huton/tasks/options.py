@@ -56,16 +56,17 @@ class TaskOptions(TypedDict, total=False):
     refused, because it could wait forever. A thread that outlives its time limit or ``Run.cancel`` keeps the slot until
     it ends or its worker dies. A worker that is cut off from the cluster cannot stop its threads, so fence their writes
     with ``CurrentRun.token``. Under ``Tasks.awork``, huton sees the threads of ``asyncio.to_thread`` only if the task
-    has *own_loop*. Otherwise they keep no slot.
+    has *own_loop*. Otherwise they keep no slot: they belong to your loop's default executor, which huton leaves alone.
 
     A *rate* spaces the starts evenly, in the cluster's time, and also counts retries and a workflow's replays. Up to a
     tenth of the starts can come at once. The spacing grows by the time of about three commits, so the average is lower,
     and busy workers do not make up for the starts that they miss. Each function begins one commit later, so leave a
     margin below a strict limit of another service. Waiting runs start by priority, and then in the order of enqueueing.
 
-    A run gets its slots before a worker takes it, and no later run takes them away. So in a busy queue, an urgent run
-    can wait for one of a lower priority. To avoid that, give the limited tasks a queue of their own. If workers do not
-    know a run's task, they pass its slots of a ``Limit`` on once it is 10 s old, unless it has started.
+    A run gets its slots before a worker takes it. Until it starts, a run of a higher priority can take its slot of a
+    rate or a *total*; this needs data version 12. The slot of a key stays, so in a busy queue an urgent run can wait
+    for an earlier one with its key. To avoid that, give the limited tasks a queue of their own. If workers do not know
+    a run's task, they pass its slots of a ``Limit`` on once it is 10 s old, unless it has started.
 
     The worker that started last decides the limit and the rate. If no worker has that declaration for about 20 s,
     another one restores its own. A run that has started keeps its slot. After a change of more than the numbers, the

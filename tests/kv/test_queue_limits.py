@@ -18,6 +18,7 @@ from huton.core.kv.queues.commands import ChangeLimits, DeleteJobs, TakeJobs
 from huton.core.kv.queues.limit_changes import Declare, Put, Release, Rules, Start
 from huton.core.kv.queues.repair import repair_queues
 from huton.core.kv.trees import tree
+from huton.core.raft.types import DATA_VERSION
 from huton.errors import CommandFailed
 from huton.sim.workloads.queues.limits import LIMITED_QUEUE as Q
 from huton.sim.workloads.queues.limits import LimitPromises, random_limit_command
@@ -50,6 +51,7 @@ def backed_up(state):
 
 
 def play(seed, steps):
+    """A third of the seeds begin at data version 11."""
     harness, rng = CallHarness(), random.Random(seed)
     promises = LimitPromises(harness.state)
     with (
@@ -57,12 +59,14 @@ def play(seed, steps):
         mock.patch.object(queue_state, "PUT_DUE_JOBS_MAX", rng.choice([1, 16])),
         mock.patch.object(tree, "PAGE_ENTRIES_MAX", 4),
     ):
-        for _ in range(steps):
+        for step in range(steps):
+            harness.version = 11 if seed % 3 == 0 and step < steps // 2 else DATA_VERSION
             harness.state.cluster_time += rng.choice([1, SECOND // 100, SECOND // 10])
             command = random_limit_command(harness.state, rng.randrange) if rng.randrange(6) else Sweep()
             with suppress(CommandFailed):
                 harness.apply(command)
-                assert promises.follow(command, harness.state, harness.state.cluster_time) == [], (seed, command)
+                broken = promises.follow(command, harness.state, harness.state.cluster_time, harness.version)
+                assert broken == [], (seed, command)
     return harness, rng
 
 
@@ -113,6 +117,59 @@ def test_a_closed_limit_opens_by_itself_in_the_order_of_positions():
     pass_time(harness, SECOND)
 
     assert start_all(harness) == "ab"
+
+
+@pytest.mark.parametrize("rules", [Rules(total=1), Rules(starts=1, period=SECOND), Rules(1, 1, 1, SECOND)], ids=str)
+@pytest.mark.parametrize(("version", "expected"), [(11, "acb"), (12, "cab")])
+def test_an_urgent_job_takes_an_unused_slot_from_data_version_12(rules, version, expected):
+    harness, started = CallHarness(version), ""
+    change(harness, put("a", rules, "a"), put("b", rules, "b"))
+    change(harness, put("c", rules, "c", priority=1))
+
+    for _ in expected:
+        started += start_all(harness)
+        change(harness, Release(started[-1]))
+        pass_time(harness, SECOND)
+
+    assert started == expected
+
+
+def test_a_holder_loses_its_unused_slot_with_its_priority():
+    harness, rules = CallHarness(), Rules(total=1)
+    change(harness, put("a", rules, priority=2), put("b", rules, priority=1))
+    change(harness, put("a", rules))
+
+    assert start_all(harness) == "b"
+
+
+def test_a_leased_job_that_has_lost_its_slot_cannot_start():
+    harness, rules = CallHarness(), Rules(total=1)
+    change(harness, put("a", rules))
+    (job,) = harness.apply(TakeJobs(Q)).jobs
+    change(harness, put("b", rules, priority=1))
+
+    with pytest.raises(CommandFailed):
+        change(harness, Start("a", job.id))
+    assert start_all(harness) == "b"
+
+
+def test_an_urgent_job_does_not_take_the_slot_of_a_key():
+    harness, rules = CallHarness(), Rules(per_key=1, total=1)
+    change(harness, put("a", rules), put("b", rules, priority=1))
+
+    assert start_all(harness) == "a"
+
+
+@pytest.mark.slow
+def test_sweeps_revoke_the_slots_that_one_command_leaves():
+    harness, rules = CallHarness(), Rules(total=600)
+    for priority in (0, 1):
+        change(harness, *[put(f"{priority}/{number}", rules, priority=priority) for number in range(600)])
+    assert sum(each.name < "1" for each in ask(harness, SlotHoldersQuery(Q, count=1_000))[0]) == 600 - 256
+
+    pass_time(harness, 1)
+
+    assert [job.priority for job in harness.apply(TakeJobs(Q, 1_000)).jobs] == [1] * 600
 
 
 def test_readers_see_blocked_jobs_and_the_holders_of_slots():

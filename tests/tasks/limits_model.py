@@ -83,6 +83,7 @@ class Run:
         holds_since: when it first started. A later deployment does not evict it.
         free_since: since when no bound has kept it from starting.
         idle_since: since when a thread has been free too.
+        passed_at: when unlimited work of a lower priority has started, although this run was free.
     """
 
     task: str
@@ -103,6 +104,7 @@ class Run:
     holds_since: float = -inf
     free_since: float = inf
     idle_since: float = inf
+    passed_at: float = inf
 
     @property
     def waits_since(self):
@@ -118,13 +120,20 @@ class Run:
 
 
 class Model:
-    """Collects the promises that are *broken*. Until *calm_at*, a run may wait for huton to recover."""
+    """Collects the promises that are *broken*.
+
+    Attributes:
+        calm_at: until then, a run may wait for huton to recover.
+        callers: the tasks that hold a thread and a slot while they wait for another run.
+        has_other_runs: whether runs that are not in *runs* may be ahead in the wait queue of a key.
+    """
 
     def __init__(self, cluster):
         self.cluster, self.code = cluster, Code()
         self.runs, self.starts, self.broken = [], [], {}
         self.changed_at = self.calm_at = 0
         self.paused_at, self.threads = inf, 0
+        self.callers, self.has_other_runs = [], False
 
     def promise(self, name, holds, run):
         if not holds:
@@ -136,6 +145,7 @@ class Model:
 
     def change(self, code):
         old, self.code = self.code, code
+        self.has_other_runs |= bool(code.every)
         if old.terms == code.terms:
             return
         self.changed_at, self.starts = self.cluster.now, []
@@ -159,11 +169,14 @@ class Model:
         self.promise("one try at a time", not run.is_active, run)
         if run.task == "rival":
             self.promise("fairness", run.starts or not any(self.is_passed(each, run) for each in self.runs), run)
+            for each in self.runs:
+                if each.priority > run.priority and each.free_since + TICK_S < now and self.has_key_slot(each):
+                    each.passed_at = min(each.passed_at, now)
         for name, holds in self.bounds(run):
             self.promise(name, holds, run)
         run.holds_since = run.holds_since if run.starts else now
         for each in (run, *self.peers("total", run), *self.peers("rate", run), *self.peers("limit", run)):
-            each.free_since = each.idle_since = inf
+            each.free_since = each.idle_since = each.passed_at = inf
         self.starts.append((now, run))
 
     def bounds(self, run):
@@ -182,13 +195,14 @@ class Model:
             recent = [at for at in self.start_times("rate", run) if at > self.cluster.now - code.rate[1] + MARGIN_S]
             yield "rate", len(recent) < code.rate[0]
         if not run.starts and not code.limit and code.total in (None, 1) and run.ticket is not None:
-            # The wait queue has one slot, which this run cannot have got before the previous start.
+            # The pool has one slot. This run cannot have got it before the previous start, and loses it to urgent runs.
             bound = "total" if code.total else "rate"
             admitted_at = max([run.due[0], *self.start_times(bound, run)])
             for each in self.peers(bound, run):
                 if each.starts and each.holds_since < self.changed_at and each.again_at > run.due[0]:
                     continue  # A run that was under way before the limit gets its position when it is next due.
-                if each.ticket is not None and each.waits_since + MARGIN_S < admitted_at and each.outranks(run):
+                decided_at = self.cluster.now if each.priority > run.priority else admitted_at
+                if each.ticket is not None and each.waits_since + MARGIN_S < decided_at and each.outranks(run):
                     yield (
                         "retry order" if each.starts else "priority" if each.priority > run.priority else "order",
                         False,
@@ -205,10 +219,15 @@ class Model:
             and all(each.outranks(rival) and not each.starts for each in wait_queue if each.is_open)
         )
 
+    def has_key_slot(self, run):
+        """Return whether *run* is certain to have passed the wait queue of its key, which ignores priorities."""
+        ahead = [each for each in self.peers("limit", run) if each.is_open and not run.precedes(each)]
+        return not self.code.limit or (len(ahead) < self.code.limit and not self.has_other_runs)
+
     def is_free(self, run):
         """Return whether no bound keeps *run* from starting, unless a peer starts instead."""
         code, now = self.code, self.cluster.now
-        if now < max(self.calm_at, run.waits_since) or self.paused_at < inf:
+        if now < max(self.calm_at, run.waits_since) or self.paused_at < inf or self.callers:
             return False
         if code.rate and any(at > now - code.rate[1] / code.rate[0] for at in self.start_times("rate", run)):
             return False
@@ -226,6 +245,8 @@ class Model:
             run.free_since = min(run.free_since, now) if is_free else inf
             run.idle_since = min(run.idle_since, now) if is_free and has_thread else inf
             self.promise("no idle wait", now - run.idle_since <= PATIENCE_S, run)
+            run.passed_at = run.passed_at if is_free else inf
+            self.promise("priority over unlimited work", now - run.passed_at <= MARGIN_S, run)
 
 
 class Application:
@@ -269,6 +290,7 @@ class Application:
 
     def crash(self):
         self._crashes += 1
+        self.model.callers = []
         self._cluster.kill("n1", back_after=0.1)
         for run in self.model.runs:
             if run.is_active and (run.kind, run.tries) == ("hangs", 1):  # Its only try may have timed out already.
@@ -316,14 +338,22 @@ class Application:
         if how == "transaction":  # The two requests overlap, so either may come first.
             runs[0].ticket = None
 
+    def enqueue_backlog(self, keys="x", urgent_keys="x", **options):
+        """Add ordinary runs behind a backlog of unlimited work, and then urgent ones."""
+        self.enqueue("x" * (self.model.threads + 2), task="rival", kind="slow", how="many")
+        self.enqueue(keys)
+        self.enqueue(urgent_keys, priority=5, **options)
+
     def enqueue_removed(self, keys="xxx"):
         """Add runs of a task that no worker knows. They stay forever, and must not hold up the other tasks."""
         tasks = self._declare(self.model.code, has_removed_task=True)
         self._call(lambda: [tasks.registered["removed"].enqueue(0, key) for key in keys])
+        self.model.has_other_runs = True
         self.model.disturb(MAINTENANCE_S)
 
     def enqueue_waiting(self, keys="xx"):
         """Add runs that wait for another run with their limit and key. Each must end, if only with an error."""
+        self.model.has_other_runs = True
         self._waiting += self._call(lambda: self._tasks.registered["waits"].enqueue_many([(True, key) for key in keys]))
 
     def operate(self, index=0, actions="cancel"):
@@ -457,8 +487,13 @@ class Application:
 
         @tasks.task(**keyed | {"timeout": None})
         def waits(is_caller: bool, key: str) -> None:
-            if is_caller:
-                waits.enqueue(False, key).result()
+            (callers := self.model.callers).append(key)
+            self.model.disturb(code.rate[1] if code.rate else 0)
+            try:
+                if is_caller:
+                    waits.enqueue(False, key).result()
+            finally:
+                callers.pop()
 
         if has_removed_task:
             tasks.task(plain, name="removed", **keyed)
@@ -531,6 +566,17 @@ ACTIONS = {
             "priority": (0.3, [5]),
         },
     ),
+    "enqueue_backlog": (
+        0.6,
+        {
+            "keys": (0.5, ["xx", "xyz"]),
+            "urgent_keys": (0.7, ["w", "wv", "xx"]),
+            "kind": (0.3, ["flaky", "sleeps"]),
+            "delay": (0.3, [1]),
+        },
+    ),
+    "enqueue_removed": (0.6, {"keys": (0.7, ["x", "xxy"])}),
+    "enqueue_waiting": (0.6, {"keys": (0.7, ["x", "xy"])}),
     "operate": (3, {"index": (0.8, range(12)), "actions": (0.8, ["retry", "cancel retry", "cancel delete"])}),
     "wait": (3, {"seconds": (0.5, [3])}),
     **{action: (0.6, {}) for action in ("pause", "resume", "stop", "crash", "fill_disk")},
@@ -545,7 +591,11 @@ def scenario_of(seed):
         return {name: source.choice(values) for name, (chance, values) in choices if source.random() < chance}
 
     actions = source.choices(list(ACTIONS), [weight for weight, _ in ACTIONS.values()], k=source.randint(3, 9))
-    return [("deploy", draw("deploy") | draw("deploy")), *[(each, draw(each)) for each in ("enqueue", *actions)]]
+    code, first = draw("deploy") | draw("deploy"), "enqueue"
+    if source.random() < 0.25:  # The wait queue of a key would hide most priorities.
+        code |= {"limit": None, "named": True} | source.choice([{"total": 1}, {"total": 2}, {"rate": (1, 1)}])
+        first = "enqueue_backlog"
+    return [("deploy", code), *[(each, draw(each)) for each in (first, *actions)]]
 
 
 def shrink(scenario, promise):

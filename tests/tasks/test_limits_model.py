@@ -48,6 +48,13 @@ PINNED = {
         do("enqueue", keys="xxx"),
         do("enqueue", keys="xxx", task="rival", kind="slow"),
     ],
+    **{
+        f"an urgent run takes the unused slot of {pool} in a busy queue": [
+            do("deploy", named=True, threads=1, **bounds),
+            do("enqueue_backlog", keys="xx"),
+        ]
+        for pool, bounds in [("a rate", {"rate": (1, 1)}), ("a total", {"total": 2})]
+    },
     "an open transaction does not conflict": [do("deploy", rate=(1, 1)), do("enqueue", keys="xx", how="transaction")],
     "a delayed run does not restore its old limit": [
         do("deploy", limit=3),

@@ -6,7 +6,7 @@ from collections import defaultdict
 
 from huton.core.kv.keyspace import HAS_CLEARED_KEY, prefix_end, scan_cleared_prefixes
 from huton.core.kv.queues.due_index import NEXT_DUE_KEY, due_key
-from huton.core.kv.queues.limiter import BLOCKED, ID_BYTES, TIMERS, Pool, limit_id
+from huton.core.kv.queues.limiter import BLOCKED, ID_BYTES, REVOCABLE, TIMERS, Pool, limit_id
 from huton.core.kv.queues.state import (
     DEAD,
     DELAY_HEADS,
@@ -95,9 +95,12 @@ class _Audit:
         limiter, pools = queue.limiter, defaultdict[bytes, Pool](Pool)
         blocked_keys: list[bytes] = []
         timers: list[bytes] = []
+        revocable: list[bytes] = []
         known_problems = len(self.problems)
         self._walk(pages, queue.index(BLOCKED).root, blocked_keys)
         self._walk(pages, queue.index(TIMERS).root, timers)
+        if len(queue.record.roots) > REVOCABLE:
+            self._walk(pages, queue.index(REVOCABLE).root, revocable)
         if len(self.problems) > known_problems:
             return  # The indexes cannot be searched.
         for key in blocked_keys:
@@ -115,6 +118,8 @@ class _Audit:
                 pools[pool].used += 1
         self.problems += [f"the timer of the limit {id.hex()} is leaked" for id in due]
         self._check_holders(queue, pools)
+        held = {key: None for holder in limiter.holders.stored() for key in holder.revocable_keys()}
+        self.problems += [f"the revocable slot {key!r} has no holder" for key in revocable if key not in held]
         for pool, counts in pools.items():
             self._claim(queue.prefix + b"s" + pool)
             if (owner := limiter.limits[pool[:ID_BYTES]]) is None or limiter.pools[pool] != counts:

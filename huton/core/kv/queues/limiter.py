@@ -15,6 +15,10 @@ admission queue only while the limit is *closed*, so that a client can add them 
 Closing or tightening a limit begins a new *epoch*. A holder that has started keeps its slots. Any other is refused at
 ``Start``, and waits again at its position.
 
+From data version 12, a slot of the total or the rate is *revocable* until a ``Start`` or a ``Hold`` uses it. If a job
+of a higher priority waits for that pool, the holder that ranks last loses the slot, and those of later stages. It waits
+again at its position. If its job is leased, it first gets a refusal at ``Start``. Slots from earlier versions may stay.
+
     state key, after the queue's prefix     state value
     "g" limit                               a ``Limit``
     "h" name                                a ``Holder``
@@ -24,6 +28,7 @@ Closing or tightening a limit begins a new *epoch*. A holder that has started ke
 
 A limit and a key appear as digests, and a pool as its limit, stage and key. The index BLOCKED holds all wait queues.
 The index TIMERS holds the next due time of each limit, followed by the starts whose slots are cooling down.
+The index REVOCABLE holds the revocable slots of each pool, in the order of its wait queue.
 """
 
 from __future__ import annotations
@@ -46,6 +51,12 @@ BLOCKED: Final = 5
 TIMERS: Final = 6
 """The numbers of the indexes that only a queue with limits has. The first is also a job's state."""
 
+REVOCABLE: Final = 7
+"""The number of the index that such a queue gains from ``REVOCATION_SINCE`` on."""
+
+REVOCATION_SINCE: Final = 12
+"""The first data version in which an urgent job takes a slot that another has yet to use."""
+
 ADMISSION: Final = 0
 KEY: Final = 1
 TOTAL: Final = 2
@@ -59,7 +70,7 @@ _DUE: Final = b"\0"
 _COOLING: Final = b"\1"
 
 ADVANCE_STEPS_MAX: int = 256
-"""A command advances the wait queues by this many steps at most. Sweeps do the rest."""
+"""A command advances the wait queues by this many steps at most, and revokes as many slots. Sweeps do the rest."""
 
 
 class Limit(msgspec.Struct, array_like=True):
@@ -111,6 +122,12 @@ class Holder(msgspec.Struct, array_like=True):
         """Return the key of the blocked job in the index BLOCKED."""
         band = PRIORITY_MAX - self.priority if self.wait_queue[ID_BYTES] >= TOTAL else 0
         return self.wait_queue + band.to_bytes(2) + _pack_time(self.position or 0) + self.job.to_bytes(8)
+
+    def revocable_keys(self) -> list[bytes]:
+        """Return the holder's keys in the index REVOCABLE."""
+        pools = filter(None, self.slots[RATE if self.has_started else TOTAL :])
+        band = (PRIORITY_MAX - self.priority).to_bytes(2)
+        return [pool + band + _pack_time(self.position or 0) + self.name.encode() for pool in pools]
 
     def listing(self) -> bytes:
         """Return the key that lists the holder of a slot, or b"" if it has none."""
@@ -190,9 +207,11 @@ class Limiter:
         self._state, self._prefix = state, prefix
         self._index, self._index_to_change = index, index_to_change
         self._listings: dict[bytes, bytes] = {}  # The stored listings of the holders whose slots have changed.
+        self._revocable_keys: dict[bytes, list[bytes]] = {}  # Likewise, their keys in the index REVOCABLE.
         self._pools_to_advance: dict[bytes, None] = {}
+        self._contested_pools: dict[bytes, None] = {}  # In these, a waiter may outrank a holder.
         self._changed_timers: dict[bytes, None] = {}
-        self._steps_left = ADVANCE_STEPS_MAX
+        self._steps_left = self._revocations_left = ADVANCE_STEPS_MAX
 
     # ------------------------------------------------------------------ limits
 
@@ -257,6 +276,13 @@ class Limiter:
                 self.hold(holder)
         return holder
 
+    def set_job(self, holder: Holder, job: int, priority: int) -> None:
+        """Give *holder* its job. It must be in no wait queue."""
+        if priority != holder.priority:
+            self._note_listing(holder)
+            self._contested_pools.update(dict.fromkeys(filter(None, holder.slots)))
+        holder.job, holder.priority = job, priority
+
     def hold(self, holder: Holder) -> None:
         """Mark *holder* as started. It counts in unbounded pools too, because they can get a bound later."""
         self._note_listing(holder)
@@ -308,6 +334,8 @@ class Limiter:
     def _note_listing(self, holder: Holder) -> None:
         if (name := holder.name.encode()) not in self._listings:
             self._listings[name] = holder.listing()
+        if name not in self._revocable_keys:
+            self._revocable_keys[name] = holder.revocable_keys()
 
     # ------------------------------------------------------------------ wait queues
 
@@ -339,10 +367,50 @@ class Limiter:
         while self._pools_to_advance:
             pools, self._pools_to_advance = self._pools_to_advance, {}
             for pool in sorted(pools, key=lambda each: each[ID_BYTES]):
-                limit = self.limit(id := pool[:ID_BYTES])
-                if not self._advance_wait_queue(limit, pool, admitted):
-                    limit.cursor, self._changed_timers[id] = min(limit.cursor or pool, pool), None
+                if not self._advance_wait_queue(self.limit(pool[:ID_BYTES]), pool, admitted):
+                    self._review_later(pool)
         return admitted
+
+    def revoke(self) -> Holder | None:
+        """Free one slot for a more urgent job, and return its former holder. Repeat ``advance`` and this until None."""
+        self._update_revocable()
+        while self._contested_pools:
+            pool, _ = self._contested_pools.popitem()
+            if (holder := self._outranked_holder(pool)) is None:
+                continue
+            if self._revocations_left > 0:
+                self._revocations_left -= 1
+                self.free(holder, *range(pool[ID_BYTES], RATE + 1))
+                return holder
+            self._review_later(pool)
+        return None
+
+    def _outranked_holder(self, pool: bytes) -> Holder | None:
+        """Return the last holder of a revocable slot, if *pool* is full and its first waiter has a higher priority."""
+        stage, counts, limit = pool[ID_BYTES], self._pool(pool), self.limit(pool[:ID_BYTES])
+        if stage < TOTAL or not counts.waiting or limit.closed_until or not 0 < limit.size(stage) <= counts.used:
+            return None
+        index, band = self._index(REVOCABLE), slice(POOL_BYTES, POOL_BYTES + 2)
+        last = index.at(end - 1)[0] if (end := index.rank(pool + b"\xff")) else b""
+        if last.startswith(pool) and last[band] > self._first_from(BLOCKED, pool)[0][band]:
+            return self.holders[last[band.stop + 8 :]]
+        return None
+
+    def _update_revocable(self) -> None:
+        for name, before in self._revocable_keys.items():
+            after = [] if (holder := self.holders[name]) is None else holder.revocable_keys()
+            if before != after:
+                index = self._index_to_change(REVOCABLE)
+                for key in before:
+                    index.remove(key)
+                for key in after:
+                    index.put(key)
+        self._revocable_keys.clear()
+
+    def _review_later(self, pool: bytes) -> None:
+        """Leave the wait queue of *pool* to a sweep."""
+        limit = self.limit(id := pool[:ID_BYTES])
+        limit.cursor, self._changed_timers[id] = min(limit.cursor or pool, pool), None
 
     def _review_wait_queues(self, id: bytes, admitted: list[int]) -> None:
         """Advance the wait queues of a limit from its cursor on."""
@@ -365,6 +433,7 @@ class Limiter:
             self.leave_wait_queue(holder := self.holder(self._first_from(BLOCKED, pool)[1].decode()))
             if self._admit(holder, limit, pool):
                 admitted.append(holder.job)
+        self._contested_pools[pool] = None
         return True
 
     def _admit(self, holder: Holder, limit: Limit, head_of: bytes) -> bool:
@@ -378,7 +447,7 @@ class Limiter:
                 continue
             counts = self._pool(pool := self._pool_of(holder, stage))
             if limit.closed_until or 0 < size <= counts.used or (counts.waiting and pool != head_of):
-                holder.wait_queue = pool
+                holder.wait_queue, self._contested_pools[pool] = pool, None
                 counts.waiting += 1
                 self._index_to_change(BLOCKED).put(holder.wait_queue_key(), holder.name.encode())
                 return False

@@ -50,7 +50,7 @@ from huton.core.kv.keyspace import discard_prefix
 from huton.core.kv.limits import BUCKET_NAME_BYTES_MAX, INTEGER_MAX
 from huton.core.kv.queues.due_index import reschedule
 from huton.core.kv.queues.fields import ALONE, APART, FAIR_TRIES_SINCE, PRIORITY_MAX, TIME_BIAS, TOGETHER
-from huton.core.kv.queues.limiter import BLOCKED, RATE, TIMERS, Holder, Limiter
+from huton.core.kv.queues.limiter import BLOCKED, RATE, REVOCABLE, REVOCATION_SINCE, TIMERS, Holder, Limiter
 from huton.core.kv.scratch import ScratchState
 from huton.core.kv.trees.pages import Page, PageStore
 from huton.core.kv.trees.tree import Tree
@@ -260,8 +260,8 @@ class QueueState:
         self._state = state
         self._pages = PageStore(state, record.number, record.last_page_id)
         self._pages.prefix = self.prefix
-        self._indexes: list[Tree | None] = [None] * (TIMERS + 1)
-        self._changed = [False] * (TIMERS + 1)
+        self._indexes: list[Tree | None] = [None] * (REVOCABLE + 1)
+        self._changed = [False] * (REVOCABLE + 1)
         self._limiter: Limiter | None = None
         # The priorities, as the first two bytes of their keys, that ``_restore_heads`` must add to ``DELAY_HEADS``.
         self._removed_heads: dict[bytes, None] = {}
@@ -368,7 +368,7 @@ class QueueState:
         """Store the detached *job* in *job_state*. For a job with a holder, the limiter decides whether it is ready."""
         if job.holder and job_state != LEASED:
             holder = self.limiter.holder(job.holder)
-            holder.job, holder.priority = job.id, job.priority
+            self.limiter.set_job(holder, job.id, job.priority)
             if job_state in (READY, BLOCKED):
                 job_state = READY if self.limiter.arrive(holder, job.at) else BLOCKED
                 job.position = holder.position or 0
@@ -485,7 +485,7 @@ class QueueState:
             self.attach(self.detach(self.get_indexed(key)), READY)
         if (timer := self.next_timer()) is not None and timer <= now:
             self.limiter.fire_timers(now, limit)
-            self._advance_wait_queues()
+            self._advance_wait_queues(version)
             self.limiter.save_timers(now)
         # A queue that still has due jobs waits behind the other due queues, so that its backlog does not delay them.
         due = self.next_due()
@@ -495,7 +495,7 @@ class QueueState:
         """Write the changes, and wake the consumers if jobs became ready. A restore has no *context*."""
         record = self.record
         if self._limiter is not None:
-            self._advance_wait_queues()
+            self._advance_wait_queues(0 if context is None else context.version)
             self._limiter.save(0 if context is None else context.cluster_time)
             self._limiter = None  # It refers to this object.
             if self._changed[TIMERS] and (timer := self.next_timer()) is not None:
@@ -537,9 +537,16 @@ class QueueState:
         self._is_swept = True
         self._changed[LEASED] = True  # The record must be written even if no job moves.
 
-    def _advance_wait_queues(self) -> None:
-        for id in self.limiter.advance():
-            self._store(self.get_indexed(_ID.pack(id)), READY)
+    def _advance_wait_queues(self, version: int) -> None:
+        if version >= REVOCATION_SINCE and len(self.record.roots) == REVOCABLE:
+            self.record.roots.append(b"")
+        while True:
+            for id in self.limiter.advance():
+                self._store(self.get_indexed(_ID.pack(id)), READY)
+            if version < REVOCATION_SINCE or (holder := self.limiter.revoke()) is None:
+                return
+            if (job := self.get_indexed(_ID.pack(holder.job))).state in (READY, BLOCKED):
+                self.attach(self.detach(job), READY)
 
     def _index_to_change(self, job_state: int, key: bytes = b"") -> Tree:
         """Return the index of *job_state*, to which the caller is about to add *key*, or from which it removes it."""

@@ -80,7 +80,8 @@ class JobsCheck(Check):
         found, model = stored_queues(state), before.copy()
         is_limited = getattr(decoded := decode_command(command), "name", None) == LIMITED_QUEUE
         if is_limited or (command == ENCODED_SWEEP and LIMITED_QUEUE in model.queues):
-            for problem in self._limits.follow(decode_outcome(result) and decoded, state, context.cluster_time):
+            succeeded = decode_outcome(result) and decoded
+            for problem in self._limits.follow(succeeded, state, context.cluster_time, context.version):
                 raise self.violation(f"after {decoded} at time {context.cluster_time}, {problem}")
             _copy_limited_queue(model, found)
         if command == ENCODED_SWEEP:

@@ -18,7 +18,7 @@ from huton.core.kv.queues.commands import (
     TakeJobs,
 )
 from huton.core.kv.queues.limit_changes import Cool, Declare, Hold, JobSettings, LimitChange, Put, Release, Rules, Start
-from huton.core.kv.queues.limiter import ID_BYTES, KEY, TOTAL, Holder
+from huton.core.kv.queues.limiter import ID_BYTES, KEY, RATE, REVOCATION_SINCE, TOTAL, Holder
 from huton.core.kv.queues.state import DEAD, DELAYED, LEASED, READY, JobRecord, read_queue
 from huton.core.statemachine import StateReader
 from huton.sim.options import MS
@@ -45,7 +45,7 @@ def random_limit_command(state: StateReader, draw: Callable[[int], int]) -> Queu
         if kind < 10:
             return Hold(holder, limit, key, rules) if kind == 2 else Release(pick(holder, *started), not draw(5))
         settings = JobSettings(400 * MS, pick(1, 3), 0, 50 * MS)
-        return Put(holder, limit, key, rules, holder.encode(), settings, pick(0, 0, 1, 80 * MS), pick(0, 0, 5))
+        return Put(holder, limit, key, rules, holder.encode(), settings, pick(0, 0, 1, 80 * MS), pick(0, 0, 2, 5))
 
     started = [holder.name for holder in _holders(state).values() if holder.has_started]
     leased, choice = _jobs(state, LEASED), draw(200)
@@ -76,10 +76,12 @@ class LimitPromises:
             else {name: (queue.limiter.limit(holder.limit).name, holder.key) for name, holder in self._holders.items()}
         )
         self._started = {name: None for name, holder in self._holders.items() if holder.has_started}
+        self._early_slots = _unused_slots(self._holders)  # These may date from before ``REVOCATION_SINCE``.
+        self._ready = [job.id for job in _jobs(state, READY)]
         self._closed_until: dict[str, int] = {}
         self._starts: dict[str, list[tuple[int, str]]] = {}
 
-    def follow(self, command: object, state: StateReader, now: int) -> list[str]:
+    def follow(self, command: object, state: StateReader, now: int, version: int) -> list[str]:
         """Return the promises that *command* has broken. It has succeeded at the time *now*, and has left *state*."""
         if isinstance(command, PurgeQueue) and read_queue(state, LIMITED_QUEUE) is None:
             self._rules, self._closed_until, self._starts = {}, {}, {}
@@ -88,6 +90,7 @@ class LimitPromises:
         before, self._holders = self._holders, _holders(state)
         if sorted(self._started) != [name for name, holder in self._holders.items() if holder.has_started]:
             problems.append(f"expected the started holders {sorted(self._started)}, got {self._holders}")
+        problems += self._check_revocations(command, changes, state, version)
         return [*problems, *self._check_order(before, changes, state), *self._check_queries(ReadContext(state, now))]
 
     def _check_queries(self, context: ReadContext) -> Iterator[str]:
@@ -150,6 +153,40 @@ class LimitPromises:
                 has_gained = other.wait_queue in holder.slots and (old is None or other.wait_queue not in old.slots)
                 if has_gained and _rank(other, other.wait_queue) < _rank(holder, other.wait_queue):
                     yield f"{holder} has overtaken {other}"
+
+    def _check_revocations(
+        self, command: object, changes: Sequence[LimitChange], state: StateReader, version: int
+    ) -> Iterator[str]:
+        """An unused slot goes to a more urgent job, but to no other, and only from ``REVOCATION_SINCE`` on."""
+        if (queue := read_queue(state, LIMITED_QUEUE)) is None:
+            return
+        unused = _unused_slots(self._holders)
+        changed = [each.holder for each in changes if not isinstance(each, Declare)]
+        self._early_slots = [each for each in unused if version < REVOCATION_SINCE or each in self._early_slots]
+        for name, pool in unused:
+            holder, limit = self._holders[name], queue.limiter.limit(pool[:ID_BYTES])
+            if (name, pool) not in self._early_slots and not (limit.closed_until or limit.cursor):
+                for other in self._holders.values():
+                    if other.wait_queue == pool and other.priority > holder.priority:
+                        yield f"{holder} holds up {other}"
+        top_priority = max([each.priority for each in self._holders.values()], default=0)
+        was_ready, self._ready = self._ready, [job.id for job in _jobs(state, READY)]
+        if isinstance(command, SettleJobs):  # A late settlement sends a ready job through the limiter again.
+            return
+        for name, holder in self._holders.items():
+            is_blocked_again = holder.wait_queue and holder.job in was_ready and name not in changed
+            if is_blocked_again and (version < REVOCATION_SINCE or holder.priority >= top_priority):
+                yield f"{holder} has lost a slot"
+
+
+def _unused_slots(holders: dict[str, Holder]) -> list[tuple[str, bytes]]:
+    """Return the name of the holder and the pool of each slot of a total or a rate that no start has used."""
+    return [
+        (name, holder.slots[stage])
+        for name, holder in holders.items()
+        for stage in (TOTAL, RATE)
+        if holder.slots[stage] and not (stage == TOTAL and holder.has_started)
+    ]
 
 
 def _rank(holder: Holder, pool: bytes) -> tuple[int, int]:
