@@ -43,7 +43,8 @@ def test_history_keeps_each_promise(steps, log_interval):
     check_history(Setup(log_interval=log_interval, interval=4), steps)
 
 
-def test_a_moment_between_the_last_segment_and_a_final_backup_is_refused(monkeypatch):
+@pytest.mark.parametrize("seconds_before", [2, 0])
+def test_a_moment_between_the_last_segment_and_a_final_backup_is_refused(seconds_before, monkeypatch):
     """Nothing records when the backup's writes were made, so a restore could silently lack some."""
 
     async def refuse(*_):
@@ -54,9 +55,9 @@ def test_a_moment_between_the_last_segment_and_a_final_backup_is_refused(monkeyp
         await deployment.take("write wait wait_for_backup")
         monkeypatch.setattr(ClusterArchive, "upload", refuse)
         await deployment.write()
-        await trio.sleep(4)
+        await trio.sleep(4.1 - trio.current_time() % 1)
+        moment = f"{deployment.world.time() - seconds_before:.3f}"
         await deployment.stop()
-        moment = f"{deployment.world.time() - 2:.3f}"
         assert "The last good time is" in (await deployment.restore("", "--at", moment))[1]
 
 
@@ -65,6 +66,11 @@ def test_a_successors_unshipped_writes_do_not_hide_an_earlier_moment():
         Setup(storage="basic-s3", origin="0.4.0", seed=4100),
         "crash_without_lag:98 wait:73 run_scripts:28 crash_early:51 roll_back:87",
     )
+
+
+def test_a_moment_in_the_second_of_a_backup_has_its_writes_if_a_successor_had_started_from_it():
+    setup = Setup("directory", interval=4, origin="0.6.0", seed=1360064)
+    check_history(setup, "overlap_with_idle_predecessor:86 crash:23 restore_moment:5")
 
 
 def test_a_replaced_disk_of_an_older_release_is_restored():

@@ -345,9 +345,15 @@ def _plan_moment(survey: Survey, time_ms: int) -> RestorePlan:
         is_pruned |= any(run[0].time_ms > time_ms for each in survey.old_archives.values() for run in each.ranges)
     last = min([each for each in backups if each.revision == backups[0].revision], default=None)
     had_started = current is None or current.started_ms <= time_ms
-    if is_pruned or (had_started and last is not None and last.written_s > time_ms // 1000):
+    # A backup's name has only the second. Within it, only a successor that has started from a backup shows the order.
+    children = [each for each in survey.timelines.values() if current and each.parent == current.name]
+    is_continued = any(not (each.fork or each.counts_as_write) and each.started_ms <= time_ms for each in children)
+    end_s = time_ms // 1000 + is_continued
+    # A backup of huton 0.5 has a higher revision even without further writes.
+    unordered_s = end_s if current else end_s + 1
+    if is_pruned or (had_started and last is not None and last.written_s >= unordered_s):
         raise _uncovered(survey, time_ms)
-    earlier = [each for each in backups if each.written_s < time_ms // 1000 and archive_name(each.cluster) == plan.name]
+    earlier = [each for each in backups if each.written_s < end_s and archive_name(each.cluster) == plan.name]
     return RestorePlan(earlier[0].name, plan.timeline) if earlier else plan
 
 
