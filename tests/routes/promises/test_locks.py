@@ -190,25 +190,22 @@ async def test_a_limiter_admits_at_most_its_tokens(trial):
 
 @crossed
 async def test_a_waiter_outlasts_an_outage(trial):
-    """Another write of the caller is crossed, while it waits with a short TTL for the second member's lock."""
-    holders, bucket, may_release = Holders(trial, trial.choose("lock", "election")), trial.node.bucket("data"), []
+    """The second member releases the lock, and the request with which the waiting caller takes it is crossed."""
+    holders, ttl = Holders(trial, "lock"), min(trial.lease, 6)
 
     async def hold(node):
         async with holders.hold(node, ttl=30):
-            await until(lambda: may_release)
-
-    async def wait():
-        async with holders.hold(trial.node, ttl=1) as lock:
-            await bucket.set("next", b"", holding=lock)
+            await anyio.sleep(0.5)
+            trial.aim(b"the waiter's label")
 
     trial.start(hold)
     await until(lambda: holders.inside)
-    with anyio.fail_after(20):
-        async with anyio.create_task_group() as group:
-            group.start_soon(wait)
-            await anyio.sleep(0.3)
-            await trial.write(lambda each: each.bucket("data").set("key", MARK), partial(bucket.set, "key", MARK))
-            await trial.settle()
-            may_release.append(True)
+    began = trial.cluster.now
+    with trial.crossed(None) as outcome, anyio.fail_after(20):
+        async with holders.hold(trial.node, ttl=ttl, label="the waiter's label"):
+            trial.note_timeout()
+    if trial.cluster.now - began > ttl + 0.5:
+        trial.reached.add(LOST_LEASE)
 
-    assert len(holders.fences) == 2
+    assert outcome.error is None
+    assert len(holders.fences) == 2 or not outcome.has_returned
