@@ -18,6 +18,7 @@ from huton.core.raft.events import Event
 from huton.core.raft.log import RaftLog
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import Configuration, Entry, Index, NodeId, Role, Term, TermRun
+from huton.core.storage.memory import MemoryStorage
 from huton.sim.runner import RunStopped
 from huton.sim.trace import Trace
 
@@ -97,11 +98,12 @@ class StepRecorder(Trace):
         self.nodes: tuple[NodeId, ...] = ()
         self.initial_configuration = Configuration(())
         self._cores: dict[str, Raft] = {}
+        self._storages: dict[str, MemoryStorage] = {}
         self.records: Final[list[StepRecord]] = []
 
     def on_event(self, now: int, event: str, name: str) -> None:
-        """Stop the run when a member's disk is rolled back: ``Raft.tla`` does not model loss of durable state."""
-        if event in ("revert", "old_copy"):
+        """Stop the run before a member's disk is rolled back or repaired: in ``Raft.tla``, only Raft changes a disk."""
+        if event in ("revert", "old_copy") or (event == "crashed" and self._storages[name].quarantined_at is not None):
             raise RunStopped
         if event == "sole_write_begun":
             self._record(now, self._cores[name], SoleCommit(is_finished=False), [])
@@ -111,7 +113,7 @@ class StepRecorder(Trace):
         if member.replica is None:
             return  # The member found its disk corrupt and did not start.
         raft, world = member.replica.raft, member.world
-        self._cores[member.name] = raft
+        self._cores[member.name], self._storages[member.name] = raft, member.storage
         original_step, original_commit = raft.step, raft.commit_alone
         self.nodes, self.initial_configuration = tuple(world.ids.values()), world.checks.run_state.initial_configuration
 

@@ -73,7 +73,6 @@ def _summary(results: Mapping[str, Result | None], passed: Mapping[str, Result],
     return (
         f"{count[False]} of the {total[False]} checks of a release have passed, and {count[True]} of the {total[True]}"
         f" nightly searches. Of these, {on_newest} ran on commit `{commits[-1]}`{earlier}."
-        " `nox -s checks` describes each check, and `.ci/results.toml` has its result."
     )
 
 
@@ -81,7 +80,7 @@ def _feature_row(name: str, feature: Mapping[str, Any], passed: Mapping[str, Res
     def cell(check: str | None, text: str = "yes") -> str:
         return "no" if check is None else text if check in passed else "not run"
 
-    models = cell(MODELS, _names(feature["models"])) if "models" in feature else "none"
+    models = cell(MODELS, _names(feature["models"])) if "models" in feature else "no"
     faults = [cell(feature.get(kind)) for kind in ("simulated", "real")]
     return _row(name, level(feature, passed), feature["since"], *faults, models)
 
