@@ -53,11 +53,14 @@ async def open_embedded(
     prepare: Callable[[LocalNode], object] = lambda _: None,
     restore_time_ms: int | None = None,
     finish: Callable[[LocalNode, Storage], object] = lambda *_: None,
+    *,
+    must_be_new: bool = False,
 ) -> AsyncIterator[Node]:
     """Run the node that *config* describes for the duration of the block. See ``open_node``.
 
     *prepare* is called before the node starts. With *restore_time_ms*, a restore takes that moment from an archive.
     *finish* is called if the node has stopped without an error, before its storage is closed.
+    With *must_be_new*, a directory that belongs to a cluster raises ``ConfigError``.
     """
     if env is None:
         env = system_env(config)
@@ -73,6 +76,8 @@ async def open_embedded(
     except OSError as error:
         raise StorageError(f"{error.filename or config.data_dir}: {error.strerror or error}") from error
     try:
+        if must_be_new and storage.cluster_info is not None:
+            raise ConfigError(f"{config.data_dir} already belongs to a cluster: restore into a new directory")
         if isinstance(config, DirectoryConfig):
             check_stored_cluster(config, storage)
             config = attrs.evolve(config, name=storage.identity.name)

@@ -20,7 +20,7 @@ from huton.cli.output import format_table, json_option, print_json, print_result
 from huton.cli.progress import show_file_progress
 from huton.cli.setting_options import read_settings, setting_options
 from huton.config import Config, make_directory_config
-from huton.errors import BackupUnavailable, ConfigError, HutonError
+from huton.errors import BackupUnavailable, HutonError
 
 NODE_SETTINGS: Final = ("map_size_bytes",)
 """The agent's settings that a restore needs too."""
@@ -155,15 +155,13 @@ async def _restore(config: Config, time_ms: int | None) -> tuple[str | None, str
 
     until = None
 
-    def check_is_new(local_node: LocalNode) -> None:
+    def read_backup_time(local_node: LocalNode) -> None:
         nonlocal until
-        if local_node.cluster_id is not None:
-            raise ConfigError(f"{config.data_dir} already belongs to a cluster: restore into a new directory")
         if isinstance(fetched := local_node.config.restore, Path) and fetched != config.restore:
             with fetched.open("rb") as file:
                 until = format_time(BackupReader(open_decompressed(file)).written_ns // 10**6)
 
-    async with open_embedded(config, None, check_is_new, time_ms) as node:
+    async with open_embedded(config, None, read_backup_time, time_ms, must_be_new=True) as node:
         await node.wait_ready()
         return node.status().cluster_id, until
 

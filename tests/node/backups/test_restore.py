@@ -14,8 +14,9 @@ import trio
 import huton._lmdb.bulk_load
 from huton import CompareFailed, Config, ConfigError, Node, StorageError, open_node
 from huton.config import Address
-from tests.node.cluster import free_address, local_contents, single_node_config, write
+from tests.node.cluster import free_address, local_cluster, local_contents, single_node_config, write
 from tests.node.test_clock_store import HOUR, Machine
+from tests.support import command
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -165,3 +166,17 @@ async def test_gzip_backup_is_restored_from_a_pipe(tmp_path: Path, caplog: pytes
 
     await restore(b"")
     assert [record.levelname for record in caplog.records if "is not restored" in record.message] == ["WARNING"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size", [1, 2])
+async def test_the_command_refuses_the_directory_of_a_member(tmp_path: Path, size: int) -> None:
+    """It prints one line, which names no option that the command lacks."""
+    async with local_cluster(tmp_path, size) as cluster:
+        await write(cluster.nodes["n1"], 1)
+        backup = await back_up(cluster.nodes["n1"], tmp_path / "backup")
+
+    result = command.huton("restore", str(backup), "--data-dir", str(tmp_path / "n1"), "--name", "n1")
+
+    error = f"Error: {tmp_path / 'n1'} already belongs to a cluster: restore into a new directory"
+    assert (result.returncode, result.stderr.decode().strip()) == (2, error)
