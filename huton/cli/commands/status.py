@@ -85,7 +85,7 @@ def _print_status(node_status: dict[str, Any], *, is_closed: bool) -> None:
         click.echo("state      no quorum: restart the voters that do not answer, or repair the network")
         click.echo("           if their disks are lost, stop the remaining members and run huton recover")
     if node_status.get("oldest_release") not in (None, oldest_release(DATA_VERSION)):
-        click.echo(escape_controls(f"rollback   {_describe_rollback(node_status)}"))
+        _print_rollback(node_status)
     if full := node_status.get("full_members"):
         click.echo(escape_controls(f"warning    the disk or quota is full on {', '.join(full)}"))
     if addresses := node_status.get("other_cluster_addresses"):
@@ -111,11 +111,15 @@ def _print_status(node_status: dict[str, Any], *, is_closed: bool) -> None:
         _print_autopilot(node_status["autopilot"])
 
 
-def _describe_rollback(node_status: dict[str, Any]) -> str:
-    text = f"huton {node_status['oldest_release']} can open data version {node_status['data_version']}"
+def _print_rollback(node_status: dict[str, Any]) -> None:
+    text = f"rollback   you can downgrade to huton {node_status['oldest_release']}"
+    version = f"data version {node_status['data_version']}"
     if (until := node_status["held_until"]) is None:
-        return text
-    return f"{text} until {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(until))}, or until a call needs a newer one"
+        click.echo(escape_controls(f"{text} while the cluster has {version}"))
+    else:
+        deadline = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(until))
+        click.echo(escape_controls(f"{text} until {deadline}, or until you use a newer feature"))
+        click.echo(escape_controls(f"           after an upgrade or a restore, {version} rises by itself"))
 
 
 def _join_obstacle(node_status: dict[str, Any]) -> str:

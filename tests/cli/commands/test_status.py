@@ -11,6 +11,7 @@ from click.testing import CliRunner
 from huton.cli import main
 from huton.cli.client.closed_directory import DirectoryClient
 from huton.cli.client.http_client import HttpClient
+from huton.cli.commands.status import _print_rollback
 from huton.config import Address, Config
 from huton.errors import HutonError
 from huton.sync import open_node
@@ -156,3 +157,14 @@ def test_data_dir_option_reaches_embedded_node(tmp_path: Path, monkeypatch: pyte
     assert (code, "name       one\n" in output, "no running node" in output) == (3, True, True)
     code, output = said("status", "--wait", "--timeout", "0.1")
     assert (code, f"no running node has {path} open" in output) == (3, True)
+
+
+def test_the_rollback_line_says_what_is_possible_and_why(capsys: pytest.CaptureFixture[str]) -> None:
+    for held_until in (86_400, None):
+        _print_rollback({"oldest_release": "0.6.0", "data_version": 11, "held_until": held_until})
+
+    assert capsys.readouterr().out.splitlines() == [
+        "rollback   you can downgrade to huton 0.6.0 until 1970-01-02 00:00 UTC, or until you use a newer feature",
+        "           after an upgrade or a restore, data version 11 rises by itself",
+        "rollback   you can downgrade to huton 0.6.0 while the cluster has data version 11",
+    ]
