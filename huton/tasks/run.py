@@ -114,7 +114,9 @@ class Run(Generic[R_co]):
         If this process declares the workflow with ``codec="plain-json"``, that codec also applies to *value*.
 
         Returns:
-            False if the run has finished, has this event already, or has stopped waiting for it.
+            True if the event was stored, which does not mean that the workflow will use it. In particular, an event
+            that is too late for a ``Context.timeout`` block or for ``Context.first`` is stored for a later wait. False
+            if the run has finished or has this event already, or if the *timeout* of ``Context.event`` has passed.
 
         Raises:
             UnknownRun: the run does not exist.

@@ -270,3 +270,36 @@ def test_transactional_steps_apply_once_under_faults(cluster, loop):
 @huton.testing.simulate(seeds=80, faults="all")
 def test_transactional_steps_apply_once_under_many_faults(cluster):
     check_exactly_once(cluster, "asyncio")
+
+
+@simulated
+def test_an_event_that_is_too_late_for_a_block_is_stored_for_a_later_wait(tasks):
+    @tasks.workflow(strict=True)
+    def flow(context):
+        try:
+            with context.timeout("approval", 1):
+                return context.event("approved")
+        except TimeoutError:
+            return ["late", context.first("grace", "approved", timeout=60)]
+
+    run = flow.enqueue()
+    tasks.work(burst=True)
+    time.sleep(2)
+
+    assert run.send("approved")
+    tasks.work(burst=True)
+    assert run.result(0) == ["late", "approved"]
+
+
+@simulated
+def test_the_error_for_an_event_of_the_wrong_type_names_a_remedy_that_works(tasks, caplog):
+    run = tasks.workflow(lambda context: context.event("approved", str), name="flow").enqueue()
+    assert run.send("approved", True)
+    tasks.work(burst=True)
+
+    with pytest.raises(TaskFailed, match="retry the run, and then send the event again"):
+        run.result(0)
+    assert "failed in attempt 1, with an error that is not retried" in caplog.text
+    assert [run.send("approved", "ann"), run.retry(), run.send("approved", "ann")] == [False, True, True]
+    tasks.work(burst=True)
+    assert run.result(0) == "ann"

@@ -466,7 +466,8 @@ class _Execution:
         except huton.LeaseLost:  # The run may be unfinished, so a dead job must stay until ``maintenance`` has seen it.
             attempt.is_lost, state, outcome = True, None, Outcome("retry", outcome.reason)
         if outcome.action in ("retry", "fail"):
-            self._log.error("%s failed in attempt %d of %d", attempt, *numbers, exc_info=exc_info(error))
+            remark = ", with an error that is not retried" if is_final else f" of {numbers[1]}"
+            self._log.error("%s failed in attempt %d%s", attempt, numbers[0], remark, exc_info=exc_info(error))
         if call is not None and state is not None and state.is_finished:
             await self._conclude(call, state, error)
         return outcome

@@ -603,7 +603,8 @@ class BaseContext:
         try:
             return load(f"the event {name!r}", Exact.join(step.value, step.exact), kind, sent_at=step.at)
         except huton.InvalidRequest as error:
-            raise self._final(error, step) from None
+            remedy = "If this fails the run, retry the run, and then send the event again with a matching value"
+            raise self._final(huton.InvalidRequest(f"{error}. {remedy}"), step) from None
 
     async def _start(
         self, runtime: Runtime, name: str, task: Task[..., T], args: Sequence[Any], kwargs: Mapping[str, Any]
