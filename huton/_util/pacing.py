@@ -1,6 +1,6 @@
 """The points at which a long computation lets its node do other work.
 
-See "Long commands" in docs/reference/limits.md.
+See "Long commands" in docs/reference/clusters.md.
 
 A loop whose length depends on a request or on the stored data calls ``pace``. The call has no effect on the result, and
 does nothing unless a ``Pacer`` runs the computation.

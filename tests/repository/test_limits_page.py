@@ -12,7 +12,10 @@ from typing import Final
 
 import attrs
 
-PAGES: Final = ("reference/limits.md", "reference/reads.md", "internals/buffers.md", "reference/versions.md")
+PAGES: Final = (
+    *(f"reference/{name}.md" for name in ("limits", "clusters", "tasks", "reads", "versions")),
+    "internals/buffers.md",
+)
 TEXT: Final = "\n".join((Path(__file__).parents[2] / "docs" / page).read_text() for page in PAGES)
 
 VALUE: Final = re.compile(r"(\d[\d,]*)(?: (KiB|MiB|GiB|ms|s|minutes))?<!-- (\S+)\.py::(\S+) -->")

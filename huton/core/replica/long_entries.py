@@ -1,6 +1,6 @@
 """Keep a member's requests alive while it applies a log entry in slices.
 
-See "Long commands" in docs/reference/limits.md.
+See "Long commands" in docs/reference/clusters.md.
 
 Entries are applied in order, so later requests wait. Their timeouts pause meanwhile. A committed write whose result is
 already certain, such as the renewal of a lease, is answered without waiting.
