@@ -468,10 +468,12 @@ def fixed_examples(scenario: Scenario, route: str, crossing: str) -> Iterator[Ex
     A further route gets only the example in which the leader is interrupted after replication.
     """
     number, retry = CROSSINGS.index(crossing), {CONFLICT}.intersection(applicable(scenario, route))
-    count = example_count(scenario)
-    if crossing == CONFLICT:  # Without an interruption, the examples differ less.
-        count = 3 if count >= 3 else 1
-    for variant in range(count) if route == routes(scenario)[0] else [1]:
+    variants = range(example_count(scenario))
+    if len(variants) < 3:  # The two long cuts keep both examples.
+        variants = {CONFLICT: [0], CANCEL: [1], FAILOVER: [0]}.get(crossing, variants)
+    elif crossing == CONFLICT:
+        variants = range(3)
+    for variant in variants if route == routes(scenario)[0] else [1]:
         yield Example(
             crossings=frozenset({crossing, *(retry if variant in (2, 3) else ())}),
             is_replicated=variant % 3 > 0,
@@ -503,10 +505,15 @@ SCENARIOS: dict[str, Scenario] = {}
 def crossed(scenario: Scenario) -> Callable[[str, str], None]:
     """Turn *scenario* into a test for each route and each crossing that applies, and one for combinations.
 
-    A scenario with fewer than three examples leaves the combinations to the nightly search.
+    A scenario with fewer than three examples leaves the combinations to the nightly search. On a further route, the
+    gate runs only the unknown outcome.
     """
     SCENARIOS[scenario.__name__] = scenario
-    cases = [(route, crossing) for route in routes(scenario) for crossing in applicable(scenario, route)]
+    cases = [
+        pytest.param(route, crossing, marks=[pytest.mark.long] * (route != routes(scenario)[0] and crossing != UNKNOWN))
+        for route in routes(scenario)
+        for crossing in applicable(scenario, route)
+    ]
     if example_count(scenario) >= 3:
         cases.append((routes(scenario)[0], "combined"))
 
