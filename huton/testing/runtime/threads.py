@@ -259,6 +259,19 @@ def _shutdown(
             worker.join()
 
 
+# ------------------------------------------------------------------ anyio's worker threads
+
+
+def _get(real: Callable[..., Any], jobs: queue.Queue[Any], block: bool = True, timeout: float | None = None) -> Any:
+    """End an idle worker of anyio at once, by timing out its wait for the next job.
+
+    anyio keeps one pool for all event loops, and would pass the job to a worker of another process, or of a dead one.
+    """
+    worker = threading.current_thread()
+    is_idle_worker = worker.name == "AnyIO worker thread" and any(each is jobs for each in vars(worker).values())
+    return real(jobs, block, 0 if is_idle_worker and timeout else timeout)
+
+
 THREAD_FUNCTIONS: Final[dict[Any, Callable[..., Any]]] = {
     **dict.fromkeys((_thread.allocate_lock, threading.Lock), lambda thread: SimulatedLock()),
     threading.RLock: lambda thread: threading._PyRLock(),  # type: ignore[attr-defined]  # the version that uses Lock
@@ -271,6 +284,7 @@ THREAD_METHODS: Final[dict[tuple[type, str], Callable[..., Any]]] = {
     (threading.Thread, "start"): _start,
     (threading.Thread, "join"): _join,
     (threading.Thread, "is_alive"): _is_alive,
+    (queue.Queue, "get"): _get,
     (ThreadPoolExecutor, "submit"): _submit,
     (ThreadPoolExecutor, "shutdown"): _shutdown,
 }

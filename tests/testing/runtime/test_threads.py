@@ -119,6 +119,27 @@ def test_threads_crash_with_their_member_and_end_with_the_run() -> None:
     assert (len(ticks), threads[0].is_alive()) == (3, False)
 
 
+def test_a_restarted_program_gets_no_idle_anyio_worker_of_the_crashed_one() -> None:
+    """Starlette runs plain handlers in these workers."""
+
+    def wait_for_item() -> None:
+        with suppress(queue.Empty):
+            queue.Queue().get(timeout=1)
+
+    async def program(node) -> float:
+        started_at = time.monotonic()
+        await anyio.to_thread.run_sync(wait_for_item)
+        await anyio.sleep(2)
+        return time.monotonic() - started_at
+
+    with open_cluster() as cluster:
+        handle = cluster.start(program, on="n1", loop="asyncio")
+        cluster.sleep(2)
+        cluster.kill("n1", back_after=0.1)
+
+        assert handle.wait() == {"n1": pytest.approx(3, abs=0.1)}
+
+
 def test_cancelled_task_gets_its_worker_when_the_run_ends() -> None:
     seen = []
 
