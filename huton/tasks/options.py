@@ -64,9 +64,10 @@ class TaskOptions(TypedDict, total=False):
     margin below a strict limit of another service. Waiting runs start by priority, and then in the order of enqueueing.
 
     A run gets its slots before a worker takes it. Until it starts, a run of a higher priority can take its slot of a
-    rate or a *total*; this needs data version 12. The slot of a key stays, so in a busy queue an urgent run can wait
-    for an earlier one with its key. To avoid that, give the limited tasks a queue of their own. If workers do not know
-    a run's task, they pass its slots of a ``Limit`` on once it is 10 s old, unless it has started.
+    rate or a *total*; this needs data version 12. Slots that were granted before that version stay with their runs.
+    The slot of a key also stays, so in a busy queue an urgent run can wait for an earlier one with its key. To avoid
+    that, give the limited tasks a queue of their own. If workers do not know a run's task, they pass its slots of a
+    ``Limit`` on once it is 10 s old, unless it has started.
 
     The worker that started last decides the limit and the rate. If no worker has that declaration for about 20 s,
     another one restores its own. A run that has started keeps its slot. After a change of more than the numbers, the
@@ -108,6 +109,7 @@ class TaskOptions(TypedDict, total=False):
             has reached all saved steps, or would finish a call that the workflow had cancelled. By default, the run
             continues, with one warning in the log and in ``RunInfo.warnings``. A strict plain workflow must call its
             steps from one thread. On trio, a strict workflow begins no call in a cancelled scope, except as cleanup.
+            After a failed try, the next one may finish the calls that the error may have cancelled.
     """
 
     name: str
