@@ -15,12 +15,22 @@ A program is a tree, whose nodes are ``(kind, name, seconds, children)``:
     timeout, block  a child within a native timeout, or within ``context.timeout``
     wait, wait on   children in ``asyncio.wait`` with a timeout; the latter then awaits the first one regardless
 
+Some programs begin with *episodes*, which are ``(kind, name, method)``:
+
+    expired, failed the workflow catches an ``EventTimeout`` or a ``StepFailed``
+    late            a write that only the first replay cancels, within its own task
+    raced           the same, but the workflow cancels another task
+    flaky           a step that fails the try once
+    broken          an error outside a step cancels a write, a cleanup step runs, and the try fails once
+    broken twice    the same, but the cleanup step fails
+
 After each timeout, and at its end, the workflow runs a step that is named after what it has seen. The promises:
 
-- No run begins two such steps for one place without a warning. A strict run never does.
+- No run begins two such steps for one place, or goes on both with and without the result of a write, without a
+  warning. A strict run never does.
 - Every run succeeds, except that a strict one may stop.
 - No step runs again after it has returned.
-- A program without native timeouts gets no warning, and does not stop.
+- A program without native timeouts and late or raced writes gets no warning, and does not stop.
 """
 
 from __future__ import annotations
@@ -40,12 +50,13 @@ import attrs
 import trio
 
 import huton
-from huton.tasks import Tasks
+from huton.tasks import EventTimeout, StepFailed, Tasks
 
 WORKERS = ("threads", "asyncio", "trio")
 LEAVES = ("step", "step", "plain", "sleep", "retried", "rejected")
 WRITES = ("transact", "start", "enqueue")
 NATIVE_TIMEOUTS = ("timeout", "wait", "wait on")
+RACES = ("late", "raced")
 
 SEEDS_PER_CLUSTER = 10
 
@@ -60,6 +71,14 @@ def generate(random, depth, leaves, parents, numbers):
     return kind, name, random.choice((0.25, 0.8, 6)), children
 
 
+def generate_episodes(random):
+    race = random.choice((None, *RACES))
+    # huton cannot tell whether an error outside a step has cancelled another task.
+    failure = random.choice((None, "flaky") if race == "raced" else (None, "flaky", "broken", "broken twice"))
+    kinds = filter(None, (random.choice((None, "expired", "failed")), race, failure))
+    return [(kind, f"episode {kind}", random.choice(WRITES)) for kind in kinds]
+
+
 def kinds_in(node):
     return {node[0]}.union(*map(kinds_in, node[3]))
 
@@ -71,6 +90,7 @@ class Program:
     tree: tuple
     worker: str
     is_strict: bool
+    episodes: list
     child: object = None
     calls: Counter = attrs.Factory(Counter)
     returns: Counter = attrs.Factory(Counter)
@@ -85,12 +105,72 @@ class Program:
         else:
             parents += ["timeout"] * 2 + ["wait", "wait on"] * (worker != "trio")
         leaves = LEAVES + ("nap",) * (random.random() < 0.4) + WRITES * (seed % 5 in (2, 3))
-        return cls(generate(random, 3, leaves, parents, count()), worker, is_strict=seed % 2 == 1)
+        tree = generate(random, 3, leaves, parents, count())
+        return cls(tree, worker, is_strict=seed % 2 == 1, episodes=generate_episodes(random) if seed % 10 > 6 else [])
 
     async def run(self, context):
+        for episode in self.episodes:
+            await self.play(context, *episode)
         await self.commit(context, "end", await self.evaluate(context, self.tree))
         await context.sleep("first replay", 0.2)
         await context.sleep("second replay", 0.2)
+
+    async def play(self, context, kind, name, method):
+        self.calls[name] += 1
+        is_first, write = self.calls[name] == 1, partial(self.call, context, method, name, 0)
+
+        async def fail(is_due=True):
+            if is_due:
+                raise ConnectionError(name)
+
+        async def fail_later():
+            await self.sleep(0)
+            await fail(is_first)
+
+        if kind in ("expired", "failed"):
+            with suppress(EventTimeout, StepFailed):
+                await (context.event(name, timeout=0.1) if kind == "expired" else context.step(name, fail))
+        elif kind == "flaky":
+            await context.step(name, fail, is_first)
+        elif kind in RACES:
+            self.paths[name].add(await self.race(write, is_first, in_task=kind == "raced"))
+        else:
+            await context.step("prepare", int)
+            try:
+                await self.group(lambda branch: branch(), [write, fail_later])
+            finally:
+                await context.step("cleanup", fail, is_first and kind == "broken twice")
+
+    async def race(self, write, is_cancelled, *, in_task):
+        """Return whether *write* has finished."""
+        finished = []
+
+        async def branch():
+            finished.append(await write())
+
+        if self.worker == "trio":
+            async with trio.open_nursery() as nursery:
+                if in_task:
+                    nursery.start_soon(branch)
+                if is_cancelled:
+                    nursery.cancel_scope.cancel()
+                if not in_task:
+                    await branch()
+        elif in_task:
+            task = asyncio.create_task(branch())
+            await asyncio.sleep(0)
+            if is_cancelled:
+                task.cancel()
+            await asyncio.wait([task])
+        else:
+            if is_cancelled:
+                asyncio.current_task().cancel()
+            try:
+                await branch()
+            except asyncio.CancelledError:
+                if not is_cancelled or asyncio.current_task().uncancel():
+                    raise
+        return bool(finished)
 
     async def commit(self, context, place, seen):
         await context.step(f"{place}: {seen}", lambda: self.paths[place].add(str(seen)))
@@ -186,8 +266,10 @@ class Program:
             return f"repeated a step: {self.returns}"
         if info.status != "successful" and not is_stopped:
             return f"is {info.status}: {info.errors[-1:]}"
-        if (is_stopped or info.warnings) and kinds_in(self.tree).isdisjoint(NATIVE_TIMEOUTS):
-            return f"raised a false alarm: {info.warnings or info.errors[-1]}"
+        kinds = kinds_in(self.tree) | {kind for kind, _, _ in self.episodes}
+        alarm = info.errors[-1] if is_stopped else "".join(info.warnings)
+        if alarm and kinds.isdisjoint(NATIVE_TIMEOUTS + RACES):
+            return f"raised a false alarm: {alarm}"
         if is_stopped and not self.is_strict:
             return f"stopped: {info.errors[-1]}"
         return "stopped" if is_stopped else "warned" if info.warnings else "same"
@@ -245,7 +327,8 @@ def main():
         verdicts |= (found := check(seeds))
         for seed, verdict in broken(found).items():
             program = Program.of(seed)
-            print(f"seed {seed} of {seeds[0]}..{seeds[-1]} {verdict}\n    {program.worker}: {program.tree}", flush=True)
+            print(f"seed {seed} of {seeds[0]}..{seeds[-1]} {verdict}")
+            print(f"    {program.worker}: {program.episodes} {program.tree}", flush=True)
     faults = broken(verdicts)
     print(dict(Counter("broken" if seed in faults else each for seed, each in verdicts.items())))
     sys.exit(bool(faults))

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import huton
-from huton.tasks import StepFailed, TaskFailed, Tasks
+from huton.tasks import EventTimeout, StepFailed, TaskFailed, Tasks
 from huton.tasks._calls.runtimes import ASYNCIO
 from huton.tasks._replay import Replayer
 from tests.tasks import native_programs
@@ -135,12 +135,15 @@ def test_a_timeout_that_expires_between_steps_is_noticed(tasks, strict):
     assert (len(effects), len(run.info().errors), len(run.info().warnings)) == ((1, 1, 0) if strict else (2, 0, 1))
 
 
-def start_late_call(tasks, worker, method, delays, *, strict):
+def start_late_call(tasks, worker, method, delays, *, strict, catches_error=False):
     """Start a run that makes a call within a deadline of 1 s, each time after the next of *delays*."""
     expiries, mail = [], tasks.task(lambda: None, name="mail", queue="mail")
 
     @tasks.workflow(strict=strict)
     async def flow(context):
+        if catches_error:
+            with suppress(EventTimeout):
+                await context.event("coupon", timeout=0.1)
         with trio.move_on_after(1) as scope:
             await trio.to_thread.run_sync(time.sleep, delays.pop(0) if delays else 0)
             if method == "transact":
@@ -173,6 +176,16 @@ def test_a_cancelled_call_is_cancelled_again_or_reported(tasks, worker, method, 
 @pytest.mark.slow
 @pytest.mark.parametrize("worker", ["trio"])
 @simulated
+def test_a_call_that_is_cancelled_after_a_caught_error_is_cancelled_again(tasks, worker):
+    run, expiries = start_late_call(tasks, worker, "transact", [1.1], strict=True, catches_error=True)
+    run.result(10)
+
+    assert expiries == [True, True]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("worker", ["trio"])
+@simulated
 def test_a_strict_run_stops_if_the_cancellation_comes_too_late(tasks, worker, monkeypatch):
     monkeypatch.setattr("huton.tasks._workflows.steps.BUSY_S", 0.2)
     run, expiries = start_late_call(tasks, worker, "transact", [1.1], strict=True)
@@ -191,6 +204,64 @@ def test_a_saved_call_that_only_a_replay_cancels_is_reported(tasks, worker):
 
     assert expiries == [False, True]
     assert "without reaching the saved step 'enqueue " in run.info().warnings[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("worker", ["trio"])
+@pytest.mark.parametrize("error", ["in a step", "outside a step"])
+@simulated
+def test_a_cancelled_call_is_remembered_despite_an_unrelated_error(tasks, worker, error):
+    expiries = []
+
+    def check():
+        if len(expiries) == 1:
+            raise ConnectionError
+
+    @tasks.workflow(backoff=0)
+    async def flow(context):
+        with trio.move_on_after(1) as scope:
+            await trio.to_thread.run_sync(time.sleep, 0 if expiries else 1.1)
+            await context.transact("offer", lambda _: None)
+        expiries.append(scope.cancelled_caught)
+        if error == "in a step":
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(context.step, "check", check)
+        else:
+            await context.step("log", int)
+            check()
+        await context.sleep("pause", 0.1)
+
+    start_worker_on(tasks, worker)
+    run = flow.enqueue()
+    run.result(10)
+
+    assert (expiries[:2], ["had cancelled" in each for each in run.info().warnings]) == ([True, False], [True])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cleanup_fails", [False, True])
+@simulated
+def test_a_call_that_an_error_has_cancelled_may_finish_after_a_cleanup_step(tasks, cleanup_fails):
+    tries = []
+
+    async def connect(is_needed=True):
+        if is_needed and len(tries) == 1:
+            raise ConnectionError
+
+    @tasks.workflow(strict=True, backoff=0)
+    async def flow(context):
+        tries.append(None)
+        try:
+            async with asyncio.TaskGroup() as group:
+                booking = group.create_task(context.transact("book", lambda _: 7))
+                group.create_task(connect())
+        finally:
+            await context.step("release", connect, cleanup_fails)
+        return booking.result()
+
+    start_worker(tasks)
+
+    assert (flow.enqueue().result(5), len(tries)) == (7, 2)
 
 
 @pytest.mark.slow

@@ -217,6 +217,13 @@ class Attempt:
                 steps += self.causes(earlier, depth - 1)
         return steps
 
+    def is_fresh(self, error: BaseException) -> bool:
+        """Return whether *error* only reports failures that no other step has followed, and replaces no other error."""
+        fresh = [raised for raised, _ in self.raised[self.handled :]]
+        return all(
+            any(leaf is each for each in fresh) and leaf.__context__ in (None, leaf.__cause__) for leaf in leaves(error)
+        )
+
     async def persist(self, runtime: Runtime, request: Callable[[], Awaitable[T]]) -> T:
         """Repeat *request* until huton answers it, because an outage must not fail the task."""
         last_kind = None

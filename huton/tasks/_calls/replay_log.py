@@ -19,6 +19,7 @@ are modules of ``huton.tasks._workflows``.
     warning              how a replay has first left the saved steps (``path_check``); ``RunInfo`` shows it
     optional/NAME        true for a call of ``enqueue`` that a replay may skip
     abandoned/N          the name of a call that the workflow has cancelled
+    resumable/NAME       true for such a call after a failed try; it may begin although later steps are saved
     restart              the revision up to which a replay may skip any step, or 0 until the next replay knows it
 
 An entry can have a *cause*, which is a saved step. It is void once ``Run.retry`` has deleted that step.
@@ -55,12 +56,13 @@ class ReplayLog:
     Attributes:
         latest: the last outcome or expiry that the workflow has seen.
         repeated: the keys of the waits and blocks that have ended in this replay.
+        settled_calls: how many of the abandoned calls outlast a failed try; see ``path_check``.
         changes, saved_changes: how many changes this replay has made, and how many of them are committed.
     """
 
     def __init__(self, run_id: str, find: Callable[[StepKind, str], tuple[object, Step] | None]) -> None:
         self.latest: Step | None = None
-        self.changes = self.saved_changes = 0
+        self.changes = self.saved_changes = self.settled_calls = 0
         self.repeated: Final[set[str]] = set()
         self._id: Final = run_id
         self._find: Final = find
@@ -126,6 +128,14 @@ class ReplayLog:
         for key in self.interruptions():
             if not is_timeout(self.cause(key)):
                 self.put(key, None)
+
+    def resume_calls(self, kept: int) -> None:
+        """Let later replays finish the abandoned calls, except for the first *kept*."""
+        for number in count(kept):
+            if (name := self.get(f"{ABANDONED_PREFIX}/{number}")) is None:
+                break
+            self.put(f"resumable/{name}", True)
+        self.truncate(ABANDONED_PREFIX, kept)
 
     def allow_restart(self) -> None:
         """Let later replays skip the steps that are saved by now. ``Run.retry`` undoes a failure that led to some."""

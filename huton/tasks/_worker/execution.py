@@ -30,7 +30,6 @@ from huton._runtime.runs.tracebacks import exc_info
 from huton.tasks._calls.attempt import Attempt, leaves
 from huton.tasks._calls.connection import Connection, SpeculativeTransaction
 from huton.tasks._calls.overruns import KilledStep, Overrun
-from huton.tasks._calls.replay_log import ABANDONED_PREFIX
 from huton.tasks._calls.retries import may_retry, requested_retry, unwrapped
 from huton.tasks._calls.runtimes import ASYNCIO, BLOCKING, Runtime, complete
 from huton.tasks._calls.supervisor import EXIT_S, HANDOVER_S, POLL_S, Supervisor
@@ -397,7 +396,7 @@ class _Execution:
     async def fail(self, error: BaseException) -> Outcome:
         """Store that this try has ended with *error*."""
         application, attempt, delivery = self._application, self.attempt, self._delivery
-        causes = attempt.causes(error)
+        causes, is_fresh = attempt.causes(error), attempt.is_fresh(error)
         errors, retry = [*leaves(error), *unwrapped(error)], requested_retry(error)
         is_final = any(final is each for each in errors for final in attempt.final_errors)
         is_final = is_final or not may_retry(error, attempt.retry_if, attempt)
@@ -422,8 +421,8 @@ class _Execution:
             if attempt.replay_log is not None:
                 if is_last and any(step in causes for _, step in attempt.raised[: attempt.handled]):
                     attempt.replay_log.allow_restart()
-                if is_last:  # After ``Run.retry``, these calls may finish.
-                    attempt.replay_log.truncate(ABANDONED_PREFIX, 0)
+                if is_last or not is_fresh:  # The next try, or ``Run.retry``, may finish these calls.
+                    attempt.replay_log.resume_calls(0 if is_last else attempt.replay_log.settled_calls)
                 state = attempt.replay_log.save(store, state)
             attempt.name, failed = state.name, state.with_description(description)
             self._mark_abandoned(store, state)

@@ -6,11 +6,17 @@ deployment, a native timeout, or a value that the workflow has computed outside 
 A call that the workflow has cancelled is *abandoned*. Its effect may be saved all the same, so the saved steps do not
 show that the workflow went on without its result. The replay log lists such calls, and a replay must cancel them again.
 ``Context.step`` needs no entry, because it saves the cancellation in place of its result.
+
+An error cancels calls too, and the next try may not raise it again. So a failed try drops the entries that its error
+may have caused. That excludes the *settled* ones: those of earlier replays, and those whose task has gone on to another
+step outside an exception handler. It also excludes all if the error came later; see ``Attempt.is_fresh``.
+The next try may begin a dropped call before it reaches the saved cleanup, which had to allow for that call's effect.
 """
 
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -20,6 +26,7 @@ import trio
 from huton._runtime.runs.records import WARNING_KEY, StepKind
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.replay_log import ABANDONED_PREFIX, RESTART_KEY, ReplayLog
+from huton.tasks._calls.runtimes import current_runtime
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.enqueues import Enqueues
 from huton.tasks._workflows.history import History
@@ -55,22 +62,25 @@ class PathCheck:
         self._abandoned: Final[dict[str, None]] = {}  # By earlier replays, or listed by this one.
         while (name := replay_log.get(f"{ABANDONED_PREFIX}/{len(self._abandoned)}")) is not None:
             self._abandoned[name] = None
+        replay_log.settled_calls = len(self._abandoned)
         self._cancelled: Final[list[str]] = []  # Those that ``list_abandoned`` has yet to list.
+        self._lengths: Final[dict[object, int]] = {}  # The list's length up to the last call of each cancelled task.
         self._dropped: Final[set[str]] = set()  # Saved calls that only this replay has cancelled.
 
     @contextmanager
     def calling(self, kind: StepKind, name: str) -> Iterator[None]:
-        """Surround the call *name*, and note if the workflow cancels it, except in reaction to a failure."""
-        attempt, before = self._attempt, self._replay_log.latest
+        """Surround the call *name*, and note if the workflow cancels it."""
+        before = self._replay_log.latest
         try:
             yield
         except (asyncio.CancelledError, trio.Cancelled):
-            if not attempt.is_over and attempt.handled == len(attempt.raised) and name not in self._abandoned:
+            if not self._attempt.is_over and name not in self._abandoned:
                 has_cause = (latest := self._replay_log.latest) is not before and latest and latest.name != name
                 if (kind, name) in self._history.records and not has_cause:
                     self._dropped.add(name)
                 else:
                     self._cancelled.append(name)
+                    self._lengths[current_runtime().current_task()] = len(self._abandoned) + len(self._cancelled)
             raise
 
     def list_abandoned(self) -> None:
@@ -79,6 +89,12 @@ class PathCheck:
             self._replay_log.put(f"{ABANDONED_PREFIX}/{len(self._abandoned)}", name)
             self._abandoned[name] = None
         self._cancelled.clear()
+
+    def settle(self) -> None:
+        """Note that the current task begins a step. Unless that is cleanup, no error has cancelled its calls."""
+        if self._lengths and sys.exception() is None:
+            length = self._lengths.pop(current_runtime().current_task(), 0)
+            self._replay_log.settled_calls = max(self._replay_log.settled_calls, length)
 
     def is_abandoned(self, name: str) -> bool:
         return name in self._abandoned
@@ -89,7 +105,7 @@ class PathCheck:
 
     def skipped(self, new_step: str | None) -> str | None:
         """Return the oldest saved step that the replay has not reached, as it is about to begin *new_step*."""
-        if self._is_done:
+        if self._is_done or (new_step is not None and self._replay_log.get(f"resumable/{new_step}")):
             return None
         since = self._replay_log.get(RESTART_KEY) or 0
         # A saved step with the name of the new one belongs to another method.

@@ -295,9 +295,12 @@ class BaseContext:
         failures = list(attempt.failures) if is_reaction else []
         if is_reaction:
             attempt.handled = len(attempt.raised)
+        if is_reaction or all(each.kind == "event" or each.error == list(STEP_CANCELLED) for each in attempt.failures):
             self._path.list_abandoned()
-        elif any(each.kind != "event" and each.error != list(STEP_CANCELLED) for each in attempt.failures):
+        else:
             self._path.excuse(name)
+        if branches is not None:
+            self._path.settle()
 
         def save_path(store: RunStore) -> None:
             """Save what has led the workflow here, such as errors that it has caught. A replay must do the same."""
