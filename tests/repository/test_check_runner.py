@@ -10,6 +10,7 @@ import pytest
 
 from tools.checks import job, level, nightly, release
 from tools.checks.job import Job
+from tools.checks.results import Result, Results
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
@@ -58,6 +59,26 @@ def test_a_second_call_runs_only_what_has_not_passed_on_this_tree():
     assert (level.run_gate(jobs, again=True), take_calls()) == (True, ["a", "b", "c"])
     Path("uncommitted.py").touch()
     assert (level.run_gate(jobs), take_calls()) == (True, ["a", "b", "c"])
+
+
+def test_a_pass_does_not_count_later_if_the_tree_has_changed_meanwhile():
+    assert level.run_gate([shell("a", "touch edit")])
+    Path("edit").unlink()
+
+    assert (level.run_gate([shell("a")]), take_calls()) == (True, ["a", "a"])
+
+
+def test_a_job_that_builds_nothing_fails():
+    assert not level.run_gate([shell("wheel", outputs="dist/*.whl")])
+
+
+def test_two_runs_keep_each_others_results():
+    first, second = Results(release.RESULTS), Results(release.RESULTS)
+
+    first.record("a", Result("failed", "1", 0, 0))
+    second.record("b", Result("passed", "1", 0, 0))
+
+    assert recorded() == {"a": ("failed", "1"), "b": ("passed", "1")}
 
 
 def test_the_gate_changes_no_tracked_file_and_keeps_the_durations_of_tests():
@@ -182,8 +203,10 @@ def test_one_round_of_each_search_resumes_and_repeats_the_rounds_that_failed():
     _, failed_round = take_calls()
 
     second = commit({"fix": ""})
-    nightly.run_searches(searches, 60, once=True)
-    nightly.run_searches(searches, 60, once=True)
+    shutil.rmtree("build/nightly")  # As in a new clone.
+    assert not nightly.report(searches)
+    assert nightly.run_searches(searches, 60, once=True)
+    assert nightly.run_searches(searches, 60, once=True)
 
     assert take_calls() == [failed_round]
     assert recorded() == {"nightly-passes": ("passed", first), "nightly-fails": ("passed", second)}
@@ -192,11 +215,13 @@ def test_one_round_of_each_search_resumes_and_repeats_the_rounds_that_failed():
     assert len(take_calls()) == 2
 
 
-def test_a_round_on_uncommitted_code_is_not_recorded():
+@pytest.mark.parametrize(("before", "during"), [("code", ""), ("untracked", ""), ("", "echo 2 > code")])
+def test_a_round_on_uncommitted_code_is_not_recorded(before, during):
     commit({"code": "1"})
-    Path("code").write_text("2")
+    if before:
+        Path(before).write_text("2")
 
-    assert nightly.run_searches({"a": lambda number: shell("a")}, 60, once=True)
+    assert nightly.run_searches({"a": lambda number: shell("a", during)}, 60, once=True)
 
     assert (take_calls(), recorded()) == (["a"], {})
 
@@ -212,8 +237,9 @@ def test_a_finding_becomes_a_saved_schedule_and_stays_until_it_is_deleted(monkey
 
     assert take_calls() == ["finds", "passes"]
     assert Path("sim/schedules/7-lost.jsonl").read_text() == "faults\n"
-    assert not nightly.report(searches)
     (finding,) = nightly.FINDINGS.iterdir()
     assert (finding / "log").read_text().startswith("$ sh -c")
+    searches["finds"] = lambda number: shell("fixed", minutes=1)
+    assert not nightly.run_searches(searches, 1.5)
     shutil.rmtree(finding)
     assert nightly.report(searches)

@@ -13,6 +13,9 @@ LOG = """\
 4 runs  0.1 simulated hours  9,176 events  119 operations (2 unknown)  0 failed
 writes: 217 images are correct
 29 of 30 caught, first hit after 2s (median), 40s (longest)
+52 of 52 mutants refuted, by 35 scopes
+3 of 3 caught, first hit after 1.2s (median), 56.4s (longest)
+3 of 3 failures met the shrink target
 huton/core/raft: 90 of 120 branches taken
 """
 
@@ -30,6 +33,7 @@ def test_figures_are_added_up_and_survive_the_file(tmp_path):
         "events": 180_411,
         "mutants-caught": 29,
         "mutants-tried": 30,
+        "mutants-searched": 52,
         "power-cuts": 217,
         "taken:huton/core/raft": 90,
         "branches:huton/core/raft": 120,
@@ -57,25 +61,27 @@ def test_the_page_counts_only_passes_and_names_the_other_checks():
 
 
 @pytest.mark.parametrize(
-    ("checks", "expected"),
+    ("failed", "expected"),
     [
-        ([TESTS, "simulator", MODELS, PROOF], "proved"),
-        ([TESTS, "kills", MODELS], "model-checked"),
-        ([TESTS, "simulator", PROOF], "fault-tested"),
-        ([TESTS, MODELS, PROOF], "tested"),
-        (["simulator", MODELS, PROOF], "unchecked"),
+        ([], "proved"),
+        ([PROOF], "model-checked"),
+        ([MODELS], "fault-tested"),
+        (["simulator"], "tested"),
+        (["kills"], "tested"),
+        (["nox"], "unchecked"),
     ],
 )
-def test_a_level_needs_all_lower_ones(checks, expected):
+def test_a_level_needs_all_lower_ones(failed, expected):
     feature = {"simulated": "simulator", "real": "kills", "models": ["Raft"], "proved": True}
+    outcomes = dict.fromkeys([*TESTS, "simulator", "kills", MODELS, PROOF], "passed") | dict.fromkeys(failed, "failed")
 
-    assert level(feature, dict.fromkeys(checks, passed())) == expected
+    assert level(feature, outcomes) == expected
 
 
 def test_the_tables_name_existing_checks_models_and_figures():
     named = {feature[kind] for feature in FEATURES.values() for kind in ("simulated", "real") if kind in feature}
     models = {model for feature in FEATURES.values() for model in feature.get("models", ())}
 
-    assert named | {TESTS, MODELS, PROOF} <= set(all_checks())
+    assert named | {*TESTS, MODELS, PROOF} <= set(all_checks())
     assert models <= set(SESSIONS["specs"]["models"].arguments_at("release"))
     assert {name for names in MEASURES.values() for name in names} == set(FIGURES)

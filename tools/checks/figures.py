@@ -14,8 +14,11 @@ FIGURES: Final = {
     "model-states": r" ([\d,]+) states +\d+ s CPU",
     "core-states": r"finished, no violation: ([\d,]+) states",
     "trace-steps": r" runs, ([\d,]+) steps of the core",
-    "mutants-caught": r"^(\d+) of \d+ (?:caught|mutants refuted)",
-    "mutants-tried": r"^\d+ of (\d+) (?:caught|mutants refuted)",
+    # The check of the shrinker prints this line too, and then one about its target.
+    "mutants-caught": r"^(\d+) of \d+ caught.*\n(?!.*shrink target)",
+    "mutants-tried": r"^\d+ of (\d+) caught.*\n(?!.*shrink target)",
+    "mutants-searched": r"^(\d+) of \d+ mutants refuted",
+    "mutants-stepped": r"^(\d+) mutants, 0 not refuted",
     "power-cuts": r": (\d+) images are correct",
     "histories": r"^\d+ of (\d+) histories failed",
 }

@@ -24,6 +24,11 @@ def uncommitted_changes() -> str:
     return git("status", "--short", "--untracked-files=no", *CODE)
 
 
+def is_at(commit: str) -> bool:
+    """Return whether the checkout has the files of *commit*, and no others. Searches may have added schedules."""
+    return has_same_code(commit, "HEAD") and not git("status", "--short", *CODE, ":!sim/schedules")
+
+
 def has_same_code(first: str, second: str) -> bool:
     return _succeeds("diff", "--quiet", first, second, *CODE)
 

@@ -34,16 +34,26 @@ def tree_hash() -> str:
 def run_gate(jobs: Sequence[Job], *, again: bool = False) -> bool:
     """Run the *jobs* that have not passed on the working tree, or all *again*. Return whether all have passed."""
     tree = tree_hash()[:12]
-    return run_level(jobs, Results(LOGS / tree / "results.toml"), tree, LOGS / tree, lambda _job, _result: not again)
+    return run_level(
+        jobs,
+        Results(LOGS / tree / "results.toml"),
+        lambda: tree if tree_hash().startswith(tree) else "edited",
+        LOGS / tree,
+        lambda _job, result: not again and result.revision == tree,
+    )
 
 
 def run_level(
-    jobs: Sequence[Job], results: Results, revision: str, logs: Path, still_counts: Callable[[Job, Result], bool]
+    jobs: Sequence[Job],
+    results: Results,
+    revision: Callable[[], str],
+    logs: Path,
+    still_counts: Callable[[Job, Result], bool],
 ) -> bool:
     """Run the *jobs*, except those with a pass that *still_counts*. Return whether all have passed.
 
     Args:
-        revision: the git object that the new results belong to.
+        revision: returns the git object that the result of a finished job belongs to.
         logs: the directory for the output of each job, and for the durations of its tests.
     """
     pending = [job for job in jobs if not (results.has_passed(job) and still_counts(job, results[job.name]))]
@@ -65,9 +75,9 @@ def run_level(
             for each in list(running):
                 if outcome := each.poll():
                     running.remove(each)
-                    results.record(each.job.name, result_of(each, outcome, revision))
+                    results.record(each.job.name, result := result_of(each, outcome, revision()))
                     outputs[each.job.name] = each.log.read_text(errors="replace")
-                    print(f"{outputs[each.job.name]}{each.job.name}: {outcome}\n", flush=True)
+                    print(f"{outputs[each.job.name]}{each.job.name}: {result.outcome}\n", flush=True)
     finally:
         for each in running:
             each.kill()

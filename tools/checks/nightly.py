@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, TypedDict
 
-from tools.checks.history import head, leads_to, uncommitted_changes
+from tools.checks.history import head, is_at, leads_to
 from tools.checks.job import Job, RunningJob, charge_idle_time
 from tools.checks.results import RESULTS, Result, Results, result_of
 
@@ -33,16 +33,19 @@ class Progress(TypedDict):
 def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float, *, once: bool = False) -> bool:
     """Run rounds of *searches* for at most *minutes*. Return whether no finding is unresolved.
 
+    A search stops at a round that fails. The next call repeats that round, even in another clone.
+
     Args:
         searches: for each name, a function that returns the job of a round.
-        once: run only the searches that have not passed on this version of huton, for one round each. The next call
-            repeats a round that fails.
+        once: run only the searches that have not passed on this version of huton, for one round each.
     """
     state, results = _read_state(), Results(RESULTS)
     due = [name for name in searches if not (once and _has_passed(results.get(f"nightly-{name}")))]
     for name in searches:
         # Begin at a random round, so that two checkouts do not search the same seeds.
         state.setdefault(name, Progress(round=random.randrange(1_000, 100_000), turn=0, passed=0, failed=0, date=""))
+        if (last := results.get(f"nightly-{name}")) and last.outcome != "passed" and last.round is not None:
+            state[name]["round"] = last.round
     ends_at = time.monotonic() + 60 * minutes
     while True:
         due.sort(key=lambda name: state[name]["turn"])
@@ -51,21 +54,19 @@ def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float, *
         if not fitting:
             break
         name, job = fitting[0]
-        progress = state[name]
-        is_committed = not uncommitted_changes()
-        result = _run_round(job, name, progress["round"], ends_at)
-        if result is None:
-            break  # The round starts again on the next call.
-        if is_committed:
-            results.record(f"nightly-{name}", result)
-        if once:
-            due.remove(name)
-        has_passed = result.outcome == "passed"
-        progress["passed" if has_passed else "failed"] += 1
-        if has_passed or not once:
-            progress["round"] += 1
+        progress, commit = state[name], head()
+        was_committed = is_at(commit)
+        if result := _run_round(job, name, progress["round"], commit, ends_at):
+            if was_committed and is_at(commit):
+                results.record(f"nightly-{name}", result)
+            has_passed = result.outcome == "passed"
+            progress["passed" if has_passed else "failed"] += 1
+            progress["round"] += has_passed
+            progress["date"] = time.strftime("%Y-%m-%d")
+            if once or not has_passed:
+                due.remove(name)
+        # An unfinished round loses its turn too, or it could keep all others from running.
         progress["turn"] = 1 + max(each["turn"] for each in state.values())
-        progress["date"] = time.strftime("%Y-%m-%d")
         STATE.with_suffix(".new").write_text(json.dumps(state, indent=1))
         STATE.with_suffix(".new").replace(STATE)
     if too_long := [f"{name} ({job.minutes:g})" for name, job in queue if job.minutes >= minutes]:
@@ -77,9 +78,9 @@ def _has_passed(result: Result | None) -> bool:
     return result is not None and result.outcome == "passed" and leads_to(result.revision, head())
 
 
-def _run_round(job: Job, search: str, number: int, ends_at: float) -> Result | None:
+def _run_round(job: Job, search: str, number: int, commit: str, ends_at: float) -> Result | None:
     """Run *job*, and keep what it has written if it fails. Return its result, or None if the time is up."""
-    name, commit = f"{search}-{number}", head()
+    name = f"{search}-{number}"
     directory = STATE.parent / "running" / name
     running = RunningJob(job, directory / "log", {"FAILURES_DIRECTORY": str(directory.resolve())})
     outcome = None
@@ -94,7 +95,7 @@ def _run_round(job: Job, search: str, number: int, ends_at: float) -> Result | N
                 shutil.copy(schedule, SCHEDULES)
             shutil.copytree(directory, FINDINGS / name, dirs_exist_ok=True)
             outcome = outcome or "failed"
-        result = result_of(running, outcome, commit) if outcome else None
+        result = result_of(running, outcome, commit)._replace(round=number) if outcome else None
         LOGS.mkdir(exist_ok=True)
         running.log.replace(LOGS / f"{search}.log")
         shutil.rmtree(directory)
@@ -103,7 +104,7 @@ def _run_round(job: Job, search: str, number: int, ends_at: float) -> Result | N
 
 
 def report(searches: Mapping[str, object]) -> bool:
-    """Print the progress of each search, and the findings. Return whether there are none."""
+    """Print the progress of each search, and the findings and failed rounds. Return whether there are none."""
     state = _read_state()
     print(f"{'search':<32} passed  failed  last round")
     for name in searches:
@@ -114,7 +115,11 @@ def report(searches: Mapping[str, object]) -> bool:
         print(
             f"Unresolved finding: {finding}. Its log begins with the command. Fix the cause, then delete the directory."
         )
-    return not findings
+    results = Results(RESULTS)
+    failed = [name for name in searches if (last := results.get(f"nightly-{name}")) and last.outcome != "passed"]
+    for name in failed:
+        print(f"The latest round of {name} has failed. After a fix, repeat it: .ci/nightly --once --only {name}")
+    return not (findings or failed)
 
 
 def _read_state() -> dict[str, Progress]:

@@ -38,7 +38,7 @@ def run_release(jobs: Sequence[Job], *, again: bool = False, after_fix: bool = F
 
     results, logs = Results(RESULTS.resolve()), (LOGS / commit).resolve()
     with _clone(commit) as directory, chdir(directory):
-        return run_level(jobs, results, commit, logs, still_counts)
+        return run_level(jobs, results, lambda: commit, logs, still_counts)
 
 
 @contextmanager

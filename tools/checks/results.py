@@ -26,6 +26,7 @@ class Result(NamedTuple):
     Attributes:
         revision: the commit that it ran on; for the gate, which takes uncommitted files, the git tree.
         outputs: the ``digest`` of the files that it built.
+        round: the number of a nightly search's round.
         figures: what ``read_figures`` found in its log.
     """
 
@@ -34,13 +35,17 @@ class Result(NamedTuple):
     minutes: float
     wall_minutes: float
     outputs: str = ""
+    round: int | None = None
     figures: Mapping[str, float] = {}
 
 
 def result_of(running: RunningJob, outcome: str, revision: str) -> Result:
     minutes = round(running.minutes, 2), round(running.wall_minutes, 2)
     figures = read_figures(running.log.read_text(errors="replace"))
-    return Result(outcome, revision, *minutes, digest(running.job.outputs), figures)
+    outputs = digest(running.job.outputs)
+    if outcome == "passed" and running.job.outputs and not outputs:
+        outcome = "no output"
+    return Result(outcome, revision, *minutes, outputs, figures=figures)
 
 
 class Results:
@@ -48,8 +53,11 @@ class Results:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        tables = tomllib.loads(path.read_text()) if path.exists() else {}
-        self._results = {name: Result(**table) for name, table in tables.items()}
+        self._results = self._read()
+
+    def _read(self) -> dict[str, Result]:
+        tables = tomllib.loads(self._path.read_text()) if self._path.exists() else {}
+        return {name: Result(**table) for name, table in tables.items()}
 
     def get(self, name: str) -> Result | None:
         return self._results.get(name)
@@ -63,15 +71,15 @@ class Results:
         return result is not None and (result.outcome, result.outputs) == ("passed", digest(job.outputs))
 
     def record(self, name: str, result: Result) -> None:
-        """Save *result*. An interruption leaves the old file or the new one."""
-        self._results[name] = result
+        """Save *result*, and keep those that another run has added. An interruption leaves a complete file."""
+        self._results = {**self._read(), name: result}
         new = self._path.with_suffix(".new")
         new.write_text(HEADER + "".join(_line(*item) for item in sorted(self._results.items())))
         new.replace(self._path)
 
 
 def _line(name: str, result: Result) -> str:
-    fields = [f"{key} = {json.dumps(value)}" for key, value in result._asdict().items() if value not in ("", {})]
+    fields = [f"{key} = {json.dumps(value)}" for key, value in result._asdict().items() if value not in ("", None, {})]
     if result.figures:
         fields[-1:] = [f'figures."{key}" = {value}' for key, value in result.figures.items()]
     return f'"{name}" = {{ {", ".join(fields)} }}\n'

@@ -17,18 +17,22 @@ HERE: Final = Path(__file__).parent
 
 FEATURES: Final = tomllib.loads((HERE / "features.toml").read_text(encoding="utf-8"))
 
-TESTS, MODELS, PROOF = "gate-tests-pytest", "release-specs-models", "gate-specs-proof"
+TESTS: Final = ("nox", "gate-tests-pytest")
+MODELS: Final = "release-specs-models"
+PROOF: Final = "gate-specs-proof"
 
 MEASURES: Final = {
     "Seeds that the simulator ran": ("seeds",),
-    "Simulated hours in those runs": ("hours",),
+    "Simulated hours in those runs, with each campaign rounded to 0.1": ("hours",),
     "Events in those runs": ("events",),
     "Checks of the safety proof": ("proof-checks",),
     "Runs of TLA+ models, of {models} models in the repository": ("models",),
     "States in those runs": ("model-states",),
     "States of the Raft core that were searched exhaustively": ("core-states",),
     "Steps of the Raft core that were validated against the specification": ("trace-steps",),
-    "Mutants caught, in samples of the {mutants} in the repository": ("mutants-caught", "mutants-tried"),
+    "Mutants that the simulator caught, in a sample of the {mutants}": ("mutants-caught", "mutants-tried"),
+    "Mutants of the Raft core that the exhaustive search refuted": ("mutants-searched",),
+    "Mutants of the Raft core that the comparison with the proof refuted": ("mutants-stepped",),
     "Power cuts of real nodes": ("power-cuts",),
     "Histories of deployments with restore on start": ("histories",),
 }
@@ -43,23 +47,28 @@ def render(version: str, results: Mapping[str, Result | None], commits: Sequence
         commits: the commits of those results, oldest first.
     """
     passed = {name: result for name, result in results.items() if result and result.outcome == "passed"}
+    outcomes = {name: result.outcome for name, result in results.items() if result}
     return Template((HERE / "page.md.in").read_text(encoding="utf-8")).substitute(
         version=version,
         summary=_paragraph(_summary(results, passed, commits)),
-        maturity="\n".join(_feature_row(name, feature, passed) for name, feature in FEATURES.items()),
+        maturity="\n".join(_feature_row(name, feature, outcomes) for name, feature in FEATURES.items()),
         figures="\n".join(_figure_row(label, names, passed) for label, names in MEASURES.items()),
         coverage=_coverage(passed),
         missing=_missing(results),
     )
 
 
-def level(feature: Mapping[str, Any], passed: Mapping[str, Result]) -> str:
+def level(feature: Mapping[str, Any], outcomes: Mapping[str, str]) -> str:
     """Return the maturity of a *feature* of ``features.toml``, by the rule that the page states."""
+
+    def have_passed(*checks: str) -> bool:
+        return bool(checks) and all(outcomes.get(check) == "passed" for check in checks)
+
     conditions = {
-        "tested": TESTS in passed,
-        "fault-tested": feature.get("simulated") in passed or feature.get("real") in passed,
-        "model-checked": "models" in feature and MODELS in passed,
-        "proved": "proved" in feature and PROOF in passed,
+        "tested": have_passed(*TESTS),
+        "fault-tested": have_passed(*(feature[kind] for kind in ("simulated", "real") if kind in feature)),
+        "model-checked": "models" in feature and have_passed(MODELS),
+        "proved": "proved" in feature and have_passed(PROOF),
     }
     return ["unchecked", *takewhile(conditions.get, conditions)][-1]
 
@@ -76,13 +85,13 @@ def _summary(results: Mapping[str, Result | None], passed: Mapping[str, Result],
     )
 
 
-def _feature_row(name: str, feature: Mapping[str, Any], passed: Mapping[str, Result]) -> str:
+def _feature_row(name: str, feature: Mapping[str, Any], outcomes: Mapping[str, str]) -> str:
     def cell(check: str | None, text: str = "yes") -> str:
-        return "no" if check is None else text if check in passed else "not run"
+        return "no" if check is None else {"passed": text, None: "not run"}.get(outcomes.get(check), "failed")
 
     models = cell(MODELS, _names(feature["models"])) if "models" in feature else "no"
     faults = [cell(feature.get(kind)) for kind in ("simulated", "real")]
-    return _row(name, level(feature, passed), feature["since"], *faults, models)
+    return _row(name, level(feature, outcomes), feature["since"], *faults, models)
 
 
 def _figure_row(label: str, names: Sequence[str], passed: Mapping[str, Result]) -> str:
