@@ -397,12 +397,8 @@ class Shipper:
             if str(error) != str(self._errors.get(kind)):
                 is_expected = isinstance(error, OSError | HutonError)
                 action = "delete old objects" if kind == PRUNING else f"store a {kind}"
-                self._log.error(
-                    "continuous backup cannot %s: %s",
-                    action,
-                    getattr(error, "strerror", None) or error,
-                    exc_info=not is_expected,
-                )
+                reason = error if getattr(error, "filename", None) else getattr(error, "strerror", None) or error
+                self._log.error("continuous backup cannot %s: %s", action, reason, exc_info=not is_expected)
             self._errors[kind] = error
             return False
         if self._errors.pop(kind, None) is not None:

@@ -100,7 +100,7 @@ class SearchProgress:
         expects_disturbance = self._has_faults and list(self._runs_by_fault) != [CLOCK_SKEW]
         if self._disturbed_runs:
             counts = ", ".join(f"{name} in {self._runs_by_disturbance[name]}" for name in DISTURBANCES)
-            summary += f"; faults affected a call in {self._disturbed_runs} ({counts})"
+            summary += f"; faults affected a call in {self._disturbed_runs} (calls {counts})"
         elif expects_disturbance:
             summary += "; no fault affected a call"
         if skewed_runs := self._runs_by_fault[CLOCK_SKEW]:
