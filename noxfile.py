@@ -642,10 +642,10 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
         release=Form("-m slow tests/tasks/test_timeouts.py", 0.3, PYTHONS[1:]),
     ),
     "coverage": Check(
-        "Lists the lines that the gate's tests do not run, and counts the branches of each package.",
+        "Lists the lines that the quick tests do not run, and counts the branches of each package.",
         coverage,
-        nightly=Form("-m 'not long and not deferred and not timing'", 20),
-        default="-m 'not long and not deferred and not timing'",
+        nightly=Form(QUICK, 6),
+        default=QUICK,
     ),
     "cost": Check(
         "Counts the bytecodes of requests, a task and a contended lock.", "python -m tests.cost", gate=Form("", 0.5),
