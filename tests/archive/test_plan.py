@@ -117,6 +117,22 @@ def test_restarts_and_readers_leave_a_bounded_number_of_objects(prefix: Prefix) 
     assert (sizes[0], counts[-2]) == (sizes[1], counts[-1])
 
 
+def test_the_backup_of_an_idle_head_stays_after_a_rollback(prefix: Prefix) -> None:
+    """The idle head may have pruned the backup that it restored, so its own may be the last one of that state."""
+    first = prefix.create().write()
+    idle = prefix.start().store(BASE).back_up()
+    rollback = prefix.create(REVISION_BUMP, plan.Restored(first.timeline.cluster, 0, is_latest=False))
+    readers = [prefix.start().back_up().prune() for _ in range(3)]
+    rollback.prune()
+    assert [each.name for each in prefix.survey().backups] == [readers[-1].backup, idle.backup]
+
+
+def test_readers_of_an_older_release_prune_each_others_backups(prefix: Prefix) -> None:
+    prefix.objects[old := backup_name("0" * 8, 0, 1)] = b""
+    readers = [prefix.start().back_up().prune() for _ in range(4)]
+    assert [each.name for each in prefix.survey().backups] == [readers[-1].backup, readers[-2].backup, old]
+
+
 def test_a_recovered_cluster_replaces_a_member_that_was_cut_off(prefix: Prefix) -> None:
     lost = prefix.create().write()
     recovered = prefix.create(REVISION_BUMP, name=lost.timeline.cluster)

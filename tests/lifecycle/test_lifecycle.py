@@ -73,6 +73,11 @@ def test_a_moment_in_the_second_of_a_backup_has_its_writes_if_a_successor_had_st
     check_history(setup, "overlap_with_idle_predecessor:86 crash:23 restore_moment:5")
 
 
+def test_a_reader_does_not_push_out_the_backups_that_a_rollback_has_replaced():
+    setup = Setup("odd-s3", interval=4, origin="0.6.0", seed=1480122)
+    check_history(setup, "roll_back:7 write_on_two_instances:67 roll_back:30 wait:17 overlap_with_reader:36")
+
+
 def test_a_replaced_disk_of_an_older_release_is_restored():
     @Setup(origin="0.5.0", seed=1).run
     async def _(deployment):

@@ -428,7 +428,9 @@ def prune_plan(survey: Survey, history: History, retention: Retention) -> list[s
         for name, each in survey.timelines.items()
         if not (each.counts_as_write or survey.has_write(name) or each in (timeline, owner))
     }
-    paths += [each.name for each in survey.backups if each.timeline in idle][retention.keep :]
+    # The copies in a replaced line may have outlived their originals. Without a parent, each start has its own line.
+    prunable = idle & {name for name, each in survey.timelines.items() if each.line == timeline.line or not each.parent}
+    paths += [each.name for each in survey.backups if each.timeline in prunable][retention.keep :]
     included |= idle - survey.ends.keys() - survey.objects.keys()
     old = [name for name in list(survey.history_sizes)[:-HISTORIES_KEPT] if name < timeline.name]
     return paths + [history_path(name) for name in old if name in included]
