@@ -104,14 +104,13 @@ class Trial:
         lease: a duration for locks and leases, which runs out only if the example has that crossing.
         downtime: how long all members are down after a scenario has returned a function.
         cut: how long the caller is cut off, in seconds.
-        reached: the crossings whose effect was observed.
     """
 
     def __init__(self, cluster: huton.testing.SyncCluster, example: Example) -> None:
         self.cluster, self.example, self.random = cluster, example, Random(example.seed)
         self.lease = 1 if self.has(LOST_LEASE) else 30
         self.cut = max(CUT_S.get(crossing, 0) for crossing in example.crossings)
-        self.reached: set[str] = set()
+        self._reached: set[str] = set()
         self.downtime, self._leader = 0, cluster.leader
         self.other, follower = (name for name in cluster.names if name != self._leader)
         self.caller = self._leader if example.is_leader else follower
@@ -130,6 +129,17 @@ class Trial:
     @property
     def is_healed(self) -> bool:
         return bool(self._interrupted_at) and self.cluster.now >= self._healed_at
+
+    @property
+    def reached(self) -> frozenset[str]:
+        """The crossings that have happened. A scenario can only report evidence, with the ``note_`` methods."""
+        return frozenset(self._reached)
+
+    def _count(self, crossing: str) -> None:
+        """Count *crossing*, whose effect was observed, only if this trial has caused it."""
+        has_cause = self._stops if crossing == CONFLICT else self._interrupted_at  # A rival runs on the second member.
+        if has_cause and self.has(crossing):
+            self._reached.add(crossing)
 
     def choose(self, *alternatives: Any) -> Any:
         return alternatives[self.example.variant % len(alternatives)]
@@ -186,11 +196,11 @@ class Trial:
             except (huton.OutcomeUnknown, *REFUSALS) as error:
                 outcome.error = error
         if self._scope.cancelled_caught:
-            self.reached.add(CANCEL)
+            self._count(CANCEL)
         if isinstance(outcome.error, huton.OutcomeUnknown):
-            self.reached.add(UNKNOWN)
+            self._count(UNKNOWN)
         if isinstance(outcome.error, huton.LockLost | huton.LeaseLost):
-            self.reached.add(LOST_LEASE)
+            self._count(LOST_LEASE)
         if isinstance(outcome.error, huton.NoLeader | huton.OutcomeUnknown) and not self.has(LOST_LEASE):
             waited = self.cluster.now - self._interrupted_at
             assert waited > REQUEST_TIMEOUT_S - 0.5, f"{outcome.error!r} after only {waited:.1f} s"
@@ -198,13 +208,28 @@ class Trial:
         self._scope = None
 
     def note_failover(self) -> None:
-        if self._interrupted_at and self.cluster.leader not in (None, self._leader):
-            self.reached.add(FAILOVER)
+        if self.cluster.leader not in (None, self._leader):
+            self._count(FAILOVER)
 
     def note_timeout(self) -> None:
         """Call this after a take or a blocking pop, which outlasts the request timeout instead of raising an error."""
-        if self._interrupted_at and self.cluster.now - self._interrupted_at > REQUEST_TIMEOUT_S:
-            self.reached.add(UNKNOWN)
+        if self.cluster.now - self._interrupted_at > REQUEST_TIMEOUT_S:
+            self._count(UNKNOWN)
+
+    def note_expiry(self, ttl: float) -> None:
+        """Call this after a request for a lock or a job. If that was held up for *ttl*, its grant has expired."""
+        if self.cluster.now - self._interrupted_at > ttl:
+            self._count(LOST_LEASE)
+
+    def note_holders(self, members: Sequence[str]) -> None:
+        """Report the members that have had a lock or some work so far, in order."""
+        if self.caller in members and members[-1] == self.other:
+            self._count(LOST_LEASE)
+
+    def note_refusal(self, reply: object, refusal: object) -> None:
+        """Check that a request which came after its rival's has got the reply *refusal*."""
+        assert reply == refusal
+        self._count(CONFLICT)
 
     def aim(self, marker: bytes = MARK) -> None:
         members = [name for name in self.cluster.names if (name != self.caller) == self.example.is_replicated]
@@ -255,7 +280,7 @@ class Trial:
 
         async def attempt(transaction: Any) -> None:
             if attempts:
-                self.reached.add(CONFLICT)
+                self._count(CONFLICT)
             attempts.append(transaction)
             await self.node.bucket("contended").within(transaction).get("key")
             if isawaitable(pending := body(transaction)):
@@ -288,7 +313,7 @@ class Trial:
         try:
             lock_or_job.check()
         except (huton.LockLost, huton.LeaseLost):
-            self.reached.add(LOST_LEASE)
+            self._count(LOST_LEASE)
 
     def contend(self, transaction: Any) -> None:
         """Let the first transaction that calls this conflict, if the example asks for that, and aim at the next one."""
@@ -297,7 +322,8 @@ class Trial:
             self.start(_overwrite)
             time.sleep(0.2)  # A plain function cannot await the rival.
         else:
-            self.reached |= {CONFLICT} if seen else set()
+            if seen:
+                self._count(CONFLICT)
             self.aim()
 
     async def settle(self) -> None:
@@ -315,7 +341,7 @@ class Trial:
         ).wait(within=100)
         for _, kind, actor, detail in self._simulation.event_log.entries:
             if kind == "wrote" and f" on {self.caller}" in actor and isinstance(detail, huton.OutcomeUnknown):
-                self.reached.add(UNKNOWN)
+                self._count(UNKNOWN)
 
     async def _program(self, main: Callable[[Any], Awaitable[None]]) -> None:
         try:
@@ -360,7 +386,7 @@ class RealTrial(Trial):
     cluster: RealCluster
 
     @classmethod
-    def start_nodes(cls, scenario: Scenario, example: Example) -> set[str]:
+    def start_nodes(cls, scenario: Scenario, example: Example) -> frozenset[str]:
         async def main() -> None:
             async with trio.open_nursery() as nursery, AsyncExitStack() as stack:
                 trial, trial._nursery = cls(cluster, example), nursery
@@ -375,7 +401,7 @@ class RealTrial(Trial):
 
         cluster, reached = RealCluster(example.seed), set()
         cluster.run(main, has_servers=example.route == "servers")
-        return reached
+        return frozenset(reached)
 
     async def dial(self, port: int) -> trio.abc.Stream:
         """Connect to a server of the caller's member."""
@@ -427,7 +453,7 @@ async def until(condition: Callable[[], object]) -> None:
         await anyio.sleep(0.1)
 
 
-def run(scenario: Scenario, example: Example) -> set[str]:
+def run(scenario: Scenario, example: Example) -> frozenset[str]:
     """Run one example, and return the crossings that it has reached."""
 
     def schedule(seed: int, nodes: int) -> Any:
@@ -486,7 +512,7 @@ def fixed_examples(scenario: Scenario, route: str, crossing: str) -> Iterator[Ex
 
 
 def random_example(scenario: Scenario, route: str, random: Random) -> Example:
-    """Return an example that combines two or more crossings. It need not reach all of them."""
+    """Return an example that combines two or more crossings. One of them can hide the others."""
     crossings = applicable(scenario, route)
     return Example(
         crossings=frozenset(random.sample(crossings, random.randint(2, len(crossings)))),
@@ -527,7 +553,8 @@ def crossed(scenario: Scenario) -> Callable[[str, str], None]:
             if crossing == "combined":
                 random = Random(scenario.__name__)
                 for _ in range(2):
-                    run(scenario, random_example(scenario, route, random))
+                    example = random_example(scenario, route, random)
+                    assert run(scenario, example) - {CONFLICT}, f"{example} did not reach its interruption"
             else:
                 for example in fixed_examples(scenario, route, crossing):
                     missed = example.crossings - run(scenario, example)

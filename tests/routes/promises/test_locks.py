@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 import huton
-from tests.routes.promises.crossings import CONFLICT, LOST_LEASE, MARK, UNKNOWN, crossed, until
+from tests.routes.promises.crossings import CONFLICT, MARK, UNKNOWN, crossed, until
 
 
 class Holders:
@@ -91,7 +91,7 @@ async def test_a_lock_passes_from_holder_to_waiters(trial):
                 try:
                     await until(lambda: outcome)
                 except anyio.get_cancelled_exc_class():
-                    trial.reached.add(LOST_LEASE)
+                    trial.note_loss(lock)
                     holders.leave(lock)
                     raise
     await trial.settle()
@@ -116,18 +116,17 @@ async def test_an_interrupted_request_leaves_no_holder(trial):
     if trial.has(CONFLICT):
         rival = trial.start(hold, 0.6)
         await until(lambda: holders.inside)
-        with pytest.raises(huton.LockTaken):
+        with pytest.raises(huton.HutonError) as refusal:
             await holders.new_lock(trial.node, timeout=trial.choose(0, 0.1)).acquire()
-        trial.reached.add(CONFLICT)
+        trial.note_refusal(refusal.type, huton.LockTaken)
         await rival()
         await anyio.sleep(0.1)
 
-    ttl, began = min(trial.lease, 9), trial.cluster.now
+    ttl = min(trial.lease, 9)
     with trial.crossed():
         async with holders.hold(trial.node, ttl=ttl, timeout=trial.choose(None, None, 0)) as lock:
             await trial.node.bucket("data").set("key", b"", holding=lock)
-    if trial.cluster.now - began > ttl:  # Any grant that was on its way has expired.
-        trial.reached.add(LOST_LEASE)
+    trial.note_expiry(ttl)
     await trial.settle()
     # A request whose outcome is unknown may hold the lock until its TTL ends.
     with anyio.fail_after(ttl + 2 if trial.has(UNKNOWN) else 3):
@@ -159,12 +158,11 @@ async def test_a_limiter_admits_at_most_its_tokens(trial):
             await anyio.sleep(0.1)
 
     if trial.has(CONFLICT):
-        await trial.elsewhere(press)
-        while not (denied := await trial.node.rate_limit("busy", 1, per=1, burst=2)).retry_after:
-            pass
+        assert await trial.elsewhere(lambda node: node.rate_limit("busy", 1, per=1, burst=2, cost=2))
+        denied = await trial.node.rate_limit("busy", 1, per=1, burst=2)
+        trial.note_refusal(bool(denied), False)
         await anyio.sleep(denied.retry_after)
         assert await trial.node.rate_limit("busy", 1, per=1, burst=2)
-        trial.reached.add(CONFLICT)
 
     assert await trial.elsewhere(hit, 1)
     trial.start_at_interruption(press)
@@ -200,12 +198,10 @@ async def test_a_waiter_outlasts_an_outage(trial):
 
     trial.start(hold)
     await until(lambda: holders.inside)
-    began = trial.cluster.now
     with trial.crossed(None) as outcome, anyio.fail_after(20):
         async with holders.hold(trial.node, ttl=ttl, label="the waiter's label"):
             trial.note_timeout()
-    if trial.cluster.now - began > ttl + 0.5:
-        trial.reached.add(LOST_LEASE)
+    trial.note_expiry(ttl)
 
     assert outcome.error is None
     assert len(holders.fences) == 2 or not outcome.has_returned

@@ -77,7 +77,7 @@ async def test_finishing_a_job_writes_exactly_once(trial):
         async with job:
             await handle(job)
     except huton.LeaseLost:
-        trial.reached.add(LOST_LEASE)
+        trial.note_loss(job)
     except huton.OutcomeUnknown:
         pass
     await trial.settle()
@@ -129,7 +129,10 @@ async def test_a_job_has_one_valid_lease(trial):
 
 @crossed
 async def test_only_a_failure_uses_a_try(trial):
-    """The only worker survives its interruption. huton refuses one try, and the job fails in all others."""
+    """The only worker survives its interruption. huton refuses one try, and the job fails in all others.
+
+    The worker's handle has other options than the one that puts the job.
+    """
     tries, failed, refused = trial.random.randint(2, 3), [], []
     queue = trial.node.queue("jobs", lease=trial.lease, tries=tries, backoff=0.3)
     id = await queue.put(b"")
@@ -167,7 +170,7 @@ async def test_only_a_failure_uses_a_try(trial):
         group.start_soon(stop_when_dead)
         while True:
             with anyio.CancelScope() as worker:
-                await queue.work(watch)
+                await trial.node.queue("jobs", lease=60, tries=9, backoff=0).work(watch)
 
     assert [attempt for attempt, _ in failed] == list(range(1, tries + 1))
     assert all(end - start >= 0.3 for (_, start), (_, end) in pairwise(failed))
@@ -178,22 +181,26 @@ async def test_only_a_failure_uses_a_try(trial):
 
 @crossed
 async def test_jobs_keep_their_order_and_delay(trial):
-    """The request that takes or releases the first job is crossed."""
+    """The request that takes, releases or fails the first job is crossed."""
     queue, priorities = trial.node.queue(MARK, lease=trial.lease, backoff=0), [0, 1, 0, -1, 1, 0]
     trial.random.shuffle(priorities)
     jobs = [(-priority, await queue.put(b"", priority=priority)) for priority in priorities]
     ready_at, late = trial.cluster.now + 10, await queue.put(b"", priority=5, delay=10)
     expected = [id for _, id in sorted(jobs)]
 
-    job = await queue.take() if trial.has(LOST_LEASE) or trial.choose(False, False, True) else None
+    request = trial.choose("take", "take", "release", "fail", "fail")
+    job = await queue.take() if trial.has(LOST_LEASE) or request != "take" else None
     with trial.crossed() as outcome:
-        await (job or await queue.take()).release()
+        await (job.fail("broken") if request == "fail" else (job or await queue.take()).release())
         trial.note_timeout()
     if job and outcome.error:
         trial.note_loss(job)
     await trial.settle()
     await anyio.sleep(1)
 
+    if request == "fail":
+        outcome.check(len(dead := await queue.dead()))
+        assert [(job.id, job.reason) for job in dead] == [(expected.pop(0), "broken") for _ in dead]
     taken = [(job.id, job.attempt) for job in await drain(queue)]
     assert [each for each in taken if each[0] != late] == [(id, 1) for id in expected]
     if (late, 1) not in taken:
@@ -203,21 +210,27 @@ async def test_jobs_keep_their_order_and_delay(trial):
 
 @crossed
 async def test_each_slot_is_enqueued_once(trial):
-    """The second member joins the schedule either at once, which races for a slot, or after slots were missed."""
+    """The second member joins the schedule either at once, which races for a slot, or after slots were missed.
+
+    Both also run a schedule with a key, whose first job stays unfinished.
+    """
     every, late_by = trial.choose((1, 4), (1, 4), (1, 0), (4, 0))
     slots, queue = [], trial.node.queue("jobs")
 
     def note(job):
         slots.append(datetime.fromisoformat(job.key.partition("@")[2]).timestamp())
 
+    def with_key(node):
+        return node.queue("single").periodic("tick", b"", every=every, key="key")
+
     async def join(node):
         await anyio.sleep(late_by)
-        async with node.queue("jobs").periodic("tick", MARK, every=every, catch_up=100):
+        async with node.queue("jobs").periodic("tick", MARK, every=every, catch_up=100), with_key(node):
             await node.queue("jobs").work(note)  # A finished job frees its key, which would hide a repeated slot.
 
     trial.start_at_interruption(join)
     with trial.crossed(None):
-        async with queue.periodic("tick", MARK, every=every, catch_up=100):
+        async with queue.periodic("tick", MARK, every=every, catch_up=100), with_key(trial.node):
             async with await queue.take() as first:
                 note(first)
             trial.aim()
@@ -227,6 +240,7 @@ async def test_each_slot_is_enqueued_once(trial):
 
     assert [later - earlier for earlier, later in pairwise(slots)] == [every] * (len(slots) - 1)
     assert 0 <= time.time() - slots[-1] < every + 0.5
+    assert (await trial.node.queue("single").counts()).ready == 1
 
 
 @crossed
@@ -271,8 +285,7 @@ async def test_only_the_job_that_crashes_workers_ends_up_dead(trial):
     async def handle(job):
         if len(workers) == 1:
             trial.note_timeout()
-        else:
-            trial.reached.add(LOST_LEASE)
+            trial.note_expiry(1)
         await anyio.sleep(0.1 if job.value == b"crashes" else 0.3)
         if job.value == b"crashes":
             workers.append(False)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+from urllib.parse import quote
 
 import anyio
 import h11
 
 import huton
-from tests.routes.promises.crossings import CONFLICT, LOST_LEASE, MARK, crossed, take_lock
+from tests.routes.promises.crossings import CONFLICT, LOST_LEASE, MARK, crossed, take_lock, until
 from tests.routes.promises.real_nodes import HTTP, REDIS
 
 ERRORS = {
@@ -66,9 +67,8 @@ async def test_a_redis_script_or_transaction_is_atomic(trial):
         if trial.has(CONFLICT):
             await send_redis(stream, (b"WATCH", b"contended"))
             await trial.elsewhere(lambda node: node.bucket("data").set("contended", b""))
-            assert (await send_redis(stream, *commands))[-1] == b"*-1"
+            trial.note_refusal((await send_redis(stream, *commands))[-1], b"*-1")
             await send_redis(stream, (b"WATCH", b"contended"))
-            trial.reached.add(CONFLICT)
         with trial.crossed() as outcome:
             assert (await send_redis(stream, *commands))[-1] == b":1"
     await trial.settle()
@@ -79,7 +79,7 @@ async def test_a_redis_script_or_transaction_is_atomic(trial):
 
 @crossed
 async def test_an_http_transaction_is_atomic_and_fenced(trial):
-    bucket, statuses = trial.node.bucket("data"), []
+    bucket, statuses, holders = trial.node.bucket("data"), [], [trial.caller]
     revision = await bucket.set("left", b"first")
 
     async def commit(revision):
@@ -88,19 +88,22 @@ async def test_an_http_transaction_is_atomic_and_fenced(trial):
         statuses.append((await send_http(trial, "PUT", f"/v1/transaction?lock=guard&fence={fence}", *lines))[0])
         return statuses[-1]
 
+    async def take_over(node):
+        next_fence = await take_lock(node, "guard")
+        holders.append(trial.other)
+        return next_fence
+
     fence = json.loads((await send_http(trial, "PUT", f"/v1/locks/guard?token=a&ttl={trial.lease}"))[1])["fence"]
-    successor = trial.start(take_lock, "guard")
+    successor = trial.start(take_over)
     if trial.has(CONFLICT):
         stale, revision = revision, await trial.elsewhere(lambda node: node.bucket("data").set("left", b"rival"))
-        assert await commit(stale) == 412
-        trial.reached.add(CONFLICT)
+        trial.note_refusal(await commit(stale), 412)
     with trial.crossed() as outcome:
         if await commit(revision) == 412 and trial.has(LOST_LEASE):
             raise huton.LockLost("status 412")
+    trial.note_holders(holders)  # Nothing renews the lock, so a later loss would prove nothing.
     await trial.settle()
-    if trial.has(LOST_LEASE):
-        trial.reached.add(LOST_LEASE)
-    else:
+    if not trial.has(LOST_LEASE):
         await send_http(trial, "DELETE", "/v1/locks/guard?token=a")
     with anyio.fail_after(5):
         next_fence = await successor()
@@ -110,3 +113,32 @@ async def test_an_http_transaction_is_atomic_and_fenced(trial):
     assert (left.value == MARK) == (right is not None)
     assert left.mod_revision < next_fence
     assert await commit(left.mod_revision) == 412
+
+
+@crossed
+async def test_a_forced_release_frees_only_its_holder(trial):
+    """The request of ``huton locks free`` is crossed, and can reach the leader after the lock has a new holder."""
+    target, holders, is_done = f"/v1/locks/{quote(MARK)}", [trial.caller], False
+
+    async def take_over(node):
+        await anyio.sleep(2)  # The election is over by then.
+        async with node.lock(MARK, ttl=30) as lock:
+            holders.append(trial.other)
+            await until(lambda: is_done)
+            await node.bucket("data").set("key", b"", holding=lock)
+        holders.pop()
+
+    fence = json.loads((await send_http(trial, "PUT", f"{target}?token=a&ttl={trial.lease}"))[1])["fence"]
+    await anyio.sleep(0.1)  # That request has the marker too, and must first reach all members.
+    trial.start_at_interruption(take_over)
+    with trial.crossed() as outcome:
+        await send_http(trial, "DELETE", f"{target}?fence={fence}")
+    trial.note_holders(holders)
+    await trial.settle()
+    if not outcome.has_returned:
+        await send_http(trial, "DELETE", f"{target}?fence={fence}")
+
+    with anyio.fail_after(8):  # A long TTL has not run out by then.
+        await until(lambda: trial.other in holders)
+        is_done = True
+        await until(lambda: trial.other not in holders)

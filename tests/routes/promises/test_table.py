@@ -1,10 +1,14 @@
-"""The table names real tests, and leaves out no section of the guarantees."""
+"""The table names real tests, and leaves out no section of the guarantees. Only real crossings count."""
 
 import re
 from importlib import import_module
 from pathlib import Path
+from unittest import mock
 
-from tests.routes.promises.crossings import CROSSINGS, TABLE
+import anyio
+import pytest
+
+from tests.routes.promises.crossings import CROSSINGS, TABLE, Example, run
 
 ROOT = Path(__file__).parents[3]
 ROWS = {name: row for name, row in TABLE.items() if name != "elsewhere"}
@@ -31,4 +35,20 @@ def test_each_section_of_the_guarantees_is_checked():
 
 
 def test_the_other_tests_exist():
-    assert [path for path in TABLE["elsewhere"].values() if not (ROOT / path).exists()] == []
+    for path, _, name in (test.partition("::") for test in TABLE["elsewhere"].values()):
+        assert (ROOT / path).exists()
+        assert not name or f"def {name}(" in (ROOT / path).read_text(encoding="utf-8")
+
+
+@pytest.mark.slow
+def test_no_crossing_counts_without_its_cause():
+    async def scenario(trial):
+        await anyio.sleep(6)
+        trial.note_timeout()
+        trial.note_expiry(1)
+        trial.note_holders([trial.caller, trial.other])
+        trial.note_refusal(412, 412)
+
+    example = Example(frozenset(CROSSINGS), is_replicated=True, is_leader=True, loop="trio", variant=0, seed=0)
+    with mock.patch.dict(TABLE, scenario={}):
+        assert run(scenario, example) == set()

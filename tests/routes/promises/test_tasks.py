@@ -103,7 +103,7 @@ async def test_a_workflow_resumes_after_its_saved_steps(trial):
 @crossed
 async def test_a_run_fails_once_after_its_tries(trial):
     """The commit of the first or the last failure is crossed."""
-    tasks, attempts, members, reports, tries = new_tasks(), [], [], {}, 3
+    tasks, attempts, members, reports, keys, tries = new_tasks(), [], [], {}, set(), 3
 
     @tasks.on_failure
     async def report(run):
@@ -114,6 +114,7 @@ async def test_a_run_fails_once_after_its_tries(trial):
     async def broken():
         note_takeover(trial, members)
         attempts.append(tasks.current().attempt)
+        keys.add(tasks.current().idempotency_key)
         raise ValueError(NAME if len(attempts) == trial.choose(1, tries, 1) else "broken")
 
     async def wait(node):
@@ -127,6 +128,7 @@ async def test_a_run_fails_once_after_its_tries(trial):
 
     assert attempts == sorted(attempts)
     assert set(attempts) == {1, 2, 3}
+    assert len(keys) == 1
     assert len(attempts) <= tries + 1  # The interrupted try may be refunded.
     assert list(reports.values()) == [run.id]
 
@@ -204,3 +206,9 @@ async def test_limited_runs_go_one_by_one(trial):
     assert starts == sorted(starts)
     if rate:
         assert all(later[1] - earlier[1] > 0.85 for earlier, later in pairwise(starts))
+
+    # A week is too long to simulate, so this checks when the records of the crossed run will expire.
+    bucket, age = trial.node.bucket("tasks"), time.time() - (await runs[0].ainfo()).finished_at
+    ttls = [await bucket.ttl(entry.key) for entry in await bucket.scan(runs[0].id)]
+    assert ttls
+    assert ttls == [pytest.approx(7 * 24 * 3600 - age, abs=trial.cut + 1)] * len(ttls)

@@ -44,8 +44,8 @@ async def test_a_deadline_holds_across_tries(trial):
 
     async def wait(node):
         await until(lambda: paths)
-        for event in ("inner", "late", "finish"):
-            await run.asend(event, "sent")
+        # Only the deadline of a single wait refuses an event. That of a block does not.
+        assert [await run.asend(event, "sent") for event in ("inner", "late", "finish")] == [False, True, True]
         return await run.aresult()
 
     run = await flow.aenqueue()
@@ -117,6 +117,7 @@ async def test_a_run_resumes_with_new_code(trial):
 
     @old.workflow(**options)
     async def flow(context):
+        note_takeover(trial, members)
         results = [await context.step(name, note, name) for name in ("one", "two")]
         results.append(await context.first("wait", "event", timeout=0))
         results.append(await context.transact("book", book(trial)))

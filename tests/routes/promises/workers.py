@@ -10,7 +10,7 @@ import anyio
 
 import huton.sync
 from huton.tasks import Tasks
-from tests.routes.promises.crossings import DIRECTORY, LOST_LEASE, MARK
+from tests.routes.promises.crossings import DIRECTORY, MARK
 
 NAME = MARK.decode()
 
@@ -56,8 +56,7 @@ async def work_until(trial, tasks, wait, marker=MARK, *, successor=None, **optio
 def note_takeover(trial, members):
     """Call this in a task. A run that moves away from a worker that is cut off has lost its lease there."""
     members.append(socket.gethostname())
-    if trial.has(LOST_LEASE) and members[-1] == trial.other:
-        trial.reached.add(LOST_LEASE)
+    trial.note_holders(members)
 
 
 def book(trial):
