@@ -28,7 +28,8 @@ After each timeout, and at its end, the workflow runs a step that is named after
 
 - No run begins two such steps for one place, or goes on both with and without the result of a write, without a
   warning. A strict run never does.
-- Every run succeeds, except that a strict one may stop.
+- Every run succeeds, except that a strict one may stop. After a warning, a run may also fail because it has asked for
+  the result of a step that an earlier replay cancelled.
 - No step runs again after it has returned.
 - A program without native timeouts and late or raced writes gets no warning, and does not stop.
 """
@@ -264,7 +265,8 @@ class Program:
             return f"took two paths: {dict(self.paths)}"
         if max(self.returns.values(), default=0) > 1:
             return f"repeated a step: {self.returns}"
-        if info.status != "successful" and not is_stopped:
+        lacks_result = info.status == "failed" and "an earlier replay cancelled it" in info.errors[-1]
+        if info.status != "successful" and not is_stopped and not (lacks_result and info.warnings):
             return f"is {info.status}: {info.errors[-1:]}"
         kinds = kinds_in(self.tree) | {kind for kind, _, _ in self.episodes}
         alarm = info.errors[-1] if is_stopped else "".join(info.warnings)

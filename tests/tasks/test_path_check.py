@@ -135,6 +135,65 @@ def test_a_timeout_that_expires_between_steps_is_noticed(tasks, strict):
     assert (len(effects), len(run.info().errors), len(run.info().warnings)) == ((1, 1, 0) if strict else (2, 0, 1))
 
 
+@pytest.mark.long
+def test_a_replay_that_fails_after_losing_nested_timeouts_is_reported(monkeypatch):
+    """One timeout expires by itself while the replay waits for a native sleep, so the others are not recognized."""
+    tree = native_programs.Program.of(37940448).tree
+    monkeypatch.setattr(
+        native_programs.Program, "of", lambda seed: native_programs.Program(tree, "asyncio", seed == 1, [])
+    )
+
+    assert native_programs.check([0, 1]) == {0: "warned", 1: "stopped"}
+
+
+@pytest.mark.parametrize("strict", [False, True])
+@simulated
+def test_a_replay_that_fails_for_lack_of_a_cancelled_result_is_reported(tasks, strict):
+    @tasks.workflow(strict=strict)
+    async def flow(context):
+        quote = asyncio.create_task(context.step("quote", asyncio.sleep, 1))
+        await asyncio.sleep(0.3)
+        price = quote.result() if quote.done() else None
+        quote.cancel()
+        await context.step("order", str, price)
+        await context.sleep("pause", 0.1)
+
+    start_worker(tasks)
+    run = flow.enqueue()
+    time.sleep(1.5)
+    info = run.info()
+
+    assert (info.status == "failed", len(info.warnings)) == ((False, 0) if strict else (True, 1))
+    assert "fail with TimeoutError without reaching the saved step 'order'" in (info.warnings or info.errors)[-1]
+    assert "context.timeout" in info.errors[-1]
+    if not strict:
+        assert run.retry()
+        run.result(5)
+
+
+@pytest.mark.parametrize("was_caught", [False, True])
+@simulated
+def test_a_strict_run_stops_only_for_an_error_that_an_earlier_replay_has_gone_past(tasks, was_caught):
+    replays = []
+
+    @tasks.workflow(strict=True)
+    def flow(context):
+        replays.append(None)
+        if len(replays) == 1 and not was_caught:
+            context.step("before", int)
+        with suppress(*[EventTimeout] * (was_caught and len(replays) == 2)):
+            context.event("coupon", timeout=0.1)
+        context.step("after", int)
+        context.sleep("pause", 0.1)
+
+    start_worker(tasks)
+    run = flow.enqueue()
+    time.sleep(1)
+    info = run.info()
+
+    assert (info.status == "failed", "ReplayMismatch" in info.errors[-1]) == (not was_caught, was_caught)
+
+
 def start_late_call(tasks, worker, method, delays, *, strict, catches_error=False):
     """Start a run that makes a call within a deadline of 1 s, each time after the next of *delays*."""
     expiries, mail = [], tasks.task(lambda: None, name="mail", queue="mail")

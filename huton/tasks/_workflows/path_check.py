@@ -1,7 +1,8 @@
 """``PathCheck``: a replay begins no new step, and does not return, before it has reached all saved steps.
 
 A replay that breaks this rule may have taken another path. The rule needs no knowledge of the cause, which can be a
-deployment, a native timeout, or a value that the workflow has computed outside its steps.
+deployment, a native timeout, or a value that the workflow has computed outside its steps. Nor does a replay fail
+with a saved error that an earlier replay has gone past. Other errors are not checked, because they can be temporary.
 
 A call that the workflow has cancelled is *abandoned*. Its effect may be saved all the same, so the saved steps do not
 show that the workflow went on without its result. The replay log lists such calls, and a replay must cancel them again.
@@ -29,7 +30,7 @@ from huton.tasks._calls.replay_log import ABANDONED_PREFIX, RESTART_KEY, ReplayL
 from huton.tasks._calls.runtimes import current_runtime
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.enqueues import Enqueues
-from huton.tasks._workflows.history import History
+from huton.tasks._workflows.history import History, Order
 from huton.tasks.errors import ReplayMismatch
 
 EFFECTS: Final[tuple[StepKind, ...]] = ("step", "transact", "start")
@@ -103,8 +104,12 @@ class PathCheck:
         """Let later replays skip the call *enqueue*. It reacts to a failed step, which may succeed in the next try."""
         self._replay_log.put(f"optional/{enqueue}", True)
 
-    def skipped(self, new_step: str | None) -> str | None:
-        """Return the oldest saved step that the replay has not reached, as it is about to begin *new_step*."""
+    def skipped(self, new_step: str | None, after: Order | None = None) -> str | None:
+        """Return the oldest saved step that the replay has not reached, as it is about to begin *new_step*.
+
+        Args:
+            after: if given, only the steps that ended later count.
+        """
         if self._is_done or (new_step is not None and self._replay_log.get(f"resumable/{new_step}")):
             return None
         since = self._replay_log.get(RESTART_KEY) or 0
@@ -117,7 +122,9 @@ class PathCheck:
         ]
         for _, kind, name in sorted(unreached):
             found = self._history.find(kind, name)
-            if found is not None and found[1].error is None and not self._replay_log.get(f"optional/{name}"):
+            if found is None or (after is not None and found[0] < after):
+                continue
+            if found[1].error is None and not self._replay_log.get(f"optional/{name}"):
                 return name
         self._is_done = True
         return None
@@ -127,6 +134,16 @@ class PathCheck:
         if (skipped := self.skipped(new_step)) is not None:
             action = "return" if new_step is None else f"begin the step {new_step!r}"
             self.report(f"{action} without reaching the saved step {skipped!r}")
+
+    def check_failure(self, error: Exception) -> None:
+        """If the workflow's *error* is a saved outcome, ``report`` a later saved step that the replay has skipped."""
+        attempt = self._attempt
+        if attempt.waits or attempt.is_lost or attempt.is_timed_out:
+            return
+        saved = (self._history.find(each.kind, each.name) for each in attempt.causes(error, depth=0))
+        orders = [order for order, _ in filter(None, saved)]
+        if orders and (skipped := self.skipped(None, after=min(orders))) is not None:
+            self.report(f"fail with {type(error).__name__} without reaching the saved step {skipped!r}")
 
     def report(self, action: str) -> None:
         """Stop a strict run whose replay is about to take *action*. Warn of any other run, but only once."""

@@ -483,7 +483,12 @@ class BaseContext:
             # No outcome that this replay has seen has cancelled the step, so a timeout of the workflow's own did.
             with branches.working(), suppress(TimeoutError):
                 await current_runtime().time_out()
-            raise self._final(TimeoutError(f"the workflow has stopped waiting for the step {name!r}"), step)
+            message = (
+                f"the workflow has stopped waiting for the step {name!r}: an earlier replay cancelled it, but this one "
+                "has not, so its path may differ. Use context.timeout and context.sleep instead of native timeouts and "
+                "sleeps. If this fails the run, retry the run to repeat the step"
+            )
+            raise self._final(TimeoutError(message), step)
         return self._load(step, kind)
 
     async def _transact(
