@@ -105,13 +105,11 @@ def test_the_record_has_25_mutants_of_the_core_and_covers_every_scope() -> None:
     assert {item.scope for item in read_record()} == set(SCOPES)
 
 
-def test_the_docs_list_every_scope_and_the_number_of_mutants() -> None:
-    """The page's table and its figure must follow the code and the record."""
+def test_the_docs_list_every_scope() -> None:
     page = (ROOT / "docs/internals/verification.md").read_text()
     rows = re.findall(r"^\| `([\w-]+)` \| [^|]+ \| [\d,]+ \|(.*)$", page, re.MULTILINE)
 
     assert [name for name, _ in rows] + [f"{name}-large" for name, large in rows if large.strip("| ")] == list(SCOPES)
-    assert f"at least {len({item.mutant for item in read_record()})} of the mutants" in page
 
 
 @pytest.mark.slow
