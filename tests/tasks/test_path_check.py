@@ -352,16 +352,14 @@ def test_a_call_that_a_failed_try_has_cancelled_may_finish(tasks, has_cleanup):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("worker", ["asyncio"])
-@pytest.mark.parametrize("own_loop", [False, True])
 @simulated
-def test_a_timeout_in_a_generator_is_not_lost_silently_under_awork(tasks, worker, own_loop, caplog):
+def test_own_loop_fails_a_run_whose_timeout_in_a_generator_is_due_under_awork(tasks, worker):
     @asynccontextmanager
     async def approval(context):
         yield await asyncio.wait_for(context.event("approved"), 1)
 
-    @tasks.workflow(own_loop=own_loop)
+    @tasks.workflow(own_loop=True)
     async def flow(context):
-        await asyncio.gather(context.sleep("no generator", 0.1))
         async with approval(context):
             pass
 
@@ -369,7 +367,7 @@ def test_a_timeout_in_a_generator_is_not_lost_silently_under_awork(tasks, worker
     run = flow.enqueue()
     time.sleep(3)
 
-    assert (run.info().status, caplog.text.count("never expires")) == (("failed", 0) if own_loop else ("waiting", 1))
+    assert run.info().status == "failed"
 
 
 @pytest.mark.slow

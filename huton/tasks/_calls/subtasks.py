@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Coroutine, Iterator
+from collections.abc import Iterator
 from contextvars import Context, ContextVar
 from types import FrameType
 from typing import Any, Final, cast
@@ -88,17 +88,6 @@ def awaits_future(coroutine: Any) -> bool:
     return _is_busy(coroutine) is None
 
 
-def awaits_generator(coroutine: Any) -> bool:
-    """Return whether *coroutine* awaits an async generator. Unlike a future, that has the interface of a coroutine."""
-    return isinstance(getattr(_innermost(coroutine), "cr_await", None), Coroutine)
-
-
-def _innermost(coroutine: Any) -> Any:
-    while hasattr(inner := getattr(coroutine, "cr_await", None), "cr_frame"):
-        coroutine = inner
-    return coroutine
-
-
 def _is_busy(coroutine: Any) -> bool | None:
     verdict: bool | None = False  # It has ended.
     while (frame := getattr(coroutine, "cr_frame", None)) is not None:
@@ -115,7 +104,9 @@ def _is_busy(coroutine: Any) -> bool | None:
 
 def unwind_collector(task: object, coroutine: Any) -> None:
     """If *task* awaits ``asyncio.wait`` or ``gather``, raise ``Suspended`` there. They could take it for an outcome."""
-    frame, waiter = getattr(_innermost(coroutine), "cr_frame", None), getattr(task, "_fut_waiter", None)
+    while hasattr(inner := getattr(coroutine, "cr_await", None), "cr_frame"):
+        coroutine = inner
+    frame, waiter = getattr(coroutine, "cr_frame", None), getattr(task, "_fut_waiter", None)
     is_in_wait = frame is not None and (frame.f_globals.get("__name__"), frame.f_code.co_name) == ASYNCIO_WAIT
     if waiter is not None and not waiter.done() and (is_in_wait or type(waiter).__name__ == "_GatheringFuture"):
         waiter.set_exception(Suspended())

@@ -30,7 +30,6 @@ from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import TRIO, Spawn, current_runtime
 from huton.tasks._calls.subtasks import (
     awaits_future,
-    awaits_generator,
     is_busy,
     may_have_subtasks,
     subtasks,
@@ -425,8 +424,6 @@ class Branches:
         elif self._blocks.check_wait(None) and waits and not has_work:  # A busy branch has timers of its own.
             self._followed = {*followed, self._outer_deadline, inf, -inf}
             await self._check_timers(waits[-1].name, self._followed)
-            if self._runtime is not TRIO and not self._is_observed and any(map(awaits_generator, coroutines)):
-                self._unfollowed.warn_unobserved(waits[-1].name)
         return True
 
     def _end_sleeps(self, coroutines: list[Any], followed: list[float]) -> bool:

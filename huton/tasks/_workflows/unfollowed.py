@@ -90,11 +90,6 @@ class Unfollowed:
             return _refusal(place)
         return None
 
-    def warn_unobserved(self, wait: str) -> None:
-        """Warn that *wait* may be in an async generator, in an event loop whose timers huton cannot see."""
-        message = "%s waits for %r with an async generator. In this event loop, a timeout in that never expires: %s"
-        self._attempt.logger.warning(message, self._attempt, wait, ADVICE)
-
     def _warn(self, place: str) -> None:
         message = "%s has a timer that huton cannot follow %s. If that is a timeout, the run fails when it is due: %s"
         self._attempt.logger.warning(message, self._attempt, place, ADVICE)
