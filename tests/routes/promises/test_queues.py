@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from contextlib import suppress
@@ -241,6 +242,39 @@ async def test_each_slot_is_enqueued_once(trial):
     assert [later - earlier for earlier, later in pairwise(slots)] == [every] * (len(slots) - 1)
     assert 0 <= time.time() - slots[-1] < every + 0.5
     assert (await trial.node.queue("single").counts()).ready == 1
+
+
+@crossed
+async def test_a_deployment_changes_a_schedule(trial):
+    """A slot of the old version is crossed while the second member starts the new one. Later, that stops too."""
+    old, new = trial.choose((2, 1), (1, 2))
+    jobs, queue, is_removed = [], trial.node.queue("jobs"), False
+
+    def note(job):
+        jobs.append((datetime.fromisoformat(job.key.partition("@")[2]).timestamp(), job.value))
+
+    async def deploy(node):
+        async with node.queue("jobs").periodic("tick", b"new", every=new, catch_up=100):
+            await until(lambda: is_removed)
+
+    trial.start(lambda node: node.queue("jobs").work(note))
+    trial.start_at_interruption(deploy)
+    with trial.crossed(None):
+        async with queue.periodic("tick", MARK, every=old, catch_up=100):
+            await until(lambda: jobs and (jobs[-1][0] + old) % new == 0)  # Both versions have the next slot.
+            trial.aim()
+            await anyio.sleep(old + trial.cut + 0.5)
+    await trial.settle()
+    replaced_at = time.time()
+    await anyio.sleep(2 * new + 0.5)
+    removed_at, is_removed = time.time(), True
+    await anyio.sleep(2.5)
+
+    gaps = {later[0] - earlier[0] for earlier, later in pairwise(sorted(jobs))}
+    assert gaps <= {old, new}, jobs
+    slots = range(math.ceil(replaced_at / new) * new, math.floor(removed_at - 0.2) + 1, new)
+    assert [job for job in sorted(jobs) if replaced_at <= job[0] <= slots[-1]] == [(slot, b"new") for slot in slots]
+    assert max(jobs)[0] < removed_at + 0.2
 
 
 @crossed

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from urllib.parse import quote
 
 import anyio
@@ -75,6 +76,48 @@ async def test_a_redis_script_or_transaction_is_atomic(trial):
 
     outcome.check(count := await bucket.as_deque("left").count())
     assert await bucket.as_deque("right").count() == count
+
+
+@crossed
+async def test_a_claimed_key_has_one_owner(trial):
+    """A Redis client has one key, and its claim of another is crossed. The second member then wants both."""
+    bucket, holders, won = trial.node.bucket("data"), [trial.caller], {}
+    claim = (b"SET", b"second", MARK, b"NX", b"EX", b"30")
+
+    async def compete(node, *keys):
+        for key in keys:
+            with suppress(huton.CompareFailed):
+                won[key] = await node.bucket("data").set(key, b"rival", ttl=30, only_if="absent")
+
+    async def take_over(node):
+        await anyio.sleep(3)  # The election is over by then, and a short TTL has run out.
+        await compete(node, "first", "second")
+        holders.extend([trial.other] * ("first" in won))
+        is_done.append(True)
+
+    is_done, replies = [], []
+    async with await trial.dial(REDIS) as stream:
+        await send_redis(stream, (b"SELECT", b"data"), (b"SET", b"first", b"", b"NX", b"EX", b"%d" % trial.lease))
+        revision = (await bucket.get_entry("first")).mod_revision
+        if trial.has(CONFLICT):
+            await trial.elsewhere(compete, "second")
+            trial.note_refusal(await send_redis(stream, claim), [b"$-1"])
+            await bucket.compare_and_delete("second", expected_revision=won.pop("second"))
+            await anyio.sleep(0.1)  # The refused claim has the marker too, and must first reach all members.
+        trial.start_at_interruption(take_over)
+        with trial.crossed() as outcome:
+            replies += await send_redis(stream, claim)
+    await trial.settle()
+    await until(lambda: is_done)
+    trial.note_holders(holders)
+
+    assert await bucket.get("second") == (b"rival" if "second" in won else MARK)
+    if outcome.has_returned:
+        assert replies == [b"$-1" if "second" in won else b"+OK"]
+    assert ("first" in won) == trial.has(LOST_LEASE)
+    with suppress(huton.CompareFailed):
+        await bucket.compare_and_delete("first", expected_revision=revision)
+    assert await bucket.get("first") == (b"rival" if "first" in won else None)
 
 
 @crossed

@@ -1,10 +1,11 @@
-"""The promises about the time limits, retries, hooks, debounce, pause, shared limits and schedules of tasks."""
+"""The promises about the time limits, retries, hooks, debounce, pause, concurrency, limits and schedules of tasks."""
 
 from __future__ import annotations
 
 import socket
 import time
 from collections import Counter
+from contextlib import contextmanager
 from itertools import pairwise
 
 import anyio
@@ -175,6 +176,49 @@ async def test_a_paused_queue_starts_no_try(trial):
     assert await work_until(trial, tasks, wait, None, concurrency=2) == [1, None]
 
     assert [start for start in starts if pause[0] < start < pause[1]] == []
+
+
+@crossed
+async def test_each_queue_has_its_own_concurrency(trial):
+    """Runs that never end fill one queue of each worker. A step in the other queue is crossed."""
+    tasks, members, running, peaks = new_tasks(), [], Counter(), Counter()
+    concurrency = trial.choose(1, 2)
+
+    @contextmanager
+    def counted(queue):
+        running[key := (socket.gethostname(), queue)] += 1
+        peaks[queue] = max(peaks[queue], running[key])
+        try:
+            yield
+        finally:
+            running[key] -= 1
+
+    @tasks.task(queue="slow", lease=trial.lease, backoff=0, tries=9)
+    async def hang():
+        with counted("slow"):
+            await anyio.sleep_forever()
+
+    @tasks.workflow(lease=trial.lease, backoff=0)
+    async def flow(context):
+        note_takeover(trial, members)
+        with counted("default"):
+            await context.transact("book", book(trial))
+
+    @tasks.task(lease=trial.lease, backoff=0)
+    async def nap():
+        with counted("default"):
+            await anyio.sleep(0.3)
+
+    async def wait(node):
+        for run in runs:
+            await run.aresult()
+
+    for _ in range(2 * concurrency + 1):
+        await hang.aenqueue()
+    runs = [await task.aenqueue() for task in (flow, nap, nap, nap)]
+    await work_until(trial, tasks, wait, None, concurrency=concurrency)
+
+    assert peaks == {"slow": concurrency, "default": concurrency}
 
 
 @crossed
