@@ -123,6 +123,23 @@ def test_close_backs_up_after_the_node_and_its_standby_were_killed():
         assert restored.bucket("b").get("k") == b"last"
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="kills a process group")
+def test_close_raises_if_the_backup_fails_after_the_node_was_killed():
+    """The new node starts without its storage, and must apply its log before it knows that a backup is needed."""
+    Path("backups").mkdir()
+
+    async def write():
+        async with huton.open("data", backup_dir="backups", restore="backups", **PATIENT) as node:
+            while not (await node.metrics()).backups.file:
+                await trio.sleep(0.1)
+            await trio.Path("backups").rename("unmounted")
+            await node.bucket("b").set("k", b"last")
+            os.killpg(os.getpgid(owner_pid(Path("data"))), signal.SIGKILL)
+
+    with pytest.raises(huton.StorageError, match=r"the final backup failed.*does not exist"):
+        trio.run(write)
+
+
 def test_close_only_logs_a_failed_backup_if_another_program_continues(caplog):
     Path("backups").mkdir()
     settings = {"backup_dir": "backups", "restore": "backups", **PATIENT}

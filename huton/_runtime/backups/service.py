@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -56,6 +57,7 @@ class NodeBackups:
         # The cluster's first revision, if the target already has its data at that revision.
         self._restored = origin.first_revision if origin is not None and is_latest else None
         self._scheduler: BackupScheduler | None = None
+        self._has_been_ready = False
         if config.backup_log_interval is not None:
             backend.core.ship_log = self._ship_log
         self._restores_on_start = restores_on_start(config)
@@ -117,8 +119,17 @@ class NodeBackups:
         """Write the scheduled backups until the node stops."""
         with suppress(trio.ClosedResourceError):
             await self._backend.wait_ready()
+            self._has_been_ready = True
             self._backend.start_soon(self._guard.finish_start_check)
             await self._get_scheduler().run()
+
+    async def _wait_for_replay(self, driver: ReplicaDriver) -> None:
+        """Wait until a sole member that has just started has applied its log, which may hold acknowledged writes."""
+        raft = driver.replica.raft
+        while raft.applied < raft.log.last_index:
+            if self._has_been_ready or raft.disk_full or not driver.is_open:
+                return
+            await trio.sleep(STOPPING_POLL_S)
 
     async def finish(self) -> None:
         """Back up the last writes, unless another process continues to run the node."""
@@ -129,6 +140,7 @@ class NodeBackups:
         driver = core.driver
 
         async def drain_writes() -> None:
+            await self._wait_for_replay(driver)
             if self._backend.last_write or core.shipper:
                 await self._begin_timeline()
             await driver.drain_writes()
@@ -166,10 +178,11 @@ class NodeBackups:
         ship_log = shipper.flush if shipper else None
         with outcome, scheduler.paused(), ExitStack() as stack:
             if shipper is None and survived is not None:
-                outcome.send_nowait(await scheduler.flush(None))
+                outcome.send_nowait(await scheduler.flush(None, partial(self._wait_for_replay, driver)))
                 return
 
             async def hold_results() -> None:
+                await self._wait_for_replay(driver)
                 await self._begin_timeline()
                 driver.holds += 1
                 stack.callback(end_hold)

@@ -179,7 +179,7 @@ async def _leave(
         if release:
             failure = await _request(directory, RELEASE_FILE)  # The node has logged this failure.
         if continues := flush and not failure and not directory.is_agent_owned:
-            reason = await _flush(config, directory, release=release)
+            reason, continues = await _flush(config, directory, release=release)
     if waiting.cancelled_caught and (restores_on_start(config) or running.get("restore") == ON_START):
         reason = f"it has not finished within {seconds:g} seconds: see {directory.path / LOG_FILE}"
     if reason:
@@ -189,27 +189,32 @@ async def _leave(
         raise StorageError(failure)
 
 
-async def _flush(config: Config, directory: SharedDirectory, *, release: bool) -> str:
-    """Return the reason for a failure, or "". The socket remains in a handover or a crash, but not after an exit."""
+async def _flush(config: Config, directory: SharedDirectory, *, release: bool) -> tuple[str, bool]:
+    """Return the reason for a failure or "", and whether the node can try again later.
+
+    The socket remains in a handover or a crash, but not after an exit.
+    """
     has_crashed, path = False, directory.path / STOPPING_FILE
     while path.exists():
         if reply := await _request(directory, STOPPING_FILE):
-            if has_crashed and release:
-                await _request(directory, RELEASE_FILE)
-            return reply.strip()
+            reason = reply.strip()
+            # After a crash, this node has missed the first release. It replies only if it exits without a final backup.
+            if release and (has_crashed or reason) and await _request(directory, RELEASE_FILE):
+                return reason or f"see {directory.path / LOG_FILE}", False
+            return reason, True
         if (connection := directory.connect(STOPPING_FILE)) is not None:
             connection.close()
         elif path.exists() and restores_on_start(config):  # The standby may have been killed too.
             try:
                 has_crashed |= directory.ensure_process(config)
             except HutonError as error:
-                return str(error)
+                return str(error), False
         await trio.sleep(FLUSH_RETRY_S)
     if has_crashed:
-        return f"the node has crashed, and did not start again: see {directory.path / LOG_FILE}"
+        return f"the node has crashed, and did not start again: see {directory.path / LOG_FILE}", False
     if restores_on_start(config) and (directory.path / SOCKET_FILE).exists():
         log.warning("%s has no final backup, because its node continues without restore on start", directory.path)
-    return ""
+    return "", False
 
 
 async def _request(directory: SharedDirectory, name: str) -> str:
