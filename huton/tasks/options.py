@@ -109,8 +109,9 @@ class TaskOptions(TypedDict, total=False):
             has reached all saved steps, or would finish a call that the workflow had cancelled. By default, the run
             continues, with one warning in the log and in ``RunInfo.warnings``. A strict plain workflow must call its
             steps from one thread. On trio, a strict workflow begins no call in a cancelled scope, except as cleanup.
-            After a failed try, the next one may finish the calls that the error may have cancelled. The check also
-            applies if a replay would fail with the saved error of a step or a wait, and skip a later saved step.
+            After a failed try, the next one may finish the calls that the error may have cancelled. But once a cleanup
+            step has run, a cancelled ``step`` raises ``TimeoutError`` until ``Run.retry``. The check also applies if a
+            replay would fail with the saved error of a step or a wait, and skip a later saved step.
     """
 
     name: str

@@ -324,6 +324,34 @@ def test_a_call_that_an_error_has_cancelled_may_finish_after_a_cleanup_step(task
 
 
 @pytest.mark.slow
+@simulated
+def test_a_step_that_an_error_has_cancelled_before_a_cleanup_step_waits_for_a_retry(tasks):
+    """Repeating it unasked could change the path, because the workflow may have cancelled it on purpose."""
+    divisors = [1, 1, 1, 0]
+
+    async def divide():
+        await asyncio.sleep(0.1)
+        return 1 // divisors.pop()
+
+    @tasks.workflow(backoff=0)
+    async def flow(context):
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(divide())
+                upload = group.create_task(context.step("upload", asyncio.sleep, 1, "uploaded"))
+        finally:
+            await context.step("cleanup", int)
+        return upload.result()
+
+    start_worker(tasks)
+    run = flow.enqueue()
+    with pytest.raises(TaskFailed):
+        run.result(30)
+
+    assert "an error outside a step" in run.info().errors[-1]
+    assert (run.retry(), run.result(30)) == (True, "uploaded")
+
+
 @pytest.mark.parametrize("has_cleanup", [False, True])
 @simulated
 def test_a_call_that_a_failed_try_has_cancelled_may_finish(tasks, has_cleanup):

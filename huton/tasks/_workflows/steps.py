@@ -485,8 +485,8 @@ class BaseContext:
                 await current_runtime().time_out()
             message = (
                 f"the workflow has stopped waiting for the step {name!r}: an earlier replay cancelled it, but this one "
-                "has not, so its path may differ. Use context.timeout and context.sleep instead of native timeouts and "
-                "sleeps. If this fails the run, retry the run to repeat the step"
+                "has not, so its path may differ. The cause is an error outside a step, or a native timeout or sleep "
+                "in place of context.timeout or context.sleep. If this fails the run, retry the run to repeat the step"
             )
             raise self._final(TimeoutError(message), step)
         return self._load(step, kind)
