@@ -73,7 +73,8 @@ async def test_each_replay_makes_the_same_choices(trial):
 
     @tasks.workflow(lease=trial.lease, backoff=0, strict=True)
     async def flow(context):
-        note_takeover(trial, members)
+        if not seen["refunded"]:  # After a later wait, the run may move without a lost lease.
+            note_takeover(trial, members)
         seen["first"].add(await context.first("choice", "a", "b"))
         if target == "book":
             await context.transact("book", book(trial))
@@ -106,10 +107,15 @@ async def test_a_run_resumes_with_new_code(trial):
     """The old worker's step is crossed while a new worker starts. A strict run stops there, until the rollback."""
     old, new, members, calls, is_strict = new_tasks(), new_tasks(), [], [], trial.choose(False, True)
     options = {"name": "flow", "lease": trial.lease, "backoff": 0, "strict": is_strict, "tries": 2}
+    bookings = []
 
     async def note(name):
         calls.append(name)
         return name
+
+    def begin():
+        if not bookings:  # After the later wait, the run may move without a lost lease.
+            note_takeover(trial, members)
 
     @new.task(name="added", tries=1)
     async def added_task():
@@ -117,16 +123,17 @@ async def test_a_run_resumes_with_new_code(trial):
 
     @old.workflow(**options)
     async def flow(context):
-        note_takeover(trial, members)
+        begin()
         results = [await context.step(name, note, name) for name in ("one", "two")]
         results.append(await context.first("wait", "event", timeout=0))
         results.append(await context.transact("book", book(trial)))
+        bookings.append(results[-1])
         await context.event("deployed")
         return results
 
     @new.workflow(**options)
     async def edited(context):
-        note_takeover(trial, members)
+        begin()
         await context.step("added", note, "added")
         results = [await context.step(name, note, "edited") for name in ("two", "one")][::-1]
         results.append(await context.first("wait", "event", timeout=60))
