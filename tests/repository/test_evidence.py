@@ -61,7 +61,7 @@ def test_the_page_counts_only_passes_and_names_the_other_checks():
 
 
 @pytest.mark.parametrize(
-    ("failed", "expected"),
+    ("not_run", "expected"),
     [
         ([], "proved"),
         ([PROOF], "model-checked"),
@@ -69,13 +69,15 @@ def test_the_page_counts_only_passes_and_names_the_other_checks():
         (["simulator"], "tested"),
         (["kills"], "tested"),
         (["nox"], "unchecked"),
+        (["release-tests-long-servers"], "unchecked"),
     ],
 )
-def test_a_level_needs_all_lower_ones(failed, expected):
+def test_a_level_needs_all_lower_ones(not_run, expected):
     feature = {"simulated": "simulator", "real": "kills", "models": ["Raft"], "proved": True}
-    outcomes = dict.fromkeys([*TESTS, "simulator", "kills", MODELS, PROOF], "passed") | dict.fromkeys(failed, "failed")
+    outcomes = {check: "passed" for check in [*TESTS, "simulator", "kills", MODELS, PROOF] if check not in not_run}
 
     assert level(feature, outcomes) == expected
+    assert level(feature, outcomes | {"another check": "failed"}) == "unchecked"
 
 
 def test_the_tables_name_existing_checks_models_and_figures():

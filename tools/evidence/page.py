@@ -11,13 +11,14 @@ from pathlib import Path
 from string import Template
 from typing import Any, Final
 
+from noxfile import LONG_TESTS
 from tools.checks.results import Result
 
 HERE: Final = Path(__file__).parent
 
 FEATURES: Final = tomllib.loads((HERE / "features.toml").read_text(encoding="utf-8"))
 
-TESTS: Final = ("nox", "gate-tests-pytest")
+TESTS: Final = ("nox", "gate-tests-pytest", *(f"release-tests-long-{name}" for name in ("engine", *LONG_TESTS)))
 MODELS: Final = "release-specs-models"
 PROOF: Final = "gate-specs-proof"
 
@@ -65,7 +66,7 @@ def level(feature: Mapping[str, Any], outcomes: Mapping[str, str]) -> str:
         return bool(checks) and all(outcomes.get(check) == "passed" for check in checks)
 
     conditions = {
-        "tested": have_passed(*TESTS),
+        "tested": have_passed(*TESTS, *outcomes),
         "fault-tested": have_passed(*(feature[kind] for kind in ("simulated", "real") if kind in feature)),
         "model-checked": "models" in feature and have_passed(MODELS),
         "proved": "proved" in feature and have_passed(PROOF),
