@@ -145,6 +145,18 @@ def test_the_results_of_another_version_or_an_unknown_commit_do_not_count():
     assert take_calls() == ["a", "a", "a"]
 
 
+@pytest.mark.parametrize("file", ["dist/a.whl", "dist/other.whl"])
+def test_a_file_that_no_check_has_built_is_reported(file, capsys):
+    jobs = [shell("wheel", "echo > dist/a.whl", outputs="dist/a.*")]
+    assert release.run_release(jobs)
+    assert release.report_unchecked_files(jobs)
+
+    Path(file).write_text("from another build")
+
+    assert not release.report_unchecked_files(jobs)
+    assert file in capsys.readouterr().out
+
+
 def test_a_release_checks_the_commit_and_not_the_working_tree():
     commit({"code": "committed"})
     edits = shell("edits", f"echo edited > {Path('code').resolve()}")
@@ -204,6 +216,7 @@ def test_one_round_of_each_search_resumes_and_repeats_the_rounds_that_failed():
 
     second = commit({"fix": ""})
     shutil.rmtree("build/nightly")  # As in a new clone.
+    searches["fails"] = lambda number: shell("reordered")
     assert not nightly.report(searches)
     assert nightly.run_searches(searches, 60, once=True)
     assert nightly.run_searches(searches, 60, once=True)

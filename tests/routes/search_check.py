@@ -1,4 +1,4 @@
-"""The nightly form of ``test_routes.py`` and ``promises/``, with new examples in each run."""
+"""The nightly form of ``test_routes.py`` and ``promises/``, with new examples in each run, or for each seed."""
 
 from random import Random
 
@@ -18,6 +18,12 @@ from tests.routes.promises import (  # noqa: F401
 from tests.routes.test_routes import MODES, search
 
 
+@pytest.fixture
+def random(request):
+    seed = request.config.getoption("--hypothesis-seed")
+    return Random(seed and f"{seed} {request.node.name}")
+
+
 @pytest.mark.real_time
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("mode", MODES)
@@ -26,13 +32,13 @@ def test_many_examples(tmp_path, mode):
 
 
 @pytest.mark.parametrize("name", crossings.SCENARIOS)
-def test_many_crossings(name):
+def test_many_crossings(name, random):
     scenario = crossings.SCENARIOS[name]
     for route in crossings.routes(scenario):
         for _ in range(3):
-            crossings.run(scenario, crossings.random_example(scenario, route, Random()))
+            crossings.run(scenario, crossings.random_example(scenario, route, random))
 
 
 @pytest.mark.real_time
-def test_many_checkpoints():
-    test_checkpoints.test_another_process_reads_during_checkpoints(seed=Random().randrange(10**6), rounds=24)
+def test_many_checkpoints(random):
+    test_checkpoints.test_another_process_reads_during_checkpoints(seed=random.randrange(10**6), rounds=24)

@@ -18,7 +18,7 @@ from noxfile import COMMIT_MINUTES, COMPILER_MINUTES
 from tools.checks.job import Job
 from tools.checks.level import run_gate
 from tools.checks.nightly import report, run_searches
-from tools.checks.release import run_release
+from tools.checks.release import report_unchecked_files, run_release
 from tools.checks.table import ROOT, SESSIONS, Form
 
 
@@ -105,8 +105,7 @@ def main() -> int:
     if arguments.level == "gate":
         return not run_gate(chosen, again=arguments.again)
     has_passed = run_release(chosen, again=arguments.again, after_fix=arguments.after_fix)
-    has_no_findings = report(searches())
-    return not (has_passed and has_no_findings)
+    return not all([has_passed, report(searches()), report_unchecked_files(jobs)])
 
 
 if __name__ == "__main__":

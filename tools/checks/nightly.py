@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import random
+import shlex
 import shutil
 import time
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypedDict
 
@@ -49,7 +51,9 @@ def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float, *
     ends_at = time.monotonic() + 60 * minutes
     while True:
         due.sort(key=lambda name: state[name]["turn"])
-        queue = [(name, searches[name](state[name]["round"])) for name in due]
+        queue = [
+            (name, _as_before(searches[name](state[name]["round"]), results.get(f"nightly-{name}"))) for name in due
+        ]
         fitting = [(name, job) for name, job in queue if 60 * job.minutes <= ends_at - time.monotonic()]
         if not fitting:
             break
@@ -74,6 +78,11 @@ def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float, *
     return report(searches)
 
 
+def _as_before(job: Job, last: Result | None) -> Job:
+    """Return *job* with the arguments of its *last* round, if that has failed."""
+    return replace(job, command=[job.command[0], *shlex.split(last.arguments)]) if last and last.arguments else job
+
+
 def _has_passed(result: Result | None) -> bool:
     return result is not None and result.outcome == "passed" and leads_to(result.revision, head())
 
@@ -95,7 +104,8 @@ def _run_round(job: Job, search: str, number: int, commit: str, ends_at: float) 
                 shutil.copy(schedule, SCHEDULES)
             shutil.copytree(directory, FINDINGS / name, dirs_exist_ok=True)
             outcome = outcome or "failed"
-        result = result_of(running, outcome, commit)._replace(round=number) if outcome else None
+        arguments = "" if outcome == "passed" else shlex.join(job.command[1:])
+        result = result_of(running, outcome, commit)._replace(round=number, arguments=arguments) if outcome else None
         LOGS.mkdir(exist_ok=True)
         running.log.replace(LOGS / f"{search}.log")
         shutil.rmtree(directory)

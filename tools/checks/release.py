@@ -41,6 +41,16 @@ def run_release(jobs: Sequence[Job], *, again: bool = False, after_fix: bool = F
         return run_level(jobs, results, lambda: commit, logs, still_counts)
 
 
+def report_unchecked_files(jobs: Sequence[Job]) -> bool:
+    """Print the files in ``dist/`` that are not the output of a passed job. Return whether there are none."""
+    results = Results(RESULTS)
+    patterns = [pattern for job in jobs if results.has_passed(job) for pattern in job.outputs.split()]
+    unchecked = [file for file in sorted(Path("dist").glob("*")) if not any(map(file.match, patterns))]
+    for file in unchecked:
+        print(f"{file} is not a file that the checks have built. Delete it, and run .ci/release again.")
+    return not unchecked
+
+
 @contextmanager
 def _clone(commit: str) -> Iterator[Path]:
     """Provide a clone of *commit* outside the working tree, so that edits during the run do not reach it."""

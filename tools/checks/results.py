@@ -27,6 +27,7 @@ class Result(NamedTuple):
         revision: the commit that it ran on; for the gate, which takes uncommitted files, the git tree.
         outputs: the ``digest`` of the files that it built.
         round: the number of a nightly search's round.
+        arguments: those of a round that has failed. Its number may select other mutants or models after the fix.
         figures: what ``read_figures`` found in its log.
     """
 
@@ -36,6 +37,7 @@ class Result(NamedTuple):
     wall_minutes: float
     outputs: str = ""
     round: int | None = None
+    arguments: str = ""
     figures: Mapping[str, float] = {}
 
 
