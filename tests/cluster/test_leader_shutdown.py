@@ -120,14 +120,17 @@ def descriptors(child: Agent) -> int:
     return sum(1 for _ in Path(f"/proc/{child.pid}/fd").iterdir())
 
 
-def descriptors_if_connected(children: Sequence[Agent]) -> dict[str, int]:
-    """Count the descriptors of each child. Return nothing unless all are connected before and after the count."""
+def descriptors_if_connected(children: Sequence[Agent]) -> int | None:
+    """Return the number of descriptors that each child has, once all are connected and have the same number.
+
+    A member counts as reachable before it has accepted the connection, so the status alone is not enough.
+    """
 
     def are_connected() -> bool:
         return all(member["reachable"] for child in children for member in child.client.status()["members"])
 
-    counts = {child.name: descriptors(child) for child in children} if are_connected() else {}
-    return counts if are_connected() else {}
+    counts = {descriptors(child) for child in children} if are_connected() else set()
+    return counts.pop() if len(counts) == 1 and are_connected() else None
 
 
 def wait_for_descriptors(child: Agent, most: int) -> None:
@@ -150,13 +153,13 @@ def test_killed_node_leaks_nothing_on_survivors_and_rejoins(tmp_path: Path) -> N
             for key in range(100):
                 survivors[key % 2].client.set("0", b"key/%d/%d" % (number, key), b"v" * 1000)
             for survivor in survivors:
-                wait_for_descriptors(survivor, usual[survivor.name] - 1)
+                wait_for_descriptors(survivor, usual - 2)  # A pair has one connection in each direction.
                 assert keys_of(survivor) == 100 * number
 
             start([departed])
             assert keys_of(departed) == 100 * number
             for child in children:
-                wait_for_descriptors(child, usual[child.name])
+                wait_for_descriptors(child, usual)
                 assert list((child.directory / child.name / "snapshots").iterdir()) == []
 
 

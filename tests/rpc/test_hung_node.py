@@ -258,7 +258,7 @@ def test_a_forked_standby_does_not_restart_a_node_that_crashes_while_it_starts(
     data: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     code = (
-        "import os, sys; from huton._server import shared_process as it;"
+        "import os, sys; from huton._server.shared import process as it;"
         "it._SharedNodeProcess._prepare = lambda *_: (print('crash', flush=True), os._exit(1)); it.main()"
     )
     monkeypatch.setattr(shared_directory, "NODE_PROCESS_CODE", code)

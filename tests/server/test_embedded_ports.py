@@ -137,7 +137,7 @@ def test_node_without_ports_loads_no_server_code(tmp_path: Path) -> None:
     program = (
         "import huton, sys; huton.sync.open(sys.argv[1], shared=False).close(); "
         "print([name for name in sys.modules "
-        "if name.startswith(('huton._server', 'h11', 'prom', 'huton._api.backup'))])"
+        "if name.startswith(('huton._server', 'h11', 'prom', 'huton._runtime.backups'))])"
     )
 
     assert subprocess.check_output([sys.executable, "-c", program, tmp_path], timeout=DEADLINE_S) == b"[]\n"
