@@ -32,7 +32,7 @@ def second_try() -> int:
 """
 
 PROGRAM = """
-import os, pathlib, shutil, signal, subprocess, sys
+import contextlib, huton, os, pathlib, shutil, signal, subprocess, sys
 from app import DEADLINE_S, is_upgraded, second_try, tasks
 
 def owner():
@@ -51,9 +51,13 @@ try:
 
     assert is_upgraded.enqueue().result(timeout=DEADLINE_S) is True
     assert second_try.enqueue().result(timeout=DEADLINE_S) == 2
-    for count in (2, 3):  # First the old standby takes over, and then a process with the new code.
-        os.kill(killed := owner(), signal.SIGKILL)
-        assert bucket.increment("k") == count and owner() != killed
+    os.kill(killed := owner(), signal.SIGKILL)
+    with contextlib.suppress(huton.OutcomeUnknown):  # The old standby takes over, misses a module, and exits.
+        bucket.set("k", 2)
+    bucket.set("k", 2)
+    assert owner() != killed
+    os.kill(killed := owner(), signal.SIGKILL)  # This process has the new code.
+    assert bucket.increment("k") == 3 and owner() != killed
     new_program = "import huton.sync; huton.sync.open('data').bucket('b').increment('k')"
     subprocess.run([sys.executable, "-c", new_program], check=True)
     assert bucket.increment("k") == 5

@@ -220,7 +220,7 @@ def test_proc_has_each_running_program() -> None:
         time.sleep(1)
         old, own = (Path(f"/proc/{pid}") for pid in pids)
         assert (old.exists(), own.exists()) == (False, True)
-        assert own / "status" in own.iterdir()
+        assert "status" in [each.name for each in own.iterdir()]
         assert list(own.glob("fd/*"))
         assert (own / "cwd").resolve() == Path.cwd()
         assert os.access(path=bytes(own), mode=os.R_OK)
