@@ -139,6 +139,7 @@ RARE_SCHEDULES = "sim/schedules/7-full-follower.jsonl specs/schedules"
 TLC = "--require-hashes --requirement specs/requirements.txt"
 Z3 = "--requirement specs/proof/requirements.txt"
 TASKS = "tests/contrib/django_tasks/tasks_check.py"
+ROUTES = "tests/routes/search_check.py"
 WINDOWS = "tests/windows/windows_check.py"
 (LOWEST_DASK,) = (each.replace(">=", "==") for each in PROJECT["project"]["optional-dependencies"]["dask"])
 SCRIPT_LIBRARIES = f"{groups('queues')} channels-redis>=4.3 huey>=3.6.1 limits>=5.8 python-redis-lock>=4"
@@ -233,8 +234,8 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "routes": Check(
         "Compares each route to the data with a model.",
         PYTEST,
-        nightly=Form(shares("tests/routes/search_check.py", 4), 3),
-        default="tests/routes/search_check.py",
+        nightly=Form(lambda number: f"{ROUTES} --share {number % 4}/4 --hypothesis-seed {number}", 3),
+        default=ROUTES,
     ),
     "lifecycle": Check(
         "Searches for a history in which restore on start breaks a promise.",

@@ -46,7 +46,7 @@ def pytest_collection():
 def pytest_collection_finish() -> None:
     """Hide the collected tests from the garbage collector, which would otherwise stall nodes while it visits them."""
     # The first run of Hypothesis looks for references to its random generator, and would miss frozen ones.
-    given(strategies.none())(lambda _: None)()
+    settings(derandomize=False)(given(strategies.none())(lambda _: None))()
     gc.freeze()
 
 

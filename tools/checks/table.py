@@ -150,7 +150,7 @@ def in_turn(choices: Sequence[str], count: int = 1) -> Callable[[int], str]:
 
 def shares(arguments: str, rounds: int) -> Callable[[int], str]:
     """Return the arguments of a search that goes through the tests that *arguments* select in so many *rounds*."""
-    return lambda number: f"{arguments} --share {number % rounds}/{rounds} --hypothesis-seed {number}"
+    return lambda number: f"{arguments} --share {number % rounds}/{rounds}"
 
 
 def files(*patterns: str) -> list[str]:
