@@ -21,7 +21,7 @@ from huton.config import load_tls, make_directory_config
 from tests.modes.cases import PATIENT, address, lose_backups
 from tests.modes.test_parity import other_program
 from tests.rpc.test_shared import owner_pid
-from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
+from tests.support.waiting import DEADLINE_S, sleep_at_least, until, wait_until
 from tests.workers.server import node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -130,8 +130,11 @@ def test_close_raises_if_the_backup_fails_after_the_node_was_killed():
 
     async def write():
         async with huton.open("data", backup_dir="backups", restore="backups", **PATIENT) as node:
-            while not (await node.metrics()).backups.file:
-                await trio.sleep(0.1)
+
+            async def first_backup():
+                return (await node.metrics()).backups.file
+
+            await until(first_backup)
             await trio.Path("backups").rename("unmounted")
             await node.bucket("b").set("k", b"last")
             os.killpg(os.getpgid(owner_pid(Path("data"))), signal.SIGKILL)

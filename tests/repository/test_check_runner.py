@@ -241,8 +241,9 @@ def test_a_round_on_uncommitted_code_is_not_recorded(before, during):
 
 def test_a_finding_becomes_a_saved_schedule_and_stays_until_it_is_deleted(monkeypatch):
     monkeypatch.setattr(nightly, "time", Clock())
+    script = 'test -e build/fixed && exit; echo faults > "$FAILURES_DIRECTORY/7-lost.jsonl"; exit 1'
     searches = {
-        "finds": lambda number: shell("finds", 'echo faults > "$FAILURES_DIRECTORY/7-lost.jsonl"; exit 1', minutes=1),
+        "finds": lambda number: shell("finds", script, minutes=1),
         "passes": lambda number: shell("passes", minutes=1),
     }
 
@@ -252,7 +253,7 @@ def test_a_finding_becomes_a_saved_schedule_and_stays_until_it_is_deleted(monkey
     assert Path("sim/schedules/7-lost.jsonl").read_text() == "faults\n"
     (finding,) = nightly.FINDINGS.iterdir()
     assert (finding / "log").read_text().startswith("$ sh -c")
-    searches["finds"] = lambda number: shell("fixed", minutes=1)
+    Path("build/fixed").touch()
     assert not nightly.run_searches(searches, 1.5)
     shutil.rmtree(finding)
     assert nightly.report(searches)
