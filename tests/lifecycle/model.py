@@ -312,6 +312,24 @@ class Deployment:
         await self.start()
 
     @step(2)
+    async def crash_and_stop_early(self):
+        """The node restarts, perhaps with a full disk, and stops before it may have applied its log."""
+        await self.write()
+        await self.kill()
+        machine, is_full = self.machine, self.random.random() < 0.5
+        if is_full:
+            machine.free_bytes = self.random.choice([0, 1 << 20])
+        await machine.start(until_ready=False, **self.settings)
+        if pause := self.random.choice([0, 0, 0.002, 1]):
+            await trio.sleep(pause)
+        failure = await machine.stop()
+        assert failure is None or (is_full and "disk" in str(failure)), f"an early stop succeeds: {failure}"
+        if failure is None:
+            self.mark_safe()
+        machine.repair()
+        await self.lose_disk()
+
+    @step(2)
     async def crash_without_lag(self):
         await self.random.choice([self.write, self.take_numbers])()
         await self.wait_for_backup()

@@ -16,6 +16,7 @@ from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar, copy_context
 from functools import partial
 from importlib import import_module
+from pathlib import Path
 from queue import SimpleQueue
 from random import Random
 from types import SimpleNamespace
@@ -30,10 +31,13 @@ import huton
 from huton._runtime import backups, object_store
 from huton._runtime.backups import directory
 from huton._runtime.node import system
+from huton._util.system import files
 from huton.cli.main import main
+from huton.config import make_directory_config
 
 PREFIX = "shop/"
 URL = f"s3://bucket/{PREFIX[:-1]}"
+DISK_BYTES = 1 << 40
 
 current_machine = ContextVar("current_machine")
 
@@ -85,6 +89,7 @@ class World:
         patch.setattr(system, "_TcpNetwork", lambda: Network(self.listeners))
         patch.setattr(system, "SystemRandom", lambda: Random(self.random.random()))
         patch.setattr(system, "read_boot_id", lambda: current_machine.get().name.encode())
+        patch.setattr(files, "free_disk_bytes", self._free_bytes)
         patch.setattr(time, "time", self.time)
         patch.setattr(trio, "run", call_loop)
         patch.setattr(trio.from_thread, "run", call_loop)
@@ -92,6 +97,9 @@ class World:
         # trio provides these two for pytest-trio and Hypothesis.
         patch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
         patch.setattr("trio._core._run._r", Random(self.random.random()))
+
+    def _free_bytes(self, path):
+        return next((each.free_bytes for each in self.machines if Path(path).is_relative_to(each.disk)), DISK_BYTES)
 
     async def _use_directory(self, function, **_):
         await trio.sleep(self.random.uniform(0, 0.004))
@@ -120,6 +128,7 @@ class Machine:
         requests: the number of requests to object storage, by kind.
         requests_left: after this many more requests, the machine no longer reaches the backups.
         failure_rate: the fraction of requests that fail before then.
+        free_bytes: the free space that the disk reports.
     """
 
     def __init__(self, world):
@@ -130,17 +139,22 @@ class Machine:
         self.repair()
 
     def repair(self):
-        self.requests_left, self.failure_rate = float("inf"), 0
+        self.requests_left, self.failure_rate, self.free_bytes = float("inf"), 0, DISK_BYTES
 
     def next_request_fails(self):
         self.requests_left -= 1
         return self.requests_left < 0 or self.world.random.random() < self.failure_rate
 
-    async def start(self, **settings):
+    async def start(self, *, until_ready=True, **settings):
         async def run(task_status):
             current_machine.set(self)
+            settings.update(shared=False, handle_sigterm=False)
+            if until_ready:
+                opening = huton.open(self.disk, **settings)
+            else:
+                opening = huton.open_node(make_directory_config(self.disk, settings))
             try:
-                async with huton.open(self.disk, shared=False, handle_sigterm=False, **settings) as self.node:
+                async with opening as self.node:
                     task_status.started()
                     await self._stopping.wait()
             except huton.StorageError as error:

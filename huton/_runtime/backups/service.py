@@ -127,7 +127,7 @@ class NodeBackups:
         """Wait until a sole member that has just started has applied its log, which may hold acknowledged writes."""
         raft = driver.replica.raft
         while raft.applied < raft.log.last_index:
-            if self._has_been_ready or raft.disk_full or not driver.is_open:
+            if self._has_been_ready or not driver.is_open:
                 return
             await trio.sleep(STOPPING_POLL_S)
 
