@@ -154,16 +154,16 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         "Runs the quick tests; the gate adds the slow ones, unless they are long or deferred.",
         parallel_pytest,
         commit=f"{QUICK} -k 'not {WAITING}' -n {2 * JOBS}",
-        gate=Form(f"-m 'not long and not deferred' -k 'slow or {WAITING}'", 14.5),
+        gate=Form(f"-m 'not long and not deferred' -k 'slow or {WAITING}' -n {2 * JOBS}", 9.5),
     ),
     "long-engine": Check(
         "Runs the long tests of all directories that no other check names.",
         parallel_pytest,
-        release=Form(f"{LONG} {paths(' '.join([*LONG_TESTS.values(), TOOL_TESTS]), '--ignore=')}", 5),
+        release=Form(f"{LONG} {paths(' '.join([*LONG_TESTS.values(), TOOL_TESTS]), '--ignore=')}", 8),
     ),
     "long-clusters": long_tests("clusters", "real clusters and shared nodes", 7),
-    "long-released": long_tests("released", "the data and programs of earlier releases", 4),
-    "long-tasks": long_tests("tasks", "tasks and workflows", 2),
+    "long-released": long_tests("released", "the data and programs of earlier releases", 5),
+    "long-tasks": long_tests("tasks", "tasks and workflows", 4),
     "long-servers": long_tests("servers", "the servers and the command line", 4.5),
     "long-simulator": long_tests("simulator", "the simulator and huton.testing", 5.5),
     "long-docs": long_tests("docs", "the documentation and the examples", 4),
@@ -456,7 +456,7 @@ define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip 
     "rq": Check(
         "Runs the tests of RQ.", "python -m tests.libraries.suites rq {tmp}", nightly=Form("", 5), needs="rq psutil",
     ),
-    "suite": Check("Runs the tests of Redis.", "python -m tests.conformance.redis_suite", release=Form("", 8.2)),
+    "suite": Check("Runs the tests of Redis.", "python -m tests.conformance.redis_suite", release=Form("", 7)),
 })
 define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e . {groups('queues')}", {
     "faults": Check(

@@ -52,6 +52,7 @@ async def backup(node: huton.Node) -> None:
         await trio.sleep_forever()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", [watch, backup])
 @pytest.mark.parametrize("remote", [False, True])
 async def test_cancelled_at_any_step(

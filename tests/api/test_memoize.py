@@ -403,6 +403,7 @@ def test_a_full_store_does_not_break_calls(tmp_path) -> None:
         square.invalidate(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("processes", "tasks"), [(1, 8), (8, 1), (3, 3)])
 @pytest.mark.parametrize("outcome", ["raises", "too large", "recovers"])
 def test_waiters_do_not_fail_one_after_another(huton_cluster: SyncCluster, processes, tasks, outcome) -> None:

@@ -106,6 +106,7 @@ def test_every_limit_travels_with_a_pickled_node() -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", [name for name in SETTINGS if name not in ("cluster_key", "tls", "backup_url", "member_san")]
 )
@@ -135,6 +136,7 @@ def test_defaults_differ_only_for_the_client_ports(start: Start) -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", SOURCES)
 @pytest.mark.parametrize("name", NUMBERS)
 def test_every_source_has_the_same_bounds_as_config(name: str, source: str, start: Start) -> None:

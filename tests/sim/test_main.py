@@ -458,6 +458,7 @@ def test_usage_error_exits_with_2(arguments: tuple[str, ...], message: str) -> N
     assert "trace " not in result.output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "message"),
     [

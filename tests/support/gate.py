@@ -9,8 +9,10 @@ from __future__ import annotations
 import pytest
 
 DEFERRED = (
-    "cli/", "cluster/", "deploying/", "examples/", "libraries/", "repository/test_docs.py::test_the_examples_of_a_page",
-    "server/", "sim/", "support/", "testing/", "workers/",
+    "cli/", "cluster/", "deploying/", "direct_reads/", "examples/", "libraries/", "lifecycle/", "node/", "released/",
+    "server/", "sim/", "support/", "tasks/", "testing/", "workers/",
+    "api/test_arguments.py", "backend/transactions/test_turns.py", "bridge/test_interrupts.py",
+    "bridge/test_processes.py", "repository/test_docs.py::test_the_examples_of_a_page",
 )  # fmt: skip
 """The slow tests that cost the most for the bugs that they catch first. The quick tests there still run in the gate."""
 
@@ -35,7 +37,12 @@ FEATURES = {
     "locks": ["api/test_locks.py", "cluster/test_lock_holders.py"],
     "watches": ["api/test_watch.py"],
     "work queue": ["api/queues/"],
-    "Background tasks and durable workflows": ["tasks/", *_pages("start/tasks")],
+    "Background tasks and durable workflows": [
+        "routes/promises/test_tasks.py",
+        "tasks/test_guarantees.py",
+        "tasks/test_workflows.py",
+        *_pages("start/tasks"),
+    ],
     "Redis": ["server/redis/test_libraries.py"],
     "HTTP": _pages("reference/http"),
     "broker for Celery, RQ, Dramatiq and Huey": ["server/redis/test_broker.py"],  # And the session `queues`.
@@ -43,8 +50,8 @@ FEATURES = {
     "copies your data from Redis": ["cli/commands/test_redis_copy.py"],
     "one key and one configuration": ["cluster/test_access.py", *_pages("start/cluster")],
     "Autopilot": ["cluster/test_fleet.py::test_a_paused_member_is_removed_and_joins_again"],
-    "continuous backup": ["node/backups/", "lifecycle/"],
-    "rolling upgrades": ["cluster/test_upgrade.py", "released/"],
+    "continuous backup": ["node/backups/", "lifecycle/test_lifecycle.py::test_history_keeps_each_promise"],
+    "rolling upgrades": ["cluster/test_upgrade.py", "released/test_log.py", "released/test_released.py"],
     "roles": ["access/"],
     "metrics": ["server/http/test_metrics.py"],
 }
@@ -59,7 +66,6 @@ KEPT = (
     "examples/test_raft_cluster.py",
     "sim/app/",
     "sim/mutation/test_mutants.py",
-    "testing/runtime/test_programs.py",
     "testing/test_simulate.py",
 )
 """Other slow tests that stay in the gate: the README's examples and guarantees, and cheap checks of whole tables."""

@@ -43,6 +43,7 @@ def test_a_step_runs_once_beside_a_branch_that_waits_or_fails(tasks, sibling):
     assert calls["pay"] == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("winner", ["approve", "reject", None])
 @simulated
 def test_the_first_of_several_waits_wins_in_every_replay(tasks, winner):
@@ -120,6 +121,7 @@ def test_a_step_that_loses_a_race_loses_it_in_every_replay_and_runs_once(tasks, 
     assert (winners, len(calls)) == ([True] * 3, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", [asyncio, trio], ids=["asyncio", "trio"])
 @pytest.mark.parametrize(("seconds", "is_asked"), [(1, True), (100, False)])
 def test_a_busy_branch_delays_the_suspension_for_a_while(library, seconds, is_asked):

@@ -59,6 +59,7 @@ def test_a_retry_after_a_cancellation_waits_for_the_running_function(tasks):
     assert 5 <= times[1] - times[0] < 8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["plain", "thread of an async workflow", "async"])
 @pytest.mark.parametrize("lease", [1, 30])  # With the short one, the worker notices the cancellation during the step.
 @simulated
@@ -367,6 +368,7 @@ def test_the_job_of_a_slot_follows_its_schedule_to_another_queue(tasks, keeps, k
     assert (slots, tasks.node.queue("tasks/a").counts().ready) == ([slot], 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlap", [False, True])
 @simulated
 def test_each_slot_runs_once_while_workers_of_two_queues_overlap(tasks, overlap):

@@ -48,6 +48,7 @@ def knowing(**values):
     return known
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", [None, "asyncio", "trio"])
 def test_a_backlog_needs_few_log_entries_and_no_ordinary_transaction(loop, monkeypatch):
     tasks = Tasks("unused")

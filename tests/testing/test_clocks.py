@@ -49,6 +49,7 @@ def search_for(save: Any, faults: str) -> SeedSearch:
     return SeedSearch(test, parse_fault_kinds(faults), None, 3, "trio", 600)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("faults", ["clock_skew", "all clock_skew"])
 def test_search_finds_last_write_wins_by_wall_clock(faults: str) -> None:
     """The failure shrinks to one wrong clock, which the report names."""

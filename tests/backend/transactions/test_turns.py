@@ -103,7 +103,8 @@ def turn_locks(node: Any) -> list[bytes]:
 # ------------------------------------------------------------------ shares and rates
 
 
-@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("runtime", ["trio", "asyncio", "threads"])
 def test_callers_on_three_nodes_get_a_third_of_an_equal_share(runtime: Any, seed: int) -> None:
     commits = Commits(45)

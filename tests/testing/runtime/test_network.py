@@ -170,6 +170,7 @@ REFUSED = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("loop", "call", "message"), REFUSED)
 def test_an_unsupported_use_names_its_cause(loop, call, message) -> None:
     """The cluster has only n1, so n2 is an unknown host."""

@@ -302,6 +302,7 @@ def test_real_sockets(check, loop) -> None:
     anyio.run(run, check, loop, backend=loop)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("check", "loop"), CASES)
 def test_simulated_sockets(check, loop) -> None:
     with open_cluster(nodes=1) as cluster:
