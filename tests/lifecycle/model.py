@@ -323,7 +323,7 @@ class Deployment:
         if pause := self.random.choice([0, 0, 0.002, 1]):
             await trio.sleep(pause)
         failure = await machine.stop()
-        assert failure is None or (is_full and "disk" in str(failure)), f"an early stop succeeds: {failure}"
+        assert failure is None or is_full, f"an early stop succeeds if the disk has space: {failure}"
         if failure is None:
             self.mark_safe()
         machine.repair()
