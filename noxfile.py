@@ -159,7 +159,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     "long-engine": Check(
         "Runs the long tests of all directories that no other check names.",
         parallel_pytest,
-        release=Form(f"{LONG} {paths(' '.join([*LONG_TESTS.values(), TOOL_TESTS]), '--ignore=')}", 8),
+        release=Form(f"{LONG} {paths(' '.join([*LONG_TESTS.values(), TOOL_TESTS]), '--ignore=')}", 10),
     ),
     "long-clusters": long_tests("clusters", "real clusters and shared nodes", 7),
     "long-released": long_tests("released", "the data and programs of earlier releases", 5),
@@ -456,7 +456,7 @@ define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip 
     "rq": Check(
         "Runs the tests of RQ.", "python -m tests.libraries.suites rq {tmp}", nightly=Form("", 5), needs="rq psutil",
     ),
-    "suite": Check("Runs the tests of Redis.", "python -m tests.conformance.redis_suite", release=Form("", 7)),
+    "suite": Check("Runs the tests of Redis.", "python -m tests.conformance.redis_suite", release=Form("", 5)),
 })
 define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e . {groups('queues')}", {
     "faults": Check(

@@ -6,12 +6,13 @@ import shutil
 import signal
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import attrs
 import pytest
 
+from huton._lmdb.commit_mark import COMMIT_MARK_FILE
 from huton.cli.demo.tour import status_or_empty
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -116,8 +117,12 @@ def test_leader_survives_stepping_down_twice(tmp_path: Path, deposed: bool) -> N
 
 
 def descriptors(child: Agent) -> int:
-    """Return how many files and connections *child* has open."""
-    return sum(1 for _ in Path(f"/proc/{child.pid}/fd").iterdir())
+    """Return how many files and connections *child* has open, apart from its commit mark, which it opens late."""
+    names = []
+    for link in Path(f"/proc/{child.pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            names.append(link.readlink().name)
+    return len(names) - (COMMIT_MARK_FILE in names)
 
 
 def descriptors_if_connected(children: Sequence[Agent]) -> int | None:
