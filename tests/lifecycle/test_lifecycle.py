@@ -31,7 +31,7 @@ def test_random_history_keeps_each_promise(seed):
         "take_numbers crash:1 take_numbers crash:1 take_numbers",
         "write stop overlap_with_idle_predecessor:81 write reopen_retired_disk:5 replace",
         "write open_without_settings:72 write replace",
-        "write wait crash_and_stop_early:2 crash_and_stop_early:11 write replace",
+        "write stop crash_and_stop_early:0 crash_and_stop_early:2 write replace",
         "roll_back:90 take_numbers replace",
         "run_scripts:1 run_scripts:2 replace",
         "recover write replace",
