@@ -233,7 +233,8 @@ async def _without_sigpipe() -> AsyncIterator[None]:
 @asynccontextmanager
 async def _open_shared_node(config: Config, *, release: bool) -> AsyncIterator[Node]:
     """Connect to the shared data directory of *config* for the duration of a block. See ``open_shared``."""
-    from huton._runtime.backend.remote.open import open_shared, release_directory
+    from huton._runtime.backend.remote.leave import release_directory
+    from huton._runtime.backend.remote.open import open_shared
 
     if not _is_read_only(config):
         async with _without_sigpipe(), open_shared(config, release=release) as (backend, running):

@@ -20,7 +20,7 @@ from click.testing import CliRunner, Result
 
 import huton
 from huton._api.open import _wait_ready
-from huton._runtime.backend.remote.open import release_directory
+from huton._runtime.backend.remote.leave import release_directory
 from huton._runtime.node import key_file
 from huton._runtime.node.system import system_env
 from huton._runtime.node.transport import connections

@@ -15,7 +15,7 @@ import trio
 import trustme
 
 import huton
-from huton._runtime.backend.remote.open import release_directory
+from huton._runtime.backend.remote.leave import release_directory
 from huton._runtime.shared.directory import LOG_FILE, SOCKET_FILE, SharedDirectory
 from huton.config import load_tls, make_directory_config
 from tests.modes.cases import PATIENT, address, lose_backups

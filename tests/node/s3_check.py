@@ -468,7 +468,7 @@ multiprocessing.get_context("fork").Process(target=start, args=["child"]).start(
 def test_a_shared_node_follows_a_new_storage_key(tmp_path, monkeypatch, caplog):
     """The storage is a port on which nothing listens."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("huton._runtime.backend.remote.open.FINAL_BACKUP_TIMEOUT_S", 0)
+    monkeypatch.setattr("huton._runtime.backend.remote.leave.FINAL_BACKUP_TIMEOUT_S", 0)
     settings = {"backup_url": f"s3://bucket/shop?endpoint=http://{address()}&region=test"}
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "new")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")

@@ -32,7 +32,7 @@ _WAITS: Final = (
     "huton._api.queues.worker.RELEASE_TIMEOUT_S",
     "huton._runtime.backend.blocking.GRACE_S",
     "huton._runtime.backend.leases.lock_tasks.RELEASE_TIMEOUT_S",
-    "huton._runtime.backend.remote.open.RELEASE_TIMEOUT_S",
+    "huton._runtime.backend.remote.leave.RELEASE_TIMEOUT_S",
     "huton._runtime.backend.write_behind.CLOSE_TIMEOUT_S",
     "huton._api.bridge.trio_thread.EXIT_GRACE_S",
 )

@@ -21,7 +21,8 @@ from huton._api.bridge.trio_thread import TrioLoop
 from huton._api.node import Node
 from huton._api.node_handle import NodeHandle
 from huton._runtime.backend.remote.backend import RpcBackend
-from huton._runtime.backend.remote.open import open_cluster, open_shared, release_directory
+from huton._runtime.backend.remote.leave import release_directory
+from huton._runtime.backend.remote.open import open_cluster, open_shared
 from huton._runtime.eventloop.env import Env
 from huton._runtime.node.directory_check import check_directory
 from huton._runtime.rpc.client_config import ClientConfig, load_key_tls

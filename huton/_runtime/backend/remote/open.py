@@ -3,26 +3,25 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager, closing, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
 from functools import partial
 from socket import socket  # noqa: TID251  # used only as a type
-from typing import Final, NoReturn
+from typing import Final
 
 import trio
 
 from huton._lmdb.markers import DirectoryIdentity
 from huton._runtime.backend.remote.backend import RpcBackend
-from huton._runtime.backend.remote.connection import RpcConnection
 from huton._runtime.backend.remote.deployment import SettingsCheck, offer_deployment
+from huton._runtime.backend.remote.leave import leave_directory
+from huton._runtime.backend.remote.run import run_backend
 from huton._runtime.eventloop.thread_guard import DirectoryGone, check_trio
 from huton._runtime.node.system import stream_from_socket, system_clock, system_network
 from huton._runtime.rpc.blocking_client import BlockingClient
-from huton._runtime.rpc.client import RpcClient, SharedNodeClient
-from huton._runtime.rpc.client_protocol import ROLLED_BACK_MESSAGE
+from huton._runtime.rpc.client import SharedNodeClient
 from huton._runtime.rpc.endpoints import ClientConfig, make_clients
 from huton._runtime.rpc.mapped_reader import MappedReader
-from huton._runtime.rpc.thread_writes import ThreadWriter
 from huton._runtime.shared.config import (
     check_cluster,
     check_name,
@@ -30,20 +29,16 @@ from huton._runtime.shared.config import (
     fingerprint,
     with_absolute_paths,
 )
-from huton._runtime.shared.deployments import ON_START, find_backup_target
+from huton._runtime.shared.deployments import ON_START
 from huton._runtime.shared.directory import (
     AGENT_FILE,
     LOG_FILE,
-    RELEASE_FILE,
-    SOCKET_FILE,
-    STOPPING_FILE,
     SharedDirectory,
 )
 from huton._runtime.shared.node_log import LogReader, following
-from huton._util.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton._util.system.permissions import is_write_protected
 from huton.config import Config, DirectoryConfig, restores_on_start
-from huton.errors import HutonError, NoLeader, StorageError
+from huton.errors import NoLeader
 
 log: Final = logging.getLogger("huton.node")
 
@@ -52,14 +47,6 @@ CONNECT_RETRY_S: Final = 0.005
 
 LISTEN_TIMEOUT_S: Final = 60.0
 """How long a client waits for a node process to listen. Its predecessor may first write a final backup, or hang."""
-
-RELEASE_TIMEOUT_S: Final = 4.0
-"""How long the last client waits for the node's process to exit. The process then finishes closing by itself."""
-
-FLUSH_RETRY_S: Final = 0.05
-
-FILES_POLL_S: Final = 2.0
-"""How often a client repeats the node's new warnings, and frees the disk space of files that the node has replaced."""
 
 
 @asynccontextmanager
@@ -103,7 +90,8 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
             flush = restores_on_start(config) or (has_written and running.get("restore") == ON_START)
             if flush and loss:
                 log.error("there is no final backup, so the last writes may be lost: %s", loss)
-            await _leave(config, directory, running, release=release, flush=flush and settings is not None and not loss)
+            flush = flush and settings is not None and not loss
+            await leave_directory(config, directory, running, release=release, flush=flush)
 
 
 @asynccontextmanager
@@ -154,79 +142,6 @@ async def _connect_shared(
             yield client, backend
 
 
-async def release_directory(config: Config) -> None:
-    """Ask the background process that serves a shared data directory to exit, and wait until it has exited.
-
-    If other clients still use that process, return at once.
-
-    Raises:
-        StorageError: *config* has restore on start, and the final backup failed.
-    """
-    await _leave(config, SharedDirectory(config.data_dir), {}, release=True, flush=False)
-
-
-async def _leave(
-    config: Config, directory: SharedDirectory, running: Mapping[str, str], *, release: bool, flush: bool
-) -> None:
-    """Release the directory. With *flush*, make a node that has restore on start and continues back up its writes.
-
-    If that backup fails, only log an error, because the node still has the writes, and tries again.
-    """
-    has_backups = config.backup_dir or config.backup_url or find_backup_target(running)
-    seconds, failure, reason = RELEASE_TIMEOUT_S + (FINAL_BACKUP_TIMEOUT_S if has_backups else 0), "", ""
-    continues = False
-    with trio.move_on_after(seconds, shield=True) as waiting, suppress(HutonError, OSError):
-        if release:
-            failure = await _request(directory, RELEASE_FILE)  # The node has logged this failure.
-        if continues := flush and not failure and not directory.is_agent_owned:
-            reason, continues = await _flush(config, directory, release=release)
-    if waiting.cancelled_caught and (restores_on_start(config) or running.get("restore") == ON_START):
-        reason = f"it has not finished within {seconds:g} seconds: see {directory.path / LOG_FILE}"
-    if reason:
-        failure = f"the final backup failed, so the last writes may be only in the data directory: {reason}"
-        log.error("%s", failure)  # At the interpreter's exit, no caller receives the error.
-    if failure and restores_on_start(config) and not continues:
-        raise StorageError(failure)
-
-
-async def _flush(config: Config, directory: SharedDirectory, *, release: bool) -> tuple[str, bool]:
-    """Return the reason for a failure or "", and whether the node can try again later.
-
-    The socket remains in a handover or a crash, but not after an exit.
-    """
-    has_crashed, path = False, directory.path / STOPPING_FILE
-    while path.exists():
-        if reply := await _request(directory, STOPPING_FILE):
-            reason = reply.strip()
-            # After a crash, this node has missed the first release. It replies only if it exits without a final backup.
-            if release and (has_crashed or reason) and await _request(directory, RELEASE_FILE):
-                return reason or f"see {directory.path / LOG_FILE}", False
-            return reason, True
-        if (connection := directory.connect(STOPPING_FILE)) is not None:
-            connection.close()
-        elif path.exists() and restores_on_start(config):  # The standby may have been killed too.
-            try:
-                has_crashed |= directory.ensure_process(config)
-            except HutonError as error:
-                return str(error), False
-        await trio.sleep(FLUSH_RETRY_S)
-    if has_crashed:
-        return f"the node has crashed, and did not start again: see {directory.path / LOG_FILE}", False
-    if restores_on_start(config) and (directory.path / SOCKET_FILE).exists():
-        log.warning("%s has no final backup, because its node continues without restore on start", directory.path)
-    return "", False
-
-
-async def _request(directory: SharedDirectory, name: str) -> str:
-    """Connect to the socket *name*, and return what arrives until the end of a line or of the connection."""
-    reply = b""
-    if (connection := directory.connect(name)) is not None:
-        with trio.socket.from_stdlib_socket(connection) as request, suppress(OSError):
-            while not reply.endswith(b"\n") and (part := await request.recv(1024)):
-                reply += part
-    return reply.decode(errors="replace")
-
-
 @asynccontextmanager
 async def open_cluster(cluster: ClientConfig) -> AsyncIterator[RpcBackend]:
     """Connect to a member of *cluster*.
@@ -238,53 +153,3 @@ async def open_cluster(cluster: ClientConfig) -> AsyncIterator[RpcBackend]:
     client, blocking_client = make_clients(cluster, system_network(), system_clock())
     async with run_backend(client, blocking_client, None) as backend:
         yield backend
-
-
-async def _poll_files(mapped_reader: MappedReader, repeat_log: Callable[[], None]) -> NoReturn:
-    while True:
-        await trio.sleep(FILES_POLL_S)
-        mapped_reader.release_replaced()
-        repeat_log()
-
-
-def _warn_of_rollback() -> None:
-    log.warning("%s: this client's locks and jobs are lost, and its watches start again", ROLLED_BACK_MESSAGE)
-
-
-@asynccontextmanager
-async def run_backend(
-    client: RpcClient,
-    blocking_client: BlockingClient,
-    mapped_reader: MappedReader | None,
-    repeat_log: Callable[[], None] = lambda: None,
-) -> AsyncIterator[RpcBackend]:
-    """Keep the async and the blocking RPC client connected during the block, then release this process's locks."""
-    errors: list[BaseException] = []
-    try:
-        async with trio.open_nursery() as nursery:
-            try:
-                if mapped_reader is not None:
-                    nursery.start_soon(_poll_files, mapped_reader, repeat_log)
-                await nursery.start(client.run)
-                thread_writer = ThreadWriter(client, blocking_client.open_link, nursery, system_clock())
-                connection = RpcConnection(client, blocking_client, nursery, mapped_reader, thread_writer)
-                client.calls.on_rollback.extend((_warn_of_rollback, connection.held_leases.revoke_all))
-                try:
-                    yield RpcBackend(connection)
-                finally:
-                    await connection.held_leases.release_all(lambda: client.is_connected)
-            except BaseException as error:
-                errors.append(error)
-                raise
-            finally:
-                nursery.cancel_scope.cancel()
-                if mapped_reader is not None:
-                    mapped_reader.close()
-                blocking_client.close()
-    except BaseExceptionGroup as group:
-        if client.failure is not None:
-            raise client.failure from None
-        # Unwrap the error of the block or of the startup from the nursery's exception group.
-        if group.split(trio.Cancelled)[1] is None or not errors:
-            raise
-        raise errors[0] from errors[0].__cause__
