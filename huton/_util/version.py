@@ -2,7 +2,7 @@
 
 from typing import Final
 
-VERSION: Final = "0.7.0"
+VERSION: Final = "0.8.0"
 """A test checks that this equals the version in ``pyproject.toml``."""
 
 DATA_VERSION: Final = 12
