@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -31,6 +30,7 @@ from huton._util.security.keys import (
 from huton._util.security.tls import Tls, load_client_tls, load_server_tls, load_tls
 from huton._util.settings_table import BACKUP_INTERVAL_S_MAX, MAP_SIZE_BYTES_MIN, SETTINGS, Kind, settings_of_kind
 from huton._util.system.files import absolute_path
+from huton._util.system.loggers import get_logger
 from huton._util.text import clean_setting
 from huton._util.user_files import clean_path
 from huton.core.kv.limits import describe_value, to_builtin
@@ -72,7 +72,7 @@ NO_ADDRESS: Final = Address("127.0.0.1", 0)
 
 ANY_HOST: Final = "0.0.0.0"  # noqa: S104  # ``Config`` demands TLS or ``insecure`` for it.
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 
 def expand_home(path: str | os.PathLike[str]) -> Path:

@@ -9,13 +9,13 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from huton._util.durations import Seconds, to_seconds
+from huton._util.system.loggers import get_logger
 from huton._util.user_files import clean_path
 from huton.core.kv.limits import describe_value
 from huton.errors import ConfigError
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Collector"]
 
-log: Final = logging.getLogger(__name__)
+log: Final = get_logger(__name__)
 
 
 class Collector:

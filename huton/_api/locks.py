@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from contextvars import ContextVar
@@ -21,6 +20,7 @@ from huton._runtime.backend.leases.lock_tasks import RELEASE_TIMEOUT_S, TOKEN_BY
 from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
 from huton._runtime.node.logs.errors import ErrorLog
 from huton._util.public import public
+from huton._util.system.loggers import get_logger
 from huton._util.text import quote_bytes
 from huton.core.kv.commands import Acquire, TransactionCommand
 from huton.core.kv.coordination.semaphores import AcquirePermit
@@ -32,7 +32,7 @@ L = TypeVar("L", bound="_AsyncLock")
 ELECTION_RETRY_S: Final = 0.5
 """How long a caller of ``Node.lead`` waits after a transient error before it requests the lock again."""
 
-_error_log: Final = ErrorLog(logging.getLogger("huton.node"))
+_error_log: Final = ErrorLog(get_logger("huton.node"))
 
 _entered_blocks: Final[ContextVar[tuple[ref[LockBlock], ...]]] = ContextVar("huton_lock_blocks", default=())
 """The locks' ``with`` blocks that are open in the current ``contextvars`` context.

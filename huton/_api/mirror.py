@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from copy import copy
@@ -23,6 +22,7 @@ from huton._runtime.eventloop.thread_guard import Closed, DirectoryGone
 from huton._util.public import public
 from huton._util.signatures import MIRROR_BYTES_MAX, KeyT
 from huton._util.system.forks import real_pid
+from huton._util.system.loggers import get_logger
 from huton.core.kv.limits import check_revision, describe_value, to_builtin
 from huton.errors import HutonError, InvalidRequest, WrongProcess
 
@@ -31,7 +31,7 @@ __all__ = ["MIRROR_BYTES_MAX", "KeyT", "Mirror", "close_when_collected"]
 V = TypeVar("V")
 D = TypeVar("D")
 
-log: Final = logging.getLogger("huton.node")
+log: Final = get_logger("huton.node")
 
 
 KEY_OVERHEAD_BYTES: Final = 200

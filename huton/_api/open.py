@@ -6,7 +6,6 @@ embedded node does not load the RPC client.
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, suppress
@@ -30,6 +29,7 @@ from huton._util.durations import Seconds, to_seconds
 from huton._util.object_url import archive_name
 from huton._util.security.keys import hide_keys
 from huton._util.security.tls import warning_of_custom_contexts
+from huton._util.system.loggers import get_logger
 from huton._util.system.signals import without_sigpipe
 from huton.config import (
     Address,
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from huton._runtime.node.local_node import LocalNode
 
 
-log: Final = logging.getLogger("huton.node")
+log: Final = get_logger("huton.node")
 
 NOT_READY_WARNING_S: Final = 5.0
 """How long ``open`` waits for the node to become ready before it logs a warning."""

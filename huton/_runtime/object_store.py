@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import logging
 import os
 import re
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
@@ -19,6 +18,7 @@ from trio import current_time  # noqa: TID251  # the command line has no Env
 from trio.to_thread import run_sync  # noqa: TID251  # Env.offload cannot abandon a thread
 
 from huton._util.object_url import ObjectUrl
+from huton._util.system.loggers import get_logger
 from huton._util.text import escape_controls
 from huton.errors import ConfigError
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     import obstore.store
 
 
-log: Final = logging.getLogger("huton.backup")
+log: Final = get_logger("huton.backup")
 
 T = TypeVar("T")
 

@@ -6,7 +6,6 @@ it is restarted. An agent that hangs exits with code 1: see ``huton._server.shar
 
 from __future__ import annotations
 
-import logging
 import os
 import signal
 from collections.abc import Callable
@@ -26,6 +25,7 @@ from huton._server.client_ports import ListenAddresses, start_client_ports, warn
 from huton._server.process_tuning import tune_interpreter
 from huton._server.shared.watchdog import Heartbeat
 from huton._server.systemd import notify
+from huton._util.system.loggers import get_logger
 from huton._util.system.processes import raise_open_files_limit
 from huton._util.system.signals import HANGUP_SIGNALS, STOP_SIGNALS
 from huton.config import Config
@@ -33,7 +33,7 @@ from huton.errors import HutonError, SafetyViolation
 
 __all__ = ["ListenAddresses", "run_agent"]
 
-log = logging.getLogger("huton.agent")
+log = get_logger("huton.agent")
 
 OPEN_FILES_MIN: Final = 10_240
 """The open file limit that a node with many clients needs. Shells often default to 1,024."""

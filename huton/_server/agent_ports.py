@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 
 import attrs
 
+from huton._util.system.loggers import get_logger
 from huton.config import Address, Config
 
-log = logging.getLogger("huton.agent")
+log = get_logger("huton.agent")
 
 
 @attrs.frozen

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import ssl
 from functools import partial
 
@@ -15,10 +14,11 @@ from huton._runtime.node.transport.listener import listen_error
 from huton._server.agent_ports import PortExposure
 from huton._server.http.server import serve_http
 from huton._server.redis.server import serve_resp
+from huton._util.system.loggers import get_logger
 from huton.config import Address
 from huton.errors import ConfigError
 
-log = logging.getLogger("huton.agent")
+log = get_logger("huton.agent")
 
 
 @attrs.frozen

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from typing import Final
 
 from huton._util.system.local_sockets import send_datagram
+from huton._util.system.loggers import get_logger
 from huton._util.text import escape_controls
 
-log: Final = logging.getLogger("huton.systemd")
+log: Final = get_logger("huton.systemd")
 
 
 async def notify(*lines: str) -> None:

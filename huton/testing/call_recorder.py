@@ -7,6 +7,7 @@ simulated programs, the wrappers only call the original methods.
 
 from __future__ import annotations
 
+import logging
 import re
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -29,7 +30,6 @@ from huton._api.bridge.trio_thread import LoopCall
 from huton._api.collections import pages
 from huton._api.interrupt_cleanup import _GuardedExit
 from huton._api.memoize import decorator as memoize
-from huton._api.queues.consumer import log as queue_log
 from huton._api.queues.queue import Queue
 from huton._api.within import BucketWithin
 from huton._runtime.backend.simulation_hook import simulated_process
@@ -93,6 +93,7 @@ def record_calls() -> Iterator[None]:
             for owner, name, replacement in _replacements():
                 stack.callback(setattr, owner, name, vars(owner)[name])
                 setattr(owner, name, replacement)
+            queue_log = logging.getLogger("huton.queues")
             queue_log.addFilter(_is_from_live_process)
             stack.callback(queue_log.removeFilter, _is_from_live_process)
         _depth += 1

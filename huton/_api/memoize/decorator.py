@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import logging
 import sys
 import warnings
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
@@ -21,6 +20,7 @@ from huton._api.memoize.keys import CallKeys, Uncacheable
 from huton._api.memoize.methods import MemoizedMethod
 from huton._api.memoize.store import Computation, ResultStore
 from huton._util.public import public
+from huton._util.system.loggers import get_logger
 from huton.core.kv.limits import describe_value
 from huton.errors import InvalidRequest
 
@@ -29,7 +29,7 @@ Q = ParamSpec("Q")
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
 
-log: Final = logging.getLogger("huton.memoize")
+log: Final = get_logger("huton.memoize")
 
 LOGGED_MAX: Final = 100
 LOG_INTERVAL: Final = 1000

@@ -7,7 +7,6 @@ seen.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
@@ -25,6 +24,7 @@ from huton._runtime.backend.submit import require_version, submit
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.logs.errors import ErrorLog
+from huton._util.system.loggers import get_logger
 from huton._util.text import quote_bytes
 from huton.core.kv.commands import decode_result, encode_command
 from huton.core.kv.queries import ReadyAtQuery
@@ -37,7 +37,7 @@ from huton.errors import HutonError, NoLeader, RemoteError
 IDLE_CHECK_NS: Final = 10_000_000_000
 """How often a consumer checks whether it is unused. Its tasks then end."""
 
-log: Final = logging.getLogger("huton.queues")
+log: Final = get_logger("huton.queues")
 
 _error_log: Final = ErrorLog(log)
 

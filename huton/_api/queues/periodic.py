@@ -29,6 +29,7 @@ from huton._runtime.backend.leases.lock_lease import TRANSIENT_ERRORS
 from huton._runtime.backend.submit import require_version, submit
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.public import public
+from huton._util.system.loggers import get_logger
 from huton.core.kv.limits import check_integer, describe_value
 from huton.core.kv.queries import MarkQuery
 from huton.core.kv.queues.commands import CreateMark, DeleteMark, PutJobs
@@ -36,7 +37,7 @@ from huton.core.kv.queues.fields import QUEUE_NAME_BYTES_MAX, QUEUES_SINCE
 from huton.core.kv.results import ChangeResult, PutResult
 from huton.errors import HutonError, InvalidRequest
 
-log: Final = logging.getLogger("huton.queues")
+log: Final = get_logger("huton.queues")
 
 CATCH_UP_MAX: Final = 1_000
 """The highest number of missed slots that a schedule can enqueue after an outage."""

@@ -11,7 +11,6 @@ So only a mask of asterisks replaces a value. Whatever has no safe replacement i
 from __future__ import annotations
 
 import dataclasses
-import logging
 import operator
 import sys
 from collections.abc import Iterator
@@ -24,8 +23,9 @@ import msgspec
 
 from huton._api.values.classes import CLASSES_MAX, class_name, field_types, layout_of
 from huton._api.values.pydantic_models import is_model
+from huton._util.system.loggers import get_logger
 
-log: Final = logging.getLogger("huton.values")
+log: Final = get_logger("huton.values")
 
 _SCALARS: Final = frozenset([type(None), bool, int, float, str, bytes])
 

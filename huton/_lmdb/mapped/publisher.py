@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import logging
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -25,10 +24,11 @@ from huton._lmdb.permissions import inherit_access
 from huton._lmdb.state import LmdbStateReader
 from huton._util.system import files
 from huton._util.system.locks import take_process_lock
+from huton._util.system.loggers import get_logger
 from huton.core.storage.overlay import Overlay
 from huton.errors import StorageError
 
-log = logging.getLogger("huton.disk")
+log = get_logger("huton.disk")
 
 VALUE_BYTES_MAX: Final = 1 << 10
 """A larger value goes to a file of its own, so that a reader copies it only when it reads that key."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from typing import Final, Protocol
@@ -19,11 +18,12 @@ from huton._runtime.backend.submit import WatchBackend
 from huton._runtime.eventloop.env import Clock
 from huton._runtime.eventloop.reactor import Reactor
 from huton._util.log_limiter import RateLimitedLog
+from huton._util.system.loggers import get_logger
 from huton.config import Address
 from huton.core.access.credentials import Credentials
 from huton.core.kv.commands import Acquire
 
-log: Final = logging.getLogger("huton.frontends")
+log: Final = get_logger("huton.frontends")
 
 
 class Certificates(Protocol):

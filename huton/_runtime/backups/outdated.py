@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import errno
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -25,6 +24,7 @@ from huton._runtime.node.recovery.startup import verify_state
 from huton._runtime.node.restore import Origin, read_origin, write_durably
 from huton._runtime.node.stopped_member import replay_sole_member
 from huton._util.system import files
+from huton._util.system.loggers import get_logger
 from huton.config import Config, restores_on_start
 from huton.core.archive.catalog import SEGMENTS
 from huton.core.archive.history import TIMELINES, History, decode_history
@@ -39,7 +39,7 @@ from huton.core.statemachine import StateReader
 from huton.core.storage.interface import Storage
 from huton.errors import ConfigError, CorruptRecord, FormatTooNew, HutonError
 
-log: Final = logging.getLogger("huton.backup")
+log: Final = get_logger("huton.backup")
 
 RESPONSE_WAIT_S: float = 1.5
 """How long a start waits for the comparison."""

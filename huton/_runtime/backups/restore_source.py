@@ -7,7 +7,6 @@ whole state, in a new timeline.
 from __future__ import annotations
 
 import errno
-import logging
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, closing, contextmanager
@@ -36,6 +35,7 @@ from huton._runtime.node.restore import (
 from huton._runtime.object_store import REQUESTS_MAX, ObjectStore
 from huton._util.object_url import ARCHIVE_NAME, BACKUP_SUFFIXES, parse_object_url
 from huton._util.system import files
+from huton._util.system.loggers import get_logger
 from huton._util.user_files import open_chunks
 from huton._util.version import DATA_VERSION, Upgrade, earliest_upgrade
 from huton.config import Config, restores_on_start
@@ -52,7 +52,7 @@ from huton.core.kv.timeline import TIMELINES_SINCE
 from huton.core.storage.interface import Storage
 from huton.errors import BackupUnavailable, ConfigError, CorruptRecord, FormatTooNew, StorageError
 
-log: Final = logging.getLogger("huton.backup")
+log: Final = get_logger("huton.backup")
 
 T = TypeVar("T")
 

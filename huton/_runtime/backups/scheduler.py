@@ -9,7 +9,6 @@ A node that stops writes a *final backup* of the writes that no backup has yet.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from pathlib import Path
@@ -23,6 +22,7 @@ from huton._runtime.backend.submit import submit
 from huton._runtime.backups.directory import BackupFile
 from huton._util.object_url import ObjectUrl
 from huton._util.settings_table import FINAL_BACKUP_TIMEOUT_S
+from huton._util.system.loggers import get_logger
 from huton.core.kv.backup_schedule import (
     REASON_CHARACTERS_MAX,
     BackupCommand,
@@ -35,7 +35,7 @@ from huton.core.kv.backup_schedule import (
 from huton.core.kv.results import ChangeResult
 from huton.errors import HutonError, NoLeader, NotUpgraded, RequestError, StorageError, ViewExpired
 
-log: Final = logging.getLogger("huton.backup")
+log: Final = get_logger("huton.backup")
 
 POLL_NS: Final = 1_000_000_000
 """How often a member checks whether a backup is due. An interval below 10 s shortens this."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -20,6 +19,7 @@ from huton._runtime.node.driver import ReplicaDriver
 from huton._runtime.node.restore import Origin
 from huton._util.object_url import parse_object_url
 from huton._util.settings_table import FINAL_BACKUP_TIMEOUT_S
+from huton._util.system.loggers import get_logger
 from huton.config import Config, restores_on_start
 from huton.core.archive.audit import Audit
 from huton.core.archive.prefix import ClusterArchive
@@ -29,7 +29,7 @@ from huton.core.kv.timeline import TIMELINES_SINCE
 from huton.core.storage.interface import Storage
 from huton.errors import HutonError
 
-log: Final = logging.getLogger("huton.backup")
+log: Final = get_logger("huton.backup")
 
 STOPPING_S_MAX: Final = 600.0
 """A program that still runs this long after SIGTERM is not stopping, and its node returns to normal."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import logging
 import math
 from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing, suppress
@@ -15,6 +14,7 @@ import attrs
 from huton._runtime.backups.archive_store import open_target
 from huton._runtime.backups.directory import BackupDirectory, BackupFile, staging_directory
 from huton._runtime.backups.outdated import IS_COPY, CopyGuard
+from huton._util.system.loggers import get_logger
 from huton.config import Config
 from huton.core.archive.history import Timeline
 from huton.core.archive.lineage import ListedBackup, list_backups
@@ -23,7 +23,7 @@ from huton.core.archive.prefix import ClusterArchive
 from huton.core.archive.survey import Position
 from huton.errors import RequestError, StorageError
 
-log: Final = logging.getLogger("huton.backup")
+log: Final = get_logger("huton.backup")
 
 
 class StoredBackups:

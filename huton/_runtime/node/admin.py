@@ -5,7 +5,6 @@ Admin requests are idempotent, so the requester simply retries when a reply is l
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -17,6 +16,7 @@ import trio
 from huton._runtime.node.driver import ReplicaDriver
 from huton._runtime.node.logs.errors import ErrorLog
 from huton._util.address import Address, parse_address
+from huton._util.system.loggers import get_logger
 from huton.core.raft.effects import ChangeFinished, FailureReason
 from huton.core.raft.events import ChangeMembers, TransferLeadership
 from huton.core.raft.membership import MEMBERSHIP_CHANGES_SINCE
@@ -353,7 +353,7 @@ def _is_repeated_addition(change: AdminChangeMembers, configuration: Configurati
 
 # Membership operations for operators: they take names and addresses, and raise errors that say what to do.
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 CONCURRENT_JOINS_MAX: Final = 16
 """The maximum number of join requests handled at once. Further nodes have to retry."""

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 import re
 
 from huton._runtime.eventloop.env import Env
 from huton._runtime.node.recovery.rejoin import set_data_aside
 from huton._runtime.node.stopped_member import is_unused
+from huton._util.system.loggers import get_logger
 from huton._util.system.tcp import gethostname
 from huton.config import Config, DirectoryConfig
 from huton.core.bootstrap.force_new_cluster import has_replaced
@@ -17,7 +17,7 @@ from huton.core.storage.interface import Storage
 from huton.core.wire.handshake import member_name
 from huton.errors import ConfigError, WrongCluster, WrongIdentity
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 
 def open_storage(config: Config, env: Env, incarnation: bytes) -> Storage:

@@ -17,6 +17,7 @@ from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.logs.errors import ErrorLog
 from huton._runtime.node.restore import InitialState
 from huton._runtime.node.version_hold import inherit_upgrade
+from huton._util.system.loggers import get_logger
 from huton.config import Config, DirectoryConfig
 from huton.core.bootstrap.driver_interface import (
     AddressesResolved,
@@ -50,7 +51,7 @@ from huton.core.wire.bootstrap import MEMBERS_MAX, BootstrapMessage
 from huton.core.wire.handshake import Hello, member_name
 from huton.errors import StorageError, WrongCluster
 
-log = logging.getLogger("huton.bootstrap")
+log = get_logger("huton.bootstrap")
 
 INBOX_MAX: Final = 1024
 """The maximum number of events queued during a disk sync. Further events are dropped, and peers send them again."""

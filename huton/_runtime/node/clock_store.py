@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 from threading import Lock  # noqa: TID251  # starts no thread; the disk's threads call ``save``
 from typing import Any, Final, NoReturn
@@ -13,13 +12,14 @@ import trio
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.ticker import sleep_aligned
 from huton._runtime.node.restore import Origin
+from huton._util.system.loggers import get_logger
 from huton.core.kv.leases import may_have_leases
 from huton.core.replica import Replica
 from huton.core.replica.clock_record import changed_record, restore_clock
 from huton.core.storage.interface import ClockRecord, Storage
 from huton.errors import NoSpace, StorageError
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 CHECK_INTERVAL_NS: Final = 1_000_000_000
 """How often a node that writes nothing checks whether its wall clock has been set."""

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, suppress
 from itertools import accumulate
@@ -16,6 +15,7 @@ from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.checkpoint_pacing import yield_gil
 from huton._runtime.node.driver import ReplicaDriver
+from huton._util.system.loggers import get_logger
 from huton.core.raft.effects import Persist
 from huton.core.raft.events import Checkpointed
 from huton.core.raft.types import Index, NodeId, Snapshot
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from huton._lmdb.storage import LmdbStorage
 
 
-log = logging.getLogger("huton.disk")
+log = get_logger("huton.disk")
 
 POLL_INTERVAL_S: Final = 0.05
 

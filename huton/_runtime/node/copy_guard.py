@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 from threading import Lock  # noqa: TID251  # starts no thread; the disk's threads call ``save_mark``
 from typing import Final, NoReturn
@@ -12,13 +11,14 @@ import trio
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.ticker import sleep_aligned
 from huton._runtime.node.transport.address_store import AddressStore
+from huton._util.system.loggers import get_logger
 from huton.core.peers import AddressBook
 from huton.core.raft import Raft
 from huton.core.raft.types import NO_COMMIT_MARK
 from huton.core.storage.interface import Storage
 from huton.errors import StorageError
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 MARK_INTERVAL_NS: Final = 1_000_000_000
 """How often a member that writes nothing stores a commit mark that has changed."""

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from pathlib import Path
 from typing import Final, NoReturn
 
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.ticker import sleep_aligned
 from huton._util.security.secret_files import read_regular_file, warn_if_readable_by_others
+from huton._util.system.loggers import get_logger
 from huton.config import Config
 from huton.core.access.credentials import Credential, Credentials, parse_credentials
 from huton.errors import ConfigError
 
-log: Final = logging.getLogger("huton.node")
+log: Final = get_logger("huton.node")
 
 POLL_INTERVAL_NS: int = 1_000_000_000
 """How often the file is read. A change is loaded once two reads agree, so that a partly written file is not loaded."""

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 from pathlib import Path
 from typing import Final
 
 from huton._lmdb.markers import is_claimed, is_data_directory
+from huton._util.system.loggers import get_logger
 from huton.config import Config, DirectoryConfig
 from huton.errors import ConfigError, StorageError, WrongCluster
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 IGNORED_PREFIXES: Final = (".", "shared.", "lost+found")
 """A directory counts as empty if all its names start with one of these. ``shared.*`` are huton's own lock files."""

@@ -8,7 +8,6 @@ D3 and D6 in ``docs/internals/disk.md``).
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -23,6 +22,7 @@ from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.checkpoint_pacing import PacedChanges, yield_gil
 from huton._runtime.node.histogram import LatencyHistogram
 from huton._runtime.node.timers import STALL_THRESHOLD_NS
+from huton._util.system.loggers import get_logger
 from huton.core.raft.effects import DropSnapshot, Persist, PersistSnapshot, ReadLog
 from huton.core.raft.events import DiskSpaceChanged, LogRead, SnapshotReceived, Timeout
 from huton.core.raft.types import Entry, Index, NodeId, Term
@@ -33,7 +33,7 @@ from huton.errors import CorruptRecord, NoSpace, StorageError
 
 T = TypeVar("T")
 
-log = logging.getLogger("huton.disk")
+log = get_logger("huton.disk")
 
 FREE_SPACE_POLL_NS: Final = 1_000_000_000
 """How often free space is checked while the disk is full."""

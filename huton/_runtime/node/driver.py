@@ -13,7 +13,6 @@ All code that touches the replica runs in trio's thread without awaiting, so the
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from functools import partial
@@ -39,6 +38,7 @@ from huton._runtime.node.logs.refused_messages import RefusedMessages
 from huton._runtime.node.request_waiters import ReadBatcher, Result, ResultCallback, TaskWaiter, WriteWaiters
 from huton._runtime.node.timers import ReplicaTimers
 from huton._util.pacing import pace
+from huton._util.system.loggers import get_logger
 from huton.core.kv.renewals import RenewalForecast
 from huton.core.raft.effects import DropSnapshot, MessageRefused, Persist, PersistSnapshot, ReadLog
 from huton.core.raft.events import PeerRestarted, PeerUnreachable, PersistFailed, SnapshotSent, Timeout
@@ -66,7 +66,7 @@ from huton.core.wire.forwarding import PeerMessage
 from huton.core.wire.messages import VERSIONED_MESSAGES, downgrade_message
 from huton.errors import AdminRequestRefused, NoLeader, OutcomeUnknown, Overloaded, StorageError
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 DRAIN_POLL_NS: Final = 5_000_000
 

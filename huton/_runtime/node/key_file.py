@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import ssl
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -13,10 +12,11 @@ from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.ticker import sleep_aligned
 from huton._util.security.keys import CLUSTER_KEY, Keys, load_keys
 from huton._util.security.secret_files import warn_if_readable_by_others
+from huton._util.system.loggers import get_logger
 from huton.config import Config
 from huton.errors import ConfigError
 
-log: Final = logging.getLogger("huton.node")
+log: Final = get_logger("huton.node")
 
 POLL_INTERVAL_NS: int = 1_000_000_000
 """How often the file is read. A change is loaded once two reads agree, so that a partly written file is not loaded."""

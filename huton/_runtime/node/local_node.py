@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -45,6 +44,7 @@ from huton._runtime.node.transport.names import follow_names
 from huton._runtime.node.transport.peer_callbacks import NodePeerCallbacks
 from huton._runtime.node.transport.redis_ports import RedisPorts
 from huton._runtime.node.version_hold import VersionHold
+from huton._util.system.loggers import get_logger
 from huton.config import Address, Config
 from huton.core.access.credentials import Credentials
 from huton.core.peers import Peers
@@ -70,7 +70,7 @@ if TYPE_CHECKING:
     from huton.core.archive.shipper import Shipper
 
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 REJOINING: Final = "autopilot removed this member while it was unreachable, and it is joining the cluster again"
 

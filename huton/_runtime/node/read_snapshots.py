@@ -6,7 +6,6 @@ limited, and each one expires even if it is never closed.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from threading import get_ident  # noqa: TID251  # starts no thread; only identifies the calling thread
 from typing import Final, NoReturn
@@ -15,11 +14,12 @@ from huton._runtime.eventloop.env import Clock
 from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.logs.errors import ErrorLog
+from huton._util.system.loggers import get_logger
 from huton.core.statemachine import StateReader
 from huton.core.storage.interface import LiveState, PinnedState
 from huton.errors import Overloaded, ViewExpired
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 VIEWS_MAX: Final = 64
 """The maximum number of views (point-in-time snapshots for reading) that can be open at once on one node."""

@@ -8,12 +8,13 @@ from typing import Final, NoReturn
 
 from huton._runtime.eventloop.env import Clock
 from huton._runtime.node.driver import ReplicaDriver
+from huton._util.system.loggers import get_logger
 from huton._util.text import escape_controls
 from huton.config import Config
 from huton.core.raft.types import Member
 from huton.core.wire.handshake import member_name
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 LOG_INTERVAL_NS: Final = 10_000_000_000
 """The minimum interval between two "still waiting" warnings."""

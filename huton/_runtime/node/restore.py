@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from io import BufferedIOBase
@@ -16,6 +15,7 @@ from huton._lmdb.markers import is_data_directory
 from huton._runtime.object_store import is_temporary, require_obstore
 from huton._util.system.files import is_stream, open_file, open_from_start
 from huton._util.system.fsync import sync_directory, sync_file
+from huton._util.system.loggers import get_logger
 from huton._util.user_files import is_backup_folder, open_decompressed
 from huton._util.version import Upgrade
 from huton.config import Config
@@ -28,7 +28,7 @@ from huton.core.kv.timeline import raise_job_ids
 from huton.core.replica.revisions import revision_record
 from huton.errors import BackupUnavailable, ConfigError, StorageError
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 ORIGIN_FILE: Final = "restored"
 

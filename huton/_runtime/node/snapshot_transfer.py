@@ -7,7 +7,6 @@ snapshot therefore arrives eventually, even if the connection is unreliable or t
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, Generic, NoReturn, Protocol, TypeVar
@@ -28,6 +27,7 @@ from huton._runtime.node.snapshot_stream import (
     send_message,
 )
 from huton._runtime.node.transport.frames import expect_payload
+from huton._util.system.loggers import get_logger
 from huton.core.raft.effects import SendSnapshot
 from huton.core.raft.types import NodeId, Term
 from huton.core.storage.interface import SnapshotReader, SnapshotWriter, Storage
@@ -113,7 +113,7 @@ class ResumableSnapshots(Generic[T]):
             await self.discard(peer)
 
 
-log = logging.getLogger("huton.snapshots")
+log = get_logger("huton.snapshots")
 
 CHUNK_BYTES: Final = 1 << 20
 """The size of the chunks in which a snapshot is sent."""

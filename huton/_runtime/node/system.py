@@ -5,7 +5,6 @@ No other module of the node may use them directly.
 
 from __future__ import annotations
 
-import logging
 import socket
 import time
 from collections.abc import Callable, Iterator
@@ -21,6 +20,7 @@ from huton._runtime.eventloop.env import Clock, Env, Network, Poller
 from huton._runtime.eventloop.poller import open_poller
 from huton._util.fork_safety import close_in_children, detect_fork
 from huton._util.system.boot_clock import boot_clock_ns, read_boot_id
+from huton._util.system.loggers import get_logger
 from huton._util.system.tcp import enable_keepalive, receive_nowait, send_nowait, set_user_timeout
 from huton.config import Config
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-log: Final = logging.getLogger("huton.node")
+log: Final = get_logger("huton.node")
 
 THREADS_MAX: Final = 4
 """The maximum number of worker threads per node. When all are busy, further blocking calls wait.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 import ssl
 from collections.abc import Callable
@@ -14,9 +13,10 @@ import trio
 
 from huton._runtime.eventloop.env import Env
 from huton._util.security.tls import CONTEXTS, Tls, TlsSource, load_tls, read_certificate, replace_loaded_contexts
+from huton._util.system.loggers import get_logger
 from huton.errors import ConfigError
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 POLL_INTERVAL_S: Final = 10.0
 """How often the TLS files are checked for changes.

@@ -9,7 +9,6 @@ both rules. A member holds the version in two ways:
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
@@ -18,6 +17,7 @@ import trio
 
 from huton._runtime.eventloop.env import Env
 from huton._runtime.node.driver import ReplicaDriver
+from huton._util.system.loggers import get_logger
 from huton._util.version import DATA_VERSION, HELD_VERSION_MIN, HOLD_MS, WAITING_FIXES, Upgrade, oldest_release
 from huton.config import Config
 from huton.core.archive.catalog import format_time
@@ -26,7 +26,7 @@ from huton.core.raft.types import Member
 from huton.core.storage.interface import Storage
 from huton.errors import AdminRequestRefused, NoLeader, NotUpgraded, OutcomeUnknown, RequestError
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 CHECK_INTERVAL_S: Final = 60.0
 """How often a member checks whether the hold has ended."""

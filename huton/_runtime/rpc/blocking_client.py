@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import socket
 import sys
@@ -20,6 +19,7 @@ from huton._runtime.rpc.handshake import ClientHandshake
 from huton._util.fork_safety import close_in_children
 from huton._util.system.boot_clock import steady_clock_s
 from huton._util.system.forks import process_local_int
+from huton._util.system.loggers import get_logger
 from huton._util.system.signals import without_sigpipe
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
@@ -34,7 +34,7 @@ from huton.core.wire.rpc import (
 )
 from huton.errors import FrameError, HutonError, NoLeader, NotUpgraded, ViewExpired
 
-log: Final = logging.getLogger("huton.node")
+log: Final = get_logger("huton.node")
 
 RECEIVE_BYTES: Final = 1 << 16
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
@@ -18,6 +17,7 @@ from huton._runtime.eventloop.wakeup import TaskWaiter, Wakeup
 from huton._runtime.rpc.client_protocol import Loan, PendingCalls, Result, ResultCallback
 from huton._runtime.rpc.handshake import ClientHandshake
 from huton._runtime.rpc.send_buffer import SendBuffer
+from huton._util.system.loggers import get_logger
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
     ClientKeepAlive,
@@ -41,7 +41,7 @@ from huton.errors import (
     WrongCluster,
 )
 
-log: Final = logging.getLogger("huton.node")
+log: Final = get_logger("huton.node")
 
 FATAL_ERRORS: Final = (MemberRemoved, NameTaken, OutdatedCopy, SafetyViolation, WrongCluster)
 """The errors that no restart of a shared node cures. They end the block of each program."""

@@ -24,6 +24,7 @@ from huton._lmdb.permissions import inherit_access
 from huton._util.log_format import EscapingFormatter
 from huton._util.system.files import open_file
 from huton._util.system.forks import register_at_fork
+from huton._util.system.loggers import get_logger
 from huton._util.system.processes import open_log
 from huton._util.text import escape_controls
 
@@ -147,9 +148,9 @@ class LogReader:
         for level, name, message, output in ENTRY.findall(data.decode(errors="replace").replace("\r\n", "\n")):
             if output:
                 text = escape_controls(output[:RECORD_CHARACTERS_MAX], keep="\n\t")
-                logging.getLogger("huton.owner").warning("the node process printed: %s", text)
+                get_logger("huton.owner").warning("the node process printed: %s", text)
             elif level in ("WARNING", "ERROR", "CRITICAL") and name != START_LOGGER:
-                logging.getLogger(name).log(getattr(logging, level), "%s", message.replace(f"\n{INDENT}", "\n"))
+                get_logger(name).log(getattr(logging, level), "%s", message.replace(f"\n{INDENT}", "\n"))
 
     def _read_new_lines(self) -> bytes:
         older = b""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -17,6 +16,7 @@ from huton._server.common.lingering_close import close_gracefully
 from huton._server.common.reply_budget import SMALL_MESSAGE_BYTES, get_reply_budget
 from huton._server.common.tracebacks import clear_tracebacks
 from huton._util.log_limiter import MINUTE_NS, RateLimitedLog
+from huton._util.system.loggers import get_logger
 from huton._util.system.processes import open_files_limit
 from huton.config import Address
 from huton.core.access.credentials import Credentials
@@ -25,7 +25,7 @@ from huton.core.peers.eviction import EVICTION_WARNING_KIND, PendingConnections
 
 __all__ = ["RECEIVE_BYTES", "SEND_TIMEOUT_S", "ClientSlot", "ConnectionStats", "listen", "send"]
 
-log = logging.getLogger("huton.frontends")
+log = get_logger("huton.frontends")
 
 RECEIVE_BYTES: Final = 65_536
 """Maximum number of bytes per read from a connection."""

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 from pathlib import Path
 from typing import Final
 
+from huton._util.system.loggers import get_logger
 from huton._util.system.permissions import other_readers
 from huton._util.text import decode_text
 from huton.errors import ConfigError
 
-log: Final = logging.getLogger("huton.secrets")
+log: Final = get_logger("huton.secrets")
 
 
 def read_secret(option: str, path: Path | None) -> str | None:

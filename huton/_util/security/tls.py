@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -13,9 +12,10 @@ from weakref import WeakKeyDictionary
 import attrs
 
 from huton._util.public import public
+from huton._util.system.loggers import get_logger
 from huton.errors import ConfigError
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 CONTEXTS: Final = ("accept", "dial")
 

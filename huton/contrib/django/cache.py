@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -26,6 +25,7 @@ import huton.aio
 import huton.sync
 from huton._api.bridge.parts import local_hit, read_value, write_parts
 from huton._api.bridge.write_behind import BackgroundSets
+from huton._util.system.loggers import get_logger
 from huton.contrib.django.encoding import (
     batches,
     decode_builtin_value,
@@ -40,7 +40,7 @@ from huton.contrib.django.outages import OUTAGE_ERRORS, is_down, note_outage, sk
 
 __all__ = ["SESSION_PREFIX", "HutonCache", "aget_node", "get_node"]
 
-log = logging.getLogger("huton.contrib.django")
+log = get_logger("huton.contrib.django")
 
 SESSION_PREFIX: Final = "django.contrib.sessions.cache"
 """The prefix of the keys that Django's cache session engine writes."""

@@ -6,7 +6,6 @@ the cache, while a background thread repeats a read until the cluster answers.
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections import Counter
@@ -14,10 +13,11 @@ from contextlib import suppress
 from typing import Final
 
 import huton
+from huton._util.system.loggers import get_logger
 from huton.contrib.django.locations import Location
 from huton.contrib.django.options import CacheOptions
 
-log = logging.getLogger("huton.contrib.django")
+log = get_logger("huton.contrib.django")
 
 OUTAGE_ERRORS: Final = (huton.NoLeader, huton.OutcomeUnknown)
 

@@ -7,7 +7,6 @@ wraps the constructors of Django's WSGI and ASGI handlers. Do not extend this to
 
 from __future__ import annotations
 
-import logging
 import sys
 import threading
 import time
@@ -20,11 +19,12 @@ from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
 
 from huton._api.sigterm import expect_node
+from huton._util.system.loggers import get_logger
 from huton.contrib.django.checks import valid_caches
 from huton.contrib.django.nodes import NodeSource
 from huton.contrib.django.task_backend.checks import valid_task_backends
 
-log = logging.getLogger("huton.contrib.django")
+log = get_logger("huton.contrib.django")
 
 START_WAIT_S: Final = 5.0
 """How long a server waits for its nodes. They then continue to open in the background."""

@@ -20,6 +20,7 @@ from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import Call, State, Step, StepKind, busy_key, pause_key
 from huton._runtime.runs.store import RunStore
 from huton._util.public import public
+from huton._util.system.loggers import get_logger
 from huton.tasks._calls.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection, Known
 from huton.tasks._calls.overruns import Overrun, Watchdog
 from huton.tasks._calls.replay_log import ReplayLog
@@ -27,7 +28,7 @@ from huton.tasks._calls.runtimes import Runtime, start_thread
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks.options import RetryIf
 
-log: Final = logging.getLogger("huton.tasks")
+log: Final = get_logger("huton.tasks")
 
 T = TypeVar("T")
 

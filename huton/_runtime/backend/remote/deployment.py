@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 from typing import Final
 
@@ -18,10 +17,11 @@ from huton._runtime.shared.deployments import ON_START, SETTLE_S
 from huton._runtime.shared.directory import HANDOVER_FILE, Role, SharedDirectory
 from huton._runtime.shared.handover import MessageReader, Notice, Offer, encode_message
 from huton._runtime.shared.legacy import REPLACEABLE_RPC_VERSION, find_legacy_group, inherit_settings
+from huton._util.system.loggers import get_logger
 from huton.config import Config, DirectoryConfig
 from huton.errors import HutonError, NoLeader, RequestError
 
-log: Final = logging.getLogger("huton.node")
+log: Final = get_logger("huton.node")
 
 RECONNECT_DELAY_S: Final = 0.25
 """The delay between attempts to reach the owner. It is far below ``SETTLE_S``, so a new owner hears of all programs."""

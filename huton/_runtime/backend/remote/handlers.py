@@ -7,7 +7,6 @@ closes, the node closes all of its handles.
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import AsyncGenerator, Callable
 from contextlib import nullcontext
@@ -47,6 +46,7 @@ from huton._util.fork_safety import close_in_children
 from huton._util.log_limiter import RateLimitedLog
 from huton._util.system.files import remove_file
 from huton._util.system.local_sockets import for_trio
+from huton._util.system.loggers import get_logger
 from huton.core.access.policy import FULL_ACCESS, Permissions, Role, rpc_rule
 from huton.core.kv.field_types import BucketName, Keys, LockName, LockToken, RangeBound, Revision
 from huton.core.kv.queries import ReadContext, decode_query
@@ -384,7 +384,7 @@ class RpcConnectionState:
 
 # Serving RPC clients: listeners, authentication, and the node methods that clients may call.
 
-log: Final = logging.getLogger("huton.node")
+log: Final = get_logger("huton.node")
 
 _error_log: Final = ErrorLog(log)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
@@ -18,10 +17,11 @@ from huton._runtime.shared.directory import (
     SharedDirectory,
 )
 from huton._util.settings_table import FINAL_BACKUP_TIMEOUT_S
+from huton._util.system.loggers import get_logger
 from huton.config import Config, restores_on_start
 from huton.errors import HutonError, StorageError
 
-log: Final = logging.getLogger("huton.node")
+log: Final = get_logger("huton.node")
 
 RELEASE_TIMEOUT_S: Final = 4.0
 """How long the last client waits for the node's process to exit. The process then finishes closing by itself."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from functools import partial
@@ -36,11 +35,12 @@ from huton._runtime.shared.directory import (
     SharedDirectory,
 )
 from huton._runtime.shared.node_log import LogReader, following
+from huton._util.system.loggers import get_logger
 from huton._util.system.permissions import is_write_protected
 from huton.config import Config, DirectoryConfig, restores_on_start
 from huton.errors import NoLeader
 
-log: Final = logging.getLogger("huton.node")
+log: Final = get_logger("huton.node")
 
 CONNECT_RETRY_S: Final = 0.005
 """The delay between connection attempts while the node's process is starting, or is replacing one that exited."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final, NoReturn
@@ -17,8 +16,9 @@ from huton._runtime.rpc.client import RpcClient
 from huton._runtime.rpc.client_protocol import ROLLED_BACK_MESSAGE
 from huton._runtime.rpc.mapped_reader import MappedReader
 from huton._runtime.rpc.thread_writes import ThreadWriter
+from huton._util.system.loggers import get_logger
 
-log: Final = logging.getLogger("huton.node")
+log: Final = get_logger("huton.node")
 
 FILES_POLL_S: Final = 2.0
 """How often a client repeats the node's new warnings, and frees the disk space of files that the node has replaced."""

@@ -15,7 +15,6 @@ fails, the waiting callers proceed without a turn.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -25,6 +24,7 @@ import trio
 from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.backend.leases.lock_lease import LockLease
 from huton._runtime.node.logs.errors import ErrorLog
+from huton._util.system.loggers import get_logger
 from huton.core.kv.commands import Acquire
 from huton.core.kv.queries import TurnsQuery
 from huton.errors import HutonError, InvalidRequest
@@ -55,7 +55,7 @@ TOKEN_BYTES: Final = 8
 LABEL: Final = "transact"
 """Explains a turn lock in the lock listings of older members, which do not hide it."""
 
-_error_log: Final = ErrorLog(logging.getLogger("huton.node"))
+_error_log: Final = ErrorLog(get_logger("huton.node"))
 
 
 class Turn:

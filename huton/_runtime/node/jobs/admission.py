@@ -7,13 +7,13 @@ because every member stores the same data. It also refuses any large write that 
 
 from __future__ import annotations
 
-import logging
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Sequence
 from operator import itemgetter
 from typing import Final
 
 from huton._runtime.eventloop.env import Clock
+from huton._util.system.loggers import get_logger
 from huton._util.text import quote_bytes
 from huton.core.kv.commands import Command, TransactionCommand, decode_command, frees_space
 from huton.core.kv.conditions import LeaseHeld
@@ -30,7 +30,7 @@ from huton.core.replica import Replica
 from huton.core.storage.interface import FreeSpace
 from huton.errors import CommandFailed, StorageError, StorageFull
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 LOG_INTERVAL_NS: Final = 60_000_000_000
 """The shortest time between two warnings about refused jobs."""

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from typing import Final
 
 import attrs
 
 from huton._runtime.eventloop.env import Clock
+from huton._util.system.loggers import get_logger
 from huton.core.raft.effects import RoleChanged
 from huton.core.raft.types import LEADER, Configuration, Decision, DecisionKind, MemberRole, NodeId
 from huton.core.replica import DisputeChanged, StatesDiffer
 from huton.core.wire.handshake import member_name
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 EVENTS_MAX: Final = 50
 """The maximum number of events in the event log. When the log is full, the oldest event is dropped."""

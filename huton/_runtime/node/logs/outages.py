@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from typing import Final, NoReturn
 
@@ -10,11 +9,12 @@ import attrs
 
 from huton._runtime.eventloop.env import Clock
 from huton._runtime.eventloop.ticker import sleep_aligned
+from huton._util.system.loggers import get_logger
 from huton.core.raft import Raft
 from huton.core.raft.types import NodeId
 from huton.core.wire.handshake import member_name
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 CHECK_INTERVAL_NS: Final = 5_000_000_000
 """How often the node checks which members are unreachable."""

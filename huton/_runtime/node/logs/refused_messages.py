@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from typing import Final
 
+from huton._util.system.loggers import get_logger
 from huton.core.raft.effects import MessageRefused
 from huton.core.raft.types import NodeId
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 LOGGED_MAX: Final = 256
 """The maximum number of (sender, reason) pairs that are remembered to suppress duplicate log lines."""

@@ -6,7 +6,6 @@ contains only committed entries, so a follower's snapshot is valid too.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -16,6 +15,7 @@ import trio
 
 from huton._runtime.eventloop.env import Env
 from huton._runtime.node.snapshot_stream import DISK_TIMEOUT_S, receive_chunk, receive_message, send_message
+from huton._util.system.loggers import get_logger
 from huton.core.raft.types import Index, Member, NodeId
 from huton.core.replica import Checkpoint
 from huton.core.replica.disk_queue import checkpoint_fits
@@ -30,7 +30,7 @@ from huton.core.wire.snapshots import (
 )
 from huton.errors import FrameError, NoSpace, RemoteError, StorageError
 
-log = logging.getLogger("huton.snapshots")
+log = get_logger("huton.snapshots")
 
 RETRY_DELAY_NS: Final = 1_000_000_000
 """The delay before the member asks all peers again, after none of them provided a snapshot."""

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from functools import partial
 from typing import Final
 
 import attrs
 
 from huton._runtime.eventloop.env import Env
+from huton._util.system.loggers import get_logger
 from huton.config import Config, DirectoryConfig
 from huton.core.kv.commands import frees_space
 from huton.core.kv.machine import KeyValueMachine
@@ -16,7 +16,7 @@ from huton.core.raft.types import DATA_VERSION, NodeId, RaftConfig
 from huton.core.replica import AutopilotConfig, Replica, ReplicaConfig
 from huton.core.storage.interface import Storage
 
-log = logging.getLogger("huton.node.recovery.startup")
+log = get_logger("huton.node.recovery.startup")
 
 VERIFY_BUDGET_NS: Final = 300_000_000
 """The time that startup spends checking the on-disk state for corruption.

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import logging
 from functools import partial
 from typing import Final, NoReturn
 
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.logs.errors import ErrorLog
+from huton._util.system.loggers import get_logger
 from huton.core.peers import AddressBook
 from huton.core.raft.types import Member
 from huton.core.storage.interface import Storage
 from huton.errors import NoSpace, StorageError
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 
 class AddressStore:

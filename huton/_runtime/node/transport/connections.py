@@ -20,6 +20,7 @@ from huton._runtime.eventloop.reactor import Reactor, ReactorWakeup
 from huton._runtime.node.logs.errors import connect_failure_reason, format_error, format_error_types
 from huton._util.address import parse_address
 from huton._util.security.keys import HTTP_PROTOCOL, explain_key_failure
+from huton._util.system.loggers import get_logger
 from huton.config import Tls
 from huton.core.peers import Close, Detach, Dial, Flush, PeerConnection, PeerReport, Peers, SaveAddresses
 from huton.core.peers.outgoing import DIAL_TIMEOUT_NS
@@ -89,7 +90,7 @@ class PeerSocket:
             self.scope.cancel()
 
 
-log = logging.getLogger("huton.links")
+log = get_logger("huton.links")
 
 RECEIVE_BYTES: Final = 1 << 18
 """The maximum size of one read from a connection."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -15,11 +14,12 @@ from huton._runtime.eventloop.env import Env, Network
 from huton._runtime.eventloop.ticker import sleep_aligned
 from huton._runtime.node.transport.names import SEARCH_INTERVAL_NS, resolve_all
 from huton._util.address import Address, is_address, parse_address
+from huton._util.system.loggers import get_logger
 from huton._util.system.tcp import gethostname, is_missing_address
 from huton.config import ANY_HOST, NO_ADDRESS, Config, DirectoryConfig, Tls
 from huton.errors import AddressUnavailable, ConfigError
 
-log = logging.getLogger("huton.node")
+log = get_logger("huton.node")
 
 LOG_EVERY_ATTEMPTS: Final = 10
 """A node that cannot choose its address logs that after every this many attempts."""

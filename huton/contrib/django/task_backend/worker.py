@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import secrets
 import socket
@@ -24,6 +23,7 @@ from django.utils.json import normalize_json
 
 from huton._runtime.runs.records import Call, State, index_prefix, keys_of
 from huton._runtime.runs.store import RunStore
+from huton._util.system.loggers import get_logger
 from huton.contrib.django.task_backend.backend import HutonTaskBackend, running_job
 from huton.contrib.django.task_backend.results import find_task, to_result
 from huton.tasks._calls.attempt import Attempt
@@ -33,7 +33,7 @@ from huton.tasks._calls.runtimes import BLOCKING, Runtime, complete
 from huton.tasks._calls.supervisor import Function
 from huton.tasks._worker.application import SCHEDULED, Application, Delivery, Outcome, Schedule, growing_delay
 
-log = logging.getLogger("huton.contrib.django.worker")
+log = get_logger("huton.contrib.django.worker")
 
 T = TypeVar("T")
 
