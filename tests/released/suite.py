@@ -22,12 +22,7 @@ from tests.support.releases import LAST_RELEASE, ROOT, extract_release
 SELECTION = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
 
 RENAMED = {
-    "Guess": "SpeculativeTransaction",
-    "Journal": "ReplayLog",
-    "NodeCore": "LocalNode",
-    "STRAYS_MIN": "ABANDONED_THREADS_MIN",
-    "_backend._core": "_backend._node",
-    "_refile_run": "_migrate_run",
+    "remote.open.RELEASE_TIMEOUT_S": "remote.leave.RELEASE_TIMEOUT_S",
 }
 """The private names that the last release's tests use, and their current names."""
 
