@@ -16,7 +16,7 @@ from huton.core.raft.types import DATA_VERSION
 from tests.cluster.test_upgrade import data_version, redis_client, replace, start
 from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.command import huton
-from tests.support.releases import LAST_RELEASE, installed
+from tests.support.releases import UPGRADE_SOURCES, installed
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
@@ -50,12 +50,13 @@ def metric(child: Agent, name: str) -> float:
     return next(float(line.split()[-1]) for line in child.client.metrics().splitlines() if line.startswith(name))
 
 
-def test_mixed_members_agree_after_a_rolling_upgrade(tmp_path: Path) -> None:
-    """The last release writes the first checkpoints. Each member has its own hash seed."""
+@pytest.mark.parametrize("commit", UPGRADE_SOURCES)
+def test_mixed_members_agree_after_a_rolling_upgrade(commit: str, tmp_path: Path) -> None:
+    """The release writes the first checkpoints. Each member has its own hash seed."""
     pythons = [sys.executable, *filter(None, os.environ.get("OTHER_PYTHONS", "").split(os.pathsep))]
     children, random = make_agents(["a", "b", "c"], tmp_path), Random(0)
     settings = ("/usr/bin/env", "PYTHONSAFEPATH=1", f"HUTON_DATA_VERSION={DATA_VERSION}")
-    released = installed(LAST_RELEASE, tmp_path / "released")
+    released = installed(commit, tmp_path / "released")
     for child in children:
         child.command = released
     with stop_on_exit(children):

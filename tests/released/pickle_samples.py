@@ -1,4 +1,4 @@
-"""Load and use the pickles of 0.6.0, then do the same with this release's pickles of the same objects.
+"""Load and use the pickles of a release, then do the same with this code's pickles of the same objects.
 
 Run this program in a directory with the contents of ``pickles.tgz``: a pickle of each public class, error, record and
 handle, the module ``released_app``, and the data directories that the handles reach. ``pickles.json`` has the expected

@@ -50,7 +50,7 @@ def writing(python, name, directory):
     ("commit", "upgrade"),
     [
         pytest.param(commit, upgrade, marks=() if (commit, upgrade) == (LAST_RELEASE, "in place") else pytest.mark.long)
-        for commit in ("7a52dae2", LAST_RELEASE)
+        for commit in ("7a52dae2", "7cad2922", LAST_RELEASE)
         for upgrade in ("new environment", "in place", "in place, and a crash")
     ],
 )

@@ -69,7 +69,9 @@ NOT_LIMITS = {
         "scores._SIGN scores._ALL_BITS streams.ID_BYTES numbers._INTEGER_LIMIT parser._UNARY_PRIORITY patterns._ANY "
         "patterns._PERCENT encoding.* table.CLIENT_SESSION_ID_BASE table._OWNER_SHIFT "
         "stream_metadata.ID_BYTES groups.UNKNOWN fields.TOGETHER fields.APART fields.ALONE fields.TIME_BIAS "
-        "state._LIMITED_BAND gate.BLOCKED gate.TIMERS gate.ENTRANCE gate.KEY gate.TOTAL gate.RATE gate.*_BYTES"
+        "state._LIMITED_BAND gate.BLOCKED gate.TIMERS gate.ENTRANCE gate.KEY gate.TOTAL gate.RATE gate.*_BYTES "
+        "limiter.BLOCKED limiter.TIMERS limiter.REVOCABLE limiter.ADMISSION limiter.KEY limiter.TOTAL limiter.RATE "
+        "limiter.*_BYTES"
     ),
 }
 """Patterns for the constants that need no section, by reason."""

@@ -66,7 +66,14 @@ for record, text in zip(records, texts):
 """
 
 
-@pytest.mark.parametrize("commit", [commit for commit, version in RELEASED.items() if version >= SINCE])
+@pytest.mark.parametrize(
+    "commit",
+    [
+        pytest.param(commit, marks=pytest.mark.long if version == 10 else ())
+        for commit, version in RELEASED.items()
+        if version >= SINCE
+    ],
+)
 def test_every_released_class_is_found(commit: str, tmp_path: Path) -> None:
     """The release pickles a class under the module that defines it, so that module must stay."""
     sent = subprocess.check_output([*released_python(commit, tmp_path), "-c", SEND_CLASSES])
@@ -83,11 +90,12 @@ def test_released_objects_are_usable(commit: str, tmp_path: Path) -> None:
     subprocess.run([*sender, tmp_path / "data", *receiver], check=True)
 
 
-def test_the_samples_of_0_6_work_and_name_no_private_module_when_pickled_again(tmp_path: Path) -> None:
+@pytest.mark.parametrize("samples", [pytest.param("format-11", marks=pytest.mark.long), "format-12"])
+def test_the_samples_work_and_name_no_private_module_when_pickled_again(samples: str, tmp_path: Path) -> None:
     here = Path(__file__).parent
-    with tarfile.open(here / "format-11/pickles.tgz") as archive:
+    with tarfile.open(here / samples / "pickles.tgz") as archive:
         archive.extractall(tmp_path, filter="data")
-    command = sys.executable, "-m", "tests.released.pickle_samples", here / "format-11/pickles.json"
+    command = sys.executable, "-m", "tests.released.pickle_samples", here / samples / "pickles.json"
     env = os.environ | {"PYTHONPATH": str(here.parents[1])}
 
     subprocess.run([*command, *map(str, free_addresses(1))], cwd=tmp_path, env=env, check=True)

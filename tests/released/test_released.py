@@ -9,7 +9,7 @@
 locks) and ``session`` (an open client session with its last command and the stored result). It also has ``backup.gz``,
 a backup of ``log-only``, and ``schedule.jsonl``, a simulator run. Format 9 adds the samples of ``test_features.py`` and
 ``test_log.py``. Format 10 adds ``written_at``, the Unix time from which downtime counts, and the samples of
-``test_tasks.py``. Format 11 adds those of ``test_timelines.py``.
+``test_tasks.py``. Format 11 adds those of ``test_timelines.py``, and format 12 those of ``test_versions.py``.
 
 Formats 3, 5, 6 and ``format-7-prerelease`` come from development builds. From format 5 on they have ``ttl`` instead of
 ``ttls``, only the fence of each lock, and a file ``backup`` in the archive.
@@ -57,8 +57,10 @@ FORMATS = find_files(Path(__file__).parent, "format-*")
 
 EXPECTED: dict[Path, dict[str, Any]] = {path: json.loads((path / "expected.json").read_bytes()) for path in FORMATS}
 
-MARKS = {path: () if path.name in {f"format-{n}" for n in RELEASED.values()} else pytest.mark.long for path in FORMATS}
-"""The gate leaves out the directories of development builds."""
+GATE_FORMATS = {f"format-{version}" for version in RELEASED.values()} - {"format-9"}
+"""The gate leaves out the directories of development builds. For format 9, it has those of ``test_features.py``."""
+
+MARKS = {path: () if path.name in GATE_FORMATS else pytest.mark.long for path in FORMATS}
 
 SINGLE_NODE_FORMATS = [
     pytest.param(path, name, id=f"{path.name}-{name}", marks=MARKS[path])
@@ -82,7 +84,9 @@ BACKUPS = [path for path, contents in EXPECTED.items() if "backup" in contents]
 
 SINCE_FORMAT_7 = [path for path in FORMATS if "session" in EXPECTED[path]["three"]]
 
-since_format_7 = pytest.mark.parametrize("released", SINCE_FORMAT_7, ids=lambda path: path.name)
+since_format_7 = pytest.mark.parametrize(
+    "released", [pytest.param(path, id=path.name, marks=MARKS[path]) for path in SINCE_FORMAT_7]
+)
 
 NEW_BUCKET = b"written since"
 """The name of a bucket that no released directory contains."""

@@ -1,4 +1,4 @@
-"""Data goes from the last release to this one and back, with tasks and continuous backup, and no write is lost."""
+"""Data goes from a release to this one and back, with tasks and continuous backup, and no write is lost."""
 
 import json
 import shutil
@@ -10,15 +10,16 @@ import pytest
 
 import huton.sync
 from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
+from huton._util.version import DATA_VERSION
 from tests.cluster.load import Writer
 from tests.cluster.test_upgrade import check_logs, data_version, replace, start
 from tests.support.agents import make_agents, stop_on_exit
-from tests.support.releases import LAST_RELEASE, RELEASED, released_python
+from tests.support.releases import LAST_OLDER_FORMAT, LAST_RELEASE, RELEASED, released_python
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
-NEW, VERSION = (sys.executable,), RELEASED[LAST_RELEASE]
+NEW, VERSION = (sys.executable,), RELEASED[LAST_OLDER_FORMAT]
 
 PROGRAM = f"""
 import json, sys, huton.sync
@@ -50,7 +51,7 @@ with node:
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
-    return released_python(LAST_RELEASE, tmp_path_factory.mktemp("released"))
+    return released_python(LAST_OLDER_FORMAT, tmp_path_factory.mktemp("released"))
 
 
 @pytest.fixture
@@ -59,12 +60,12 @@ def run(tmp_path):
     (tmp_path / "backups").mkdir()
     numbers = iter(range(100))
 
-    def run(python, address=None, **settings):
+    def run(python, address=None, version=VERSION, **settings):
         backups = {"backup_dir": "backups", "backup_log_interval": 0.1}
         where = address or {"path": "data", "shared": False} | backups | settings
         command = [*python, "-c", PROGRAM, str(next(numbers)), json.dumps(where)]
-        version, held_until = json.loads(subprocess.check_output(command, cwd=tmp_path))
-        assert version == VERSION
+        found, held_until = json.loads(subprocess.check_output(command, cwd=tmp_path))
+        assert found == version
         return held_until
 
     return run
@@ -76,6 +77,18 @@ def test_directory_goes_back(old, run, tmp_path):
     run(old)
     shutil.rmtree(tmp_path / "data")
     run(old, restore="backups")
+
+
+@pytest.mark.long
+def test_directory_and_backups_go_back_to_the_last_release(run, tmp_path):
+    """No hold is needed if that release has this data version."""
+    last, version = released_python(LAST_RELEASE, tmp_path / "last"), RELEASED[LAST_RELEASE]
+    run(last, version=version)
+    assert (run(NEW, version=version) is None) == (version == DATA_VERSION)
+    run(last, version=version)
+    for python in (NEW, last):
+        shutil.rmtree(tmp_path / "data")
+        run(python, version=version, restore="backups")
 
 
 @pytest.mark.long

@@ -23,7 +23,7 @@ tasks = Tasks("data", request_timeout=DEADLINE_S)
 
 @tasks.task(tries=1)
 def is_upgraded() -> bool:
-    return hasattr(huton, "_moved")
+    return hasattr(huton, "IS_UPGRADED")
 
 @tasks.task(tries=2, backoff=0)
 def second_try() -> int:
@@ -52,7 +52,7 @@ try:
     assert is_upgraded.enqueue().result(timeout=DEADLINE_S) is True
     assert second_try.enqueue().result(timeout=DEADLINE_S) == 2
     os.kill(killed := owner(), signal.SIGKILL)
-    with contextlib.suppress(huton.OutcomeUnknown):  # The old standby takes over, misses a module, and exits.
+    with contextlib.suppress(huton.OutcomeUnknown):  # A standby before 0.7 takes over, misses a module, and exits.
         bucket.set("k", 2)
     bucket.set("k", 2)
     assert owner() != killed
@@ -73,6 +73,8 @@ tasks.node.close()
 def test_a_running_program_starts_pool_children_and_a_node_after_an_upgrade(commit: str, tmp_path: Path) -> None:
     python = released_python(commit, tmp_path / "packages")
     shutil.copytree(Path(huton.__file__).parent, tmp_path / "new")
+    with (tmp_path / "new" / "__init__.py").open("a") as module:
+        module.write("IS_UPGRADED = True\n")
     (tmp_path / "app.py").write_text(APP)
 
     subprocess.run([*python, "-c", f"import sys; sys.path.append('.')\n{PROGRAM}"], cwd=tmp_path, check=True)

@@ -10,14 +10,30 @@ from pathlib import Path
 
 import pytest
 
+from huton._util.version import DATA_VERSION
 from tests.support.archives import extract
 
 ROOT = Path(__file__).parents[2]
 
-RELEASED = {"82a8ff4": 1, "877e56a": 4, "d02a733": 7, "8d4e31dd": 9, "6e0c706b": 10, "7a52dae2": 10, "7cad2922": 11}
+RELEASED = {
+    "82a8ff4": 1,
+    "877e56a": 4,
+    "d02a733": 7,
+    "8d4e31dd": 9,
+    "6e0c706b": 10,
+    "7a52dae2": 10,
+    "7cad2922": 11,
+    "4fcf740c": 12,
+}
 """Maps the commit of each release to the highest data version that it supports."""
 
 LAST_RELEASE = list(RELEASED)[-1]
+
+LAST_OLDER_FORMAT = [commit for commit, version in RELEASED.items() if version < DATA_VERSION][-1]
+"""The last release with an older data version than this code. An upgrade from it holds that version, or raises it."""
+
+UPGRADE_SOURCES = list(dict.fromkeys([LAST_OLDER_FORMAT, LAST_RELEASE]))
+"""Both of these releases, or one if they are the same."""
 
 
 def releases(since: int = 1) -> list[object]:

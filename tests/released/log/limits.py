@@ -146,7 +146,7 @@ def collections(log: Recorder) -> None:
         log.add(PutBack(BUCKET, Popped(b"source", (b"moved",), (), False, key, False)))
 
 
-@section(bits="BITS_SINCE RESTORED_BITS_SINCE CHUNK_BYTES FIELD_WORK")
+@section(bits="RESTORED_BITS_SINCE CHUNK_BYTES FIELD_WORK")
 def bitmaps(log: Recorder) -> None:
     for beyond in (0, 1):
         log.add(Set(BUCKET, b"long", FILLER * (65_536 + beyond)))
@@ -287,7 +287,7 @@ def queues(log: Recorder) -> None:
         log.add(PutJobs(b"long", (FILLER * (4 * MIB - 1 + beyond), b"x")), TakeJobs(b"long", 2))
 
 
-@section(gate="ADVANCE_STEPS_MAX", limit_changes="BURST_SHARE", state="PUT_DUE_JOBS_MAX")
+@section(limiter="ADVANCE_STEPS_MAX", limit_changes="BURST_SHARE", state="PUT_DUE_JOBS_MAX")
 def limited_jobs(log: Recorder) -> None:
     def puts(count: int, rules: Rules, first: int = 0, delay: int = 0) -> list[Put]:
         return [Put(str(number), "limit", "", rules, b"", delay=delay) for number in range(first, first + count)]
@@ -372,7 +372,7 @@ def evictions(log: Recorder) -> None:
     log.add(Sweep())
 
 
-@section(table="SHORT_RESULT_BYTES_MAX V9_CACHED_RESULTS_BYTES_MAX SALTED_SESSIONS_SINCE")
+@section(table="SHORT_RESULT_BYTES_MAX V9_CACHED_RESULTS_BYTES_MAX")
 def sessions(log: Recorder) -> None:
     def send(session: int, sequence: int, command: bytes, acked_below: int = 1, after: int = 0) -> bytes:
         return log.entry(encode_command(session, sequence, acked_below, command), after)[0].data

@@ -127,7 +127,7 @@ def both_sides(low: int | None, high: int | None) -> list[int]:
     return ([] if low is None else [low - 1, low]) + ([] if high is None else [high + 1, high])
 
 
-@section(rate_limits="SWEEP_INTERVAL_NS", locks="CLAIM_WINDOW_NS SWEEP_INTERVAL_TTLS", timeline="TIMELINES_SINCE")
+@section(rate_limits="SWEEP_INTERVAL_NS", locks="CLAIM_WINDOW_NS SWEEP_INTERVAL_TTLS")
 def commands(log: Recorder) -> None:
     """Mix the commands of each module, so that they meet each other's state, and then all commands."""
     source, known = Commands(), list(TYPES.values())
@@ -206,7 +206,6 @@ RARE_COMMANDS = """
     store="NEW_TOKEN_WORK STORED_TOKEN_WORK",
     streams="FIELDS_PER_UNIT",
     sorted_set_algebra="MEMBER_WORK",
-    messages="SHARD_CHANNELS_SINCE",
 )
 def table_rows(log: Recorder) -> None:
     for elements in (6, 20, 200):
@@ -282,7 +281,7 @@ def queues_settlements(log: Recorder) -> None:
                 log.sweep(after=5 * SECOND)
 
 
-@section(limit_changes="LIMITS_SINCE")
+@section(limiter="REVOCATION_SINCE")
 def queues_with_limits(log: Recorder) -> None:
     """Jobs start, retry and end under limits whose rules change."""
     choice, holders = Random(0).choice, {}
