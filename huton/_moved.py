@@ -45,6 +45,7 @@ MOVED = {
     "huton.node.backups.online": "huton._runtime.backend.backup_stream",
     "huton.node.backups.restore": "huton._runtime.node.restore",
     "huton.node.core": "huton._runtime.node.local_node",
+    "huton.node.lifecycle": "huton._runtime.eventloop.background",
     "huton.owner": "huton._server.shared.process",
     "huton.peers": "huton.core.peers",
     "huton.raft": "huton.core.raft",

@@ -52,6 +52,7 @@ from huton._api.bridge.asyncio import (
     iterate,
     join,
     leadership_terms,
+    undo_group_cancellation,
     wait_started,
 )
 from huton._api.bridge.asyncio_lifetime import AsyncClosable, AsyncNodeContext
@@ -733,11 +734,12 @@ class Node(AsyncClosable):
         retry_policy = self._inner.tries()
         try:
             while True:
-                loop = pin_to_process(self._loop)
+                loop, cancelling = (pin_to_process(self._loop), current_task().cancelling())
                 try:
                     async with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
                         return await call_async(function, transaction, *args)
                 except Conflict as conflict:
+                    undo_group_cancellation(conflict.__context__, cancelling)
                     await call(self._loop, retry_policy.wait_before_retry, conflict)
         finally:
             retry_policy.finish(self._loop.call_soon)
@@ -2283,9 +2285,6 @@ class Queue(Generic[V]):
         The worker does not wait for an acknowledgement before it asks for the next job. If one is refused or
         unconfirmed, it logs a warning, and the job may run again. A process that a job forks starts with the default
         signal handlers.
-
-        trio may raise ``KeyboardInterrupt`` inside one of huton's own tasks, and the jobs are then not released. To
-        prevent that, pass ``restrict_keyboard_interrupt_to_checkpoints=True`` to ``trio.run``.
 
         Args:
             function: an async function. A plain function runs in the event loop, so it must not block.

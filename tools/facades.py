@@ -30,6 +30,7 @@ from tools.syntax import (
     template,
     template_classes,
     template_imports,
+    without_protection,
 )
 from tools.words import REPLACEMENTS
 
@@ -338,7 +339,7 @@ class Facade:
             (class_def,) = [node for node in modules[module].body if getattr(node, "name", "") == name]
             assert isinstance(class_def, ast.ClassDef)
             class_def.body = list(self.delegating_class_body(class_def, module))
-            class_def.decorator_list = class_def.decorator_list[1:]  # Without ``public``, which comes first.
+            class_def.decorator_list = without_protection(class_def)[1:]  # Without ``public``, which comes first.
             classes[name] = class_def
             if name in BASES[self.flavour]:
                 class_def.bases.append(ast.Name(BASES[self.flavour][name]))

@@ -51,6 +51,11 @@ def has_decorator(function: Function, name: str) -> bool:
     return any(ast.unparse(decorator) == name for decorator in function.decorator_list)
 
 
+def without_protection(class_def: ast.ClassDef) -> list[ast.expr]:
+    """Return the decorators for a class that delegates to *class_def*, and so needs no protection from Ctrl-C."""
+    return [each for each in class_def.decorator_list if ast.unparse(each) != "protected_methods"]
+
+
 def add_timeout(method: Function) -> None:
     """Give *method* the keyword parameter *timeout*, unless it has one."""
     if "timeout" not in [argument.arg for argument in method.args.kwonlyargs]:

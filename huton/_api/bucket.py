@@ -37,6 +37,7 @@ from huton._runtime.backend.interface import Backend, NodeBackend
 from huton._runtime.backend.key_conditions import submit_if
 from huton._runtime.backend.submit import put, submit
 from huton._runtime.backend.ttl import ttl_ns
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.declined import DECLINED, Declined
 from huton._util.public import public
 from huton.core.kv.buckets import BucketUsage, SetSizeLimit
@@ -84,6 +85,7 @@ class Transaction(Protocol):
 
 
 @public("huton")
+@protected_methods
 class Bucket:
     """A named, ordered map of keys to values, replicated to every node. Returned by ``Node.bucket``.
 

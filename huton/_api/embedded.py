@@ -30,6 +30,7 @@ from huton._runtime.node.restore import check_restore, read_origin
 from huton._runtime.node.system import system_env
 from huton._runtime.node.tls_reload import CertificateReloader
 from huton._runtime.node.transport.listener import listen, watch_address, wrap_tls
+from huton._util.exception_groups import is_only
 from huton._util.security.tls import source_of
 from huton._util.system.files import discard_tree
 from huton.config import (
@@ -179,7 +180,7 @@ async def _compacting_afterwards(local_node: LocalNode) -> AsyncIterator[None]:
     try:
         yield
     except BaseException as error:
-        if BaseExceptionGroup("", [error]).split(trio.Cancelled)[1] is None:
+        if is_only(error, trio.Cancelled):
             await local_node.compact_at_close()
         raise
     await local_node.compact_at_close()

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from huton._api.arguments import Key, bound_bytes, check_flag, key_bytes
 from huton._runtime.backend.interface import Backend, Reader
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton.core.kv.entry import KeyValue
 from huton.core.kv.limits import check_limit, check_range
 from huton.core.kv.queries import Page, PageQuery, ScanQuery
@@ -160,6 +161,7 @@ class PageIterator(_Position[T], Iterator[T]):
         return self._select(self._items.popleft())
 
 
+@protected_methods
 class AsyncPageIterator(_Position[T], AsyncIterator[T]):
     """Like ``PageIterator``, but asynchronous. It yields to other tasks once per page."""
 

@@ -17,8 +17,10 @@ from huton._api.interrupt_cleanup import current_guard, guard_exit
 from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.backend.leases.lock_lease import TRANSIENT_ERRORS, LockLease
 from huton._runtime.backend.leases.lock_tasks import RELEASE_TIMEOUT_S, TOKEN_BYTES, acquire_within
+from huton._runtime.eventloop.interrupts import ProtectedNursery, protected_methods
 from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
 from huton._runtime.node.logs.errors import ErrorLog
+from huton._util.exception_groups import is_only
 from huton._util.public import public
 from huton._util.system.loggers import get_logger
 from huton._util.text import quote_bytes
@@ -103,6 +105,7 @@ class LockAcquisition:
 
 @public("huton")
 @guard_exit
+@protected_methods
 class Lock:
     """A named lock that only one caller in the cluster holds at a time. Returned by ``Node.lock``.
 
@@ -359,7 +362,7 @@ class Lock:
                 await self._acquire_lease(acquisition, lease)
                 acquisition.settled.set()
                 if lease.fence:
-                    async with trio.open_nursery() as nursery:
+                    async with ProtectedNursery() as nursery:
                         nursery.start_soon(lease.keep_alive)
                         await lease.wait_for_expiry()
                         nursery.cancel_scope.cancel()
@@ -442,10 +445,14 @@ class LockBlock:
 
         Raises:
             LockLost: the lock was lost, and the block raised no other error. This is not raised for a lock that came
-                from ``Node.lead``; its block ends normally.
+                from ``Node.lead``; its block ends normally, also if child tasks have raised ``LockLost``.
         """
         if self.lock._is_leadership_term:
-            return cancelled or isinstance(error, LockLost)
+            if isinstance(error, BaseExceptionGroup):
+                losses, others = error.split(LockLost)
+                if losses is not None and others is not None:
+                    raise others from None
+            return cancelled or is_only(error, LockLost)
         lease = self.acquisition.lease
         if lease is not None and lease.loss_reason and (cancelled or error is None):
             raise LockLost(f"{self.lock._description} was lost: {lease.loss_reason}")
@@ -475,6 +482,10 @@ class _TrioBlock(LockBlock):
         try:
             self.unregister()
             cancelled = self._scope.__exit__(None if error is None else type(error), error, None)
+        except BaseExceptionGroup as others:  # The scope has removed its cancellations from the group *error*.
+            if self.resolve_exit(others):
+                return True
+            raise
         finally:
             if not self.acquisition.is_inherited:
                 await self.lock._release(self.acquisition)

@@ -18,6 +18,7 @@ from huton._api.watch import Watch
 from huton._runtime.backend.changes import Batch, K
 from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.backend.simulation_hook import simulated_process
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._runtime.eventloop.thread_guard import Closed, DirectoryGone
 from huton._util.public import public
 from huton._util.signatures import MIRROR_BYTES_MAX, KeyT
@@ -86,6 +87,7 @@ def _size(key: bytes, slot: _Slot | None) -> int:
 
 @public("huton")
 @closes_on_interrupt
+@protected_methods
 class Mirror(Mapping[KeyT, V], Generic[KeyT, V]):
     """A read-only mapping that a watch keeps current. Returned by ``Bucket.mirror``.
 

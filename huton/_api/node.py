@@ -28,6 +28,7 @@ from huton._runtime.backend.monitoring.metrics import Metrics
 from huton._runtime.backend.monitoring.status import MemberReport, MemberStatus, NodeStatus
 from huton._runtime.backend.submit import submit
 from huton._runtime.backend.ttl import ttl_ns
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
 from huton.config import Address
 from huton.core.kv.commands import check_bucket_name
@@ -48,6 +49,7 @@ Ts = TypeVarTuple("Ts")
 
 
 @public("huton")
+@protected_methods
 class Node:
     """A cluster member, which runs in this process or in another one. It belongs to one trio run.
 

@@ -175,6 +175,7 @@ async def _wait_ready(node: Node, config: Config) -> None:
 
 
 @asynccontextmanager
+@trio.lowlevel.enable_ki_protection
 async def open_node(config: Config, *, env: Env | None = None) -> AsyncIterator[Node]:
     """Start the node that *config* describes, and close it at the end of the block.
 

@@ -14,6 +14,7 @@ import trio
 from huton._api.codecs import Coder
 from huton._api.interrupt_cleanup import closes_on_interrupt
 from huton._runtime.backend.interface import NodeBackend
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.public import public
 from huton._util.system.forks import real_pid
@@ -47,6 +48,7 @@ class Message(Generic[V]):
 
 @public("huton")
 @closes_on_interrupt
+@protected_methods
 class Subscription(Generic[V]):
     """The messages that ``Node.subscribe`` asks for. Enter it in an ``async with`` block, and iterate over it.
 

@@ -6,12 +6,16 @@ import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
 from typing import Any, Final
 
+import trio
+
+from huton._util.exception_groups import is_only, leaves
 from huton.errors import Conflict, InvalidRequest
 
 _calls: Final[list[None]] = []
 """An item for each running function of any thread. An interrupt or a fork can leave too many, but never too few."""
 
 
+@trio.lowlevel.disable_ki_protection
 async def call_async(function: Callable[..., Any], *args: Any) -> Any:
     """Call *function* on trio or asyncio, and await its result if that is awaitable.
 
@@ -24,13 +28,8 @@ async def call_async(function: Callable[..., Any], *args: Any) -> Any:
         result = function(*args)
         return await result if isinstance(result, Awaitable) else result
     except ExceptionGroup as group:
-        # A nursery or task group wraps the conflicts of concurrent reads, which must still cause a retry.
-        if group.split(Conflict)[1] is not None:
-            raise
-        first: BaseException = group
-        while isinstance(first, BaseExceptionGroup):
-            first = first.exceptions[0]
-        raise first from None
+        _raise_conflict(group)
+        raise
     finally:
         _calls.pop()
 
@@ -45,6 +44,9 @@ def call_blocking(function: Callable[..., Any], *args: Any) -> Any:
     _calls.append(None)
     try:
         result = function(*args)
+    except ExceptionGroup as group:
+        _raise_conflict(group)
+        raise
     finally:
         _calls.pop()
     if isinstance(result, (Awaitable, Generator, AsyncGenerator)):
@@ -63,6 +65,12 @@ _CALLER_CODES: Final = (call_async.__code__, call_blocking.__code__)
 def is_in_transact() -> bool:
     """Return whether the caller is part of a function that was passed to ``transact``."""
     return bool(_calls) and _nesting_depth() > 0
+
+
+def _raise_conflict(group: ExceptionGroup[Exception]) -> None:
+    """A nursery or task group wraps the conflicts of concurrent reads, which must still cause a retry."""
+    if is_only(group, Conflict):
+        raise leaves(group)[0] from None
 
 
 def _check_function(function: object) -> None:

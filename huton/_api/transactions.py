@@ -20,6 +20,7 @@ from huton._runtime.backend.changes import K
 from huton._runtime.backend.fencing import Fence, FencingToken, fencing_condition
 from huton._runtime.backend.interface import TransactionBackend
 from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
 from huton.core.kv.commands import (
     check_bucket_name,
@@ -35,6 +36,7 @@ V = TypeVar("V")
 
 @public("huton")
 @closes_on_interrupt
+@protected_methods
 class Transaction:
     """An atomic group of reads and writes within one ``async with`` block. Returned by ``Node.transaction``.
 

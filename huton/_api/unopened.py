@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, NoReturn, ParamSpec
 
 from huton._api.node import Node
+from huton._runtime.eventloop.interrupts import protected_methods
 
 P = ParamSpec("P")
 
@@ -34,6 +35,7 @@ class Unopened:
             """Do nothing. Without this method, a plain ``with`` would fail before ``__enter__`` explains why."""
 
 
+@protected_methods
 class _TrioContext(Unopened):
     """Delegates ``async with`` to *inner*, the result of the function *name*."""
 

@@ -17,6 +17,7 @@ from huton._api.interrupt_cleanup import closes_on_interrupt
 from huton._runtime.backend.changes import K
 from huton._runtime.backend.interface import Snapshot
 from huton._runtime.backend.simulation_hook import simulated_process
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
 from huton.core.kv.commands import check_bucket_name
 from huton.core.kv.queries import BucketsQuery
@@ -29,6 +30,7 @@ V = TypeVar("V")
 
 @public("huton")
 @closes_on_interrupt
+@protected_methods
 class View:
     """A read-only snapshot of this node's local copy, used as a context manager. Returned by ``Node.view``.
 

@@ -11,6 +11,7 @@ import trio
 from huton._api.interrupt_cleanup import closes_on_interrupt
 from huton._runtime.backend.changes import Batch
 from huton._runtime.backend.interface import Cursor
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.public import public
 from huton._util.system.forks import real_pid
@@ -48,6 +49,7 @@ class ThreadConsumer:
 
 @public("huton")
 @closes_on_interrupt
+@protected_methods
 class Watch:
     """The stream of changes that ``Bucket.watch`` returns. Enter it in an ``async with`` block, and iterate over it.
 

@@ -20,6 +20,7 @@ from huton._runtime.backend.fencing import FencingToken
 from huton._runtime.backend.interface import Backend, NodeBackend
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.backend.transactions.transaction_buffer import Steps, TransactionBuffer
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.declined import DECLINED, Declined
 from huton.core.kv.commands import OnlyIf
 from huton.core.kv.queries import CountQuery, Query
@@ -30,6 +31,7 @@ R = TypeVar("R")
 # Any, throughout this module: the results of queries and of the commands on collections.
 
 
+@protected_methods
 class AwaitedTransaction:
     """Runs the awaited calls of the transaction *buffer*. It also takes the place of its buckets' backend.
 
@@ -133,6 +135,7 @@ def _destination(backend: object) -> object:
     return backend if connection is None else connection.client.welcome.cluster_id or connection
 
 
+@protected_methods
 class BucketWithin(Bucket):
     """The result of ``Bucket.within``. Reads go through its backend, so it overrides only the writes."""
 
@@ -229,6 +232,7 @@ class BucketWithin(Bucket):
 
 
 @attrs.frozen
+@protected_methods
 class _AccessWithin(AsyncAccess):
     """Runs the commands of a collection in the ``AwaitedTransaction`` *backend*."""
 

@@ -17,6 +17,7 @@ import trio
 from huton._api.node import Node, make_server_context, serve_shared_directory
 from huton._api.open import open_node
 from huton._runtime.eventloop.env import Env
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.system import system_env
 from huton._runtime.node.transport.listener import bound_address
 from huton._runtime.shared.directory import SharedDirectory
@@ -82,7 +83,7 @@ def _single_expected_error(group: BaseExceptionGroup[BaseException]) -> BaseExce
 
 async def _run_until_stopped(config: Config, listen_addresses: ListenAddresses) -> None:
     env = system_env(config, may_block=True)
-    async with trio.open_nursery() as nursery:
+    async with ProtectedNursery() as nursery:
         nursery.start_soon(Heartbeat().run, config.data_dir)
         reloads: list[Callable[[], None]] = []
         running = trio.CancelScope()
@@ -128,7 +129,7 @@ async def _serve(
 ) -> None:
     directory = SharedDirectory(config.data_dir)
     directory.claim_for_agent(shared=config.shared)
-    async with open_node(attrs.evolve(config, shared=False), env=env) as node, trio.open_nursery() as nursery:
+    async with open_node(attrs.evolve(config, shared=False), env=env) as node, ProtectedNursery() as nursery:
         context = make_server_context(node)
         if context.certificates is not None:
             context.certificates.only_renewals = False

@@ -6,10 +6,10 @@ import ssl
 from functools import partial
 
 import attrs
-import trio
 
 from huton._runtime.backend.server_context import ServerContext
 from huton._runtime.eventloop.env import Env
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.transport.listener import listen_error
 from huton._server.agent_ports import PortExposure
 from huton._server.http.server import serve_http
@@ -98,7 +98,7 @@ class ListenAddresses:
 
 
 async def start_client_ports(
-    nursery: trio.Nursery, context: ServerContext, env: Env, addresses: ListenAddresses
+    nursery: ProtectedNursery, context: ServerContext, env: Env, addresses: ListenAddresses
 ) -> list[PortExposure]:
     """Start the servers in *nursery*, and return a description of each port.
 

@@ -10,6 +10,7 @@ import attrs
 import trio
 
 from huton._runtime.backend.server_context import ServerContext
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.transport.listener import bound_address
 from huton._server.agent_ports import log_port_exposures, peer_port_exposure
@@ -66,7 +67,7 @@ class EmbeddedPorts:
         async def run() -> None:
             try:
                 with scope:
-                    async with trio.open_nursery() as nursery:
+                    async with ProtectedNursery() as nursery:
                         try:
                             await self._start(nursery, node, context)
                         except ConfigError as error:
@@ -87,7 +88,7 @@ class EmbeddedPorts:
                 with trio.CancelScope(shield=True):
                     await stopped.wait()
 
-    async def _start(self, nursery: trio.Nursery, node: LocalNode, context: ServerContext) -> None:
+    async def _start(self, nursery: ProtectedNursery, node: LocalNode, context: ServerContext) -> None:
         config = self._config
         exposures = [
             attrs.evolve(exposure, securing_options=SETTINGS_BY_OPTION[exposure.securing_options])

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from opentelemetry import context, propagate, trace
 
 from huton._runtime.runs.records import Call, State
-from huton.tasks import CurrentRun, Retry, Tasks
+from huton.tasks import CurrentRun, Tasks
+from huton.tasks._calls.retries import requested_retry
 
 __all__ = ["instrument"]
 
@@ -35,8 +36,9 @@ def instrument(tasks: Tasks, tracer_provider: trace.TracerProvider | None = None
             with tracer.start_as_current_span(f"process {run.task}", kind=kind, attributes=attributes):
                 try:
                     yield
-                except Retry as retry:
-                    if retry.use_try:  # Otherwise it is no failure. The worker still gets it.
+                except Exception as error:
+                    # A retry that uses no try is no failure. The worker still gets it.
+                    if (retry := requested_retry(error)) is None or retry.use_try:
                         raise
         finally:
             context.detach(token)

@@ -18,7 +18,8 @@ import attrs
 
 import huton
 from huton._runtime.runs.records import TIMEOUT_NAME, UNFINISHED, Call, State, index_prefix, is_replay_log, is_timeout
-from huton.tasks._calls.attempt import Attempt, current_attempt, leaves
+from huton._util.exception_groups import leaves
+from huton.tasks._calls.attempt import Attempt, current_attempt
 from huton.tasks._calls.loops import start_alone
 from huton.tasks._calls.runtimes import BLOCKING, AsyncRuntime, Runtime, complete, start_thread
 from huton.tasks._worker.registered import RegisteredTasks, current_run

@@ -13,7 +13,8 @@ import trio
 
 import huton
 from huton._runtime.runs.records import Call, evolve
-from huton.tasks._calls.attempt import Attempt, current_attempt, leaves, log
+from huton._util.exception_groups import leaves
+from huton.tasks._calls.attempt import Attempt, current_attempt, log
 from huton.tasks._calls.connection import Hooks
 from huton.tasks._calls.functions import is_async as is_async_function
 from huton.tasks._calls.loops import shared_loop

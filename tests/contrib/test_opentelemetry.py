@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from huton.tasks import Retry
 from tests.tasks.simulated import simulated
 
 sdk = pytest.importorskip("opentelemetry.sdk.trace")
@@ -38,3 +39,21 @@ def test_the_context_passes_from_the_caller_through_tasks_and_children(tasks):
         ("process child", "send child", True),
         ("process flow", "send flow", True),
     ]
+
+
+@simulated
+def test_a_retry_without_a_try_is_no_failure_even_in_a_group(tasks):
+    provider, exporter, calls = sdk.TracerProvider(shutdown_on_exit=False), InMemorySpanExporter(), []
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    instrument(tasks, provider)
+
+    @tasks.task
+    def poll():
+        calls.append(retry := Retry(after=0, use_try=False))
+        if len(calls) < 3:
+            raise retry if len(calls) == 1 else ExceptionGroup("polls", [retry])
+
+    poll.enqueue()
+    tasks.work(burst=True)
+
+    assert [span.status.is_ok for span in exporter.get_finished_spans() if span.name == "process poll"] == [True] * 3

@@ -20,7 +20,7 @@ import huton.sync
 from huton.config import Config, DirectoryConfig
 from tests.support.waiting import DEADLINE_S
 
-__all__ = ["LEASE_S", "long_timeout_variables", "pytest_runtest_setup", "pytest_runtest_teardown"]
+__all__ = ["LEASE_S", "long_timeout_variables", "pytest_runtest_setup", "pytest_runtest_teardown", "raise_waits"]
 
 LEASE_S: Final = 5 * DEADLINE_S
 """Longer than any wait, so that an expiry cannot pass for a release."""
@@ -41,11 +41,16 @@ _WAITS: Final = (
 _patch: Final = pytest.MonkeyPatch()
 
 
+def raise_waits(patch: pytest.MonkeyPatch) -> None:
+    """Make calls wait for the work that they would otherwise leave to the background."""
+    for name in _WAITS:
+        patch.setattr(name, DEADLINE_S)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_setup(item: pytest.Item) -> Iterator[None]:
     if item.get_closest_marker("real_time"):
-        for name in _WAITS:
-            _patch.setattr(name, DEADLINE_S)
+        raise_waits(_patch)
         for function, parameter, seconds in _defaults():
             defaults = inspect.unwrap(function).__kwdefaults__
             assert parameter in defaults, (function, parameter)

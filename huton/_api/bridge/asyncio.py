@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -31,6 +32,7 @@ __all__ = [
     "iterate",
     "join",
     "leadership_terms",
+    "undo_group_cancellation",
     "wait_started",
 ]
 
@@ -147,6 +149,17 @@ async def commit(transaction: Transaction, loop: Loop) -> None:
     await call(loop, transaction.__aexit__, None, None, None)
 
 
+def undo_group_cancellation(error: BaseException | None, cancelling: int) -> None:
+    """Call this when huton hides *error* from a task whose ``cancelling()`` was *cancelling* before.
+
+    If a child fails, a ``TaskGroup`` cancels its parent. Before Python 3.13, it may not call ``uncancel``, and a later
+    ``asyncio.timeout`` would then raise ``CancelledError`` instead of ``TimeoutError``.
+    """
+    task = current_task()
+    if sys.version_info < (3, 13) and isinstance(error, ExceptionGroup) and task.cancelling() > cancelling:
+        task.uncancel()
+
+
 def _resolve(future: asyncio.Future[None]) -> None:
     if not future.done():
         future.set_result(None)
@@ -208,7 +221,10 @@ class TaskBlock(LockBlock):
         except BaseException:
             self.abort()
             raise
-        return self.resolve_exit(error, cancelled=cancelled)
+        is_suppressed = self.resolve_exit(error, cancelled=cancelled)
+        if is_suppressed:
+            undo_group_cancellation(error, self._cancelling)
+        return is_suppressed
 
     def abort(self) -> None:
         self.unregister()

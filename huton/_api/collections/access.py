@@ -28,6 +28,7 @@ from huton._runtime.backend.fencing import FencingToken, fencing_condition, lock
 from huton._runtime.backend.interface import Backend, Reader
 from huton._runtime.backend.submit import require_version, submit, submit_transaction
 from huton._runtime.backend.transactions.pending_operations import Elements
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton.core.kv.commands import TransactionCommand
 from huton.core.kv.redis.command_table import CALLS_SINCE, TABLE
 from huton.core.kv.redis.replies import decode_reply
@@ -53,6 +54,7 @@ def _call_directly(function: Callable[..., T], *args: object) -> T:
 
 
 @attrs.frozen
+@protected_methods
 class AsyncAccess:
     """Runs commands on *backend*. *run* calls an async function in the node's event loop."""
 

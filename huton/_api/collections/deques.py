@@ -14,6 +14,7 @@ from huton._api.collections.arguments import element_words, index_word, range_wo
 from huton._api.collections.handle import Handle
 from huton._api.collections.pages import ListPager
 from huton._runtime.backend.fencing import FencingToken
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
 from huton.core.kv.limits import check_integer
 from huton.core.kv.redis.replies import INVALID_ARGUMENT
@@ -23,6 +24,7 @@ V = TypeVar("V")
 
 
 @public("huton")
+@protected_methods
 class StoredDeque(Handle[V, Any]):
     """A double-ended queue that is stored in one key: a Redis list. Returned by ``Bucket.as_deque``.
 

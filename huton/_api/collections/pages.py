@@ -14,6 +14,7 @@ import attrs
 
 from huton._api.arguments import check_flag
 from huton._api.collections.arguments import Command, score_word
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton.core.kv.work import TOO_MUCH_WORK
 from huton.errors import CommandFailed
 
@@ -153,6 +154,7 @@ class ElementIterator(_Position[T], Iterator[T]):
         return self._decode(self._elements.popleft())
 
 
+@protected_methods
 class AsyncElementIterator(_Position[T], AsyncIterator[T]):
     """Like ``ElementIterator``, but asynchronous. It yields to other tasks once per page."""
 

@@ -15,6 +15,7 @@ from huton._api.collections.arguments import ScoreCondition, batch, pair_list, r
 from huton._api.collections.handle import Handle
 from huton._api.collections.pages import score_pager
 from huton._runtime.backend.fencing import FencingToken
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
 from huton.core.kv.limits import INTEGER_MAX, check_integer, check_limit
 
@@ -22,6 +23,7 @@ V = TypeVar("V")
 
 
 @public("huton")
+@protected_methods
 class StoredRanking(Handle[V, Any]):
     """Members that are ordered by score and stored in one key: a Redis sorted set. Returned by ``Bucket.as_ranking``.
 

@@ -23,6 +23,7 @@ from huton._api.collections.arguments import (
 )
 from huton._api.collections.handle import Handle
 from huton._api.collections.pages import ListPager, ScanPager, score_pager
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
 from huton._util.signatures import MISSING, K
 from huton.core.kv.limits import INTEGER_MAX, check_amount, check_integer, check_limit
@@ -243,6 +244,7 @@ class TransactionSet(SetView[V]):
 
 
 @public("huton")
+@protected_methods
 class DequeView(Handle[V, Any]):
     """The reads of a ``StoredDeque`` in a view, without await. Returned by ``BucketView.as_deque``."""
 
@@ -313,6 +315,7 @@ class DequeView(Handle[V, Any]):
 
 
 @public("huton")
+@protected_methods
 class TransactionDeque(DequeView[V]):
     """A ``StoredDeque`` in a transaction. It also has the reads of ``DequeView``.
 
@@ -382,6 +385,7 @@ class TransactionDeque(DequeView[V]):
 
 
 @public("huton")
+@protected_methods
 class RankingView(Handle[V, Any]):
     """The reads of a ``StoredRanking`` in a view, without await. Returned by ``BucketView.as_ranking``."""
 
@@ -456,6 +460,7 @@ class RankingView(Handle[V, Any]):
 
 
 @public("huton")
+@protected_methods
 class TransactionRanking(RankingView[V]):
     """A ``StoredRanking`` in a transaction. It also has the reads of ``RankingView``.
 

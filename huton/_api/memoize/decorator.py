@@ -19,6 +19,7 @@ from huton._api.codecs import Coder
 from huton._api.memoize.keys import CallKeys, Uncacheable
 from huton._api.memoize.methods import MemoizedMethod
 from huton._api.memoize.store import Computation, ResultStore
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
 from huton._util.system.loggers import get_logger
 from huton.core.kv.limits import describe_value
@@ -190,6 +191,7 @@ class AsyncRunner(_Runner, Protocol):
     async def checkpoint(self) -> None: ...
 
 
+@protected_methods
 class _TrioRunner:
     """The ``AsyncRunner`` for callers that run in the node's own event loop."""
 

@@ -21,6 +21,7 @@ from huton._runtime.backend.leases.job_ledger import Batch, Isolation, Lease, Le
 from huton._runtime.backend.leases.lock_lease import RETRY_NS, TRANSIENT_ERRORS
 from huton._runtime.backend.leases.lock_tasks import NODE_CLOSED_REASON
 from huton._runtime.backend.submit import require_version, submit
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.logs.errors import ErrorLog
@@ -179,7 +180,7 @@ class Consumer:
     async def _run(self) -> None:
         try:
             with self._scope:
-                async with trio.open_nursery() as nursery:
+                async with ProtectedNursery() as nursery:
                     nursery.start_soon(self._send_commands)
                     nursery.start_soon(self._wait_for_jobs)
                     await self._run_timer(nursery)
@@ -197,7 +198,7 @@ class Consumer:
         if self._held.consumers.get(self.ledger.name) is self:
             del self._held.consumers[self.ledger.name]
 
-    async def _run_timer(self, nursery: trio.Nursery) -> None:
+    async def _run_timer(self, nursery: ProtectedNursery) -> None:
         ledger = self.ledger
         while True:
             self._timer_at = min(ledger.deadline, ledger.now() + IDLE_CHECK_NS)

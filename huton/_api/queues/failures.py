@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
 from inspect import getargvalues
 from itertools import pairwise
 from traceback import walk_tb
@@ -11,6 +10,7 @@ from typing import Final
 
 import trio
 
+from huton._util.exception_groups import leaves
 from huton.errors import NoLeader, NotUpgraded, Overloaded, StorageFull
 
 REFUSALS: Final = (NoLeader, NotUpgraded, Overloaded, StorageFull)
@@ -22,14 +22,14 @@ CAUSES_MAX: Final = 20
 
 def failures_in(error: BaseException) -> list[BaseException]:
     """Return the exceptions in *error* that are not interruptions. Call this in the job's task or thread."""
-    return [each for each in _leaves(error) if not _is_interruption(each)]
+    return [each for each in leaves(error) if not _is_interruption(each)]
 
 
 def is_survivable(error: BaseException) -> bool:
     """Return whether a worker continues after its function has raised *error*. Call this like ``failures_in``."""
     return all(
         (isinstance(each, Exception | SystemExit) or _is_cancelled_error(each)) and not _is_interruption(each)
-        for each in _leaves(error)
+        for each in leaves(error)
     )
 
 
@@ -40,14 +40,6 @@ def is_caused_by(error: BaseException, kinds: tuple[type[Exception], ...]) -> bo
             break
         error = error.__cause__
     return isinstance(error, kinds)
-
-
-def _leaves(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for each in error.exceptions:
-            yield from _leaves(each)
-    else:
-        yield error
 
 
 def _is_interruption(error: BaseException) -> bool:

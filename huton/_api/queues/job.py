@@ -18,6 +18,7 @@ from huton._api.queues.failures import REFUSALS, failures_in, is_caused_by
 from huton._runtime.backend.fencing import JobToken
 from huton._runtime.backend.leases.job_ledger import Lease
 from huton._runtime.backend.leases.lock_tasks import RELEASE_TIMEOUT_S
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._runtime.eventloop.thread_guard import ThreadGuard
 from huton._util.public import public
 from huton.core.kv.limits import describe_value
@@ -35,6 +36,7 @@ _UNDECODED: Final[Any] = object()
 
 @public("huton")
 @guard_exit
+@protected_methods
 class Job(Generic[V]):
     """A job that this worker has taken from a queue. Its lease is renewed in the background until the job is finished.
 

@@ -27,6 +27,7 @@ from huton._api.queues.slots import SECOND_NS, AwareDatetime, Slots, format_slot
 from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.backend.leases.lock_lease import TRANSIENT_ERRORS
 from huton._runtime.backend.submit import require_version, submit
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.public import public
 from huton._util.system.loggers import get_logger
@@ -52,6 +53,7 @@ RETRY_NS: Final = SECOND_NS
 
 
 @public("huton")
+@protected_methods
 class PeriodicJob:
     """Enqueues a job for each slot of a schedule, for the duration of its block. Returned by ``Queue.periodic``.
 

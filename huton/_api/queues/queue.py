@@ -21,6 +21,7 @@ from huton._runtime.backend.interface import Backend, NodeBackend
 from huton._runtime.backend.leases.job_ledger import Lease
 from huton._runtime.backend.simulation_hook import report_failure_read
 from huton._runtime.backend.submit import submit, submit_transaction
+from huton._runtime.eventloop.interrupts import protected_methods
 from huton._util.public import public
 from huton._util.text import quote_bytes
 from huton.core.kv.commands import TransactionCommand
@@ -40,6 +41,7 @@ _Put = tuple[PutJobs, Lease | None]
 
 
 @public("huton")
+@protected_methods
 class Queue(Generic[V]):
     """A durable queue of jobs, each of which one worker in the cluster holds at a time. Returned by ``Node.queue``.
 
@@ -141,9 +143,6 @@ class Queue(Generic[V]):
         The worker does not wait for an acknowledgement before it asks for the next job. If one is refused or
         unconfirmed, it logs a warning, and the job may run again. A process that a job forks starts with the default
         signal handlers.
-
-        trio may raise ``KeyboardInterrupt`` inside one of huton's own tasks, and the jobs are then not released. To
-        prevent that, pass ``restrict_keyboard_interrupt_to_checkpoints=True`` to ``trio.run``.
 
         Args:
             function: an async function. A plain function runs in the event loop, so it must not block.
@@ -324,6 +323,7 @@ class Queue(Generic[V]):
                 return count
 
 
+@protected_methods
 class JobIterator(Generic[T]):
     """Calls *take* until it returns None. Unlike a generator, it needs no cleanup and survives a cancelled step."""
 

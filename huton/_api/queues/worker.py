@@ -33,8 +33,10 @@ from huton._runtime.backend.leases.job_ledger import Lease, Reservation
 from huton._runtime.backend.leases.lock_lease import RETRY_NS, TRANSIENT_ERRORS
 from huton._runtime.backend.leases.lock_tasks import RELEASE_TIMEOUT_S
 from huton._runtime.backend.simulation_hook import report_try
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._runtime.eventloop.wakeup import Wakeup
+from huton._util.exception_groups import is_only
 from huton.core.kv.limits import check_integer, describe_value
 from huton.core.kv.queues.commands import Settlement
 from huton.errors import HutonError, InvalidRequest, LeaseLost
@@ -329,7 +331,7 @@ class Slot:
             report_try((lease.ledger.name, lease.delivery.id), None, error)
         if lease.ending is None:
             self._ending = ending_after(lease, error)
-            if isinstance(error, LeaseLost) and not lease.is_held:
+            if is_only(error, LeaseLost) and not lease.is_held:
                 return  # After a pause, the function can notice the expiry first. ``Worker`` logs the loss.
             if self._ending.action == "release":
                 if self._ending.delay:
@@ -376,7 +378,7 @@ async def work_on_trio(worker: Worker, function: Callable[[Job[Any]], object]) -
     worker.refuse_stop_event_of("asyncio")
     await worker.start()
     try:
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             for _ in range(worker.concurrency):
                 nursery.start_soon(_run_slot, worker, function)
             if worker.stop_event is not None:
@@ -417,13 +419,16 @@ async def _run_slot(worker: Worker, function: Callable[[Job[Any]], object]) -> N
                 continue
             try:
                 with scope:
-                    result = function(job)
-                    if isinstance(result, Awaitable):
-                        result = await result
-                    if worker.check_result(result):
+                    if worker.check_result(await _call_interruptibly(function, job)):
                         slot.finish(job, None)
             except BaseException as error:
                 if not slot.survives(job, error):
                     raise
     finally:
         slot.end_job()
+
+
+@trio.lowlevel.disable_ki_protection
+async def _call_interruptibly(function: Callable[[Job[Any]], object], job: Job[Any]) -> object:
+    result = function(job)
+    return await result if isinstance(result, Awaitable) else result

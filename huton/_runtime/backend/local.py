@@ -32,11 +32,11 @@ from huton._runtime.backend.server_context import Certificates, NodeAdmin, Serve
 from huton._runtime.backend.verify import verify_members
 from huton._runtime.backend.waiting.job_waiter import JobWaiter
 from huton._runtime.backend.waiting.waiters import Waiter
+from huton._runtime.eventloop.background import run_in_background
 from huton._runtime.eventloop.slices import TaskRunner
 from huton._runtime.node.admin import MembershipAdmin
 from huton._runtime.node.backend import ReactorBackend, TaskBackend
 from huton._runtime.node.interface import LocalNodeProtocol
-from huton._runtime.node.lifecycle import run_in_background
 from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.read_snapshots import ReadSnapshot
 from huton._runtime.node.thread_writes import WriteInbox
@@ -72,15 +72,21 @@ class InProcessBackend(ReplicaBackend, ABC):
     async def run(
         self, listeners: list[trio.abc.Listener[trio.abc.Stream]], finish: Callable[[], Awaitable[None]] | None = None
     ) -> AsyncIterator[None]:
-        """Run the node in the background during the block. At the end, release its locks, and then call *finish*."""
-        async with run_in_background(self._node, listeners):
+        """Run the node in the background during the block.
+
+        At the end, even after a cancellation, release its locks, call *finish*, and transfer its leadership.
+        """
+        async with run_in_background(partial(self._node.run, listeners)):
             try:
                 yield
             finally:
-                if self.guard.is_open:
-                    await self.held_leases.release_all(lambda: self.guard.is_open and self.status().leader)
-                if self.guard.is_open and finish is not None:
-                    await finish()
+                try:
+                    if self.guard.is_open:
+                        await self.held_leases.release_all(lambda: self.guard.is_open and self.status().leader)
+                    if self.guard.is_open and finish is not None:
+                        await finish()
+                finally:
+                    await self._node.transfer_before_shutdown()
 
     @property
     def last_write(self) -> int:

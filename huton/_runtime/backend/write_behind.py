@@ -10,6 +10,7 @@ from typing import Final, NamedTuple, Protocol
 import trio
 
 from huton._runtime.backend.submit import WriteBackend, put, submit
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.thread_guard import ThreadGuard
 from huton.core.kv.commands import Delete, DeleteResult
 from huton.errors import HutonError, InvalidRequest, StorageFull, ValueTooLarge
@@ -122,7 +123,7 @@ class WriteBehind:
         self.start_sets(backend)
 
     async def _write_groups(self, backend: _Backend, groups: list[list[PendingSet]]) -> None:
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             for group in groups[1:]:
                 nursery.start_soon(self._write_group, backend, group)
             await self._write_group(backend, groups[0])

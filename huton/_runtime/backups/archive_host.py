@@ -13,6 +13,7 @@ import trio
 from huton._lmdb.directory import SNAPSHOTS_DIRECTORY
 from huton._runtime.backups.directory import NewFile
 from huton._runtime.eventloop.env import Env
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.checkpoint_pacing import yield_gil
 from huton._runtime.node.driver import ReplicaDriver
 from huton._util.system.files import free_disk_bytes
@@ -25,7 +26,7 @@ T = TypeVar("T")
 class NodeShipperHost:
     """The ``ShipperHost`` of the replica that *driver* runs."""
 
-    def __init__(self, config: Config, env: Env, driver: ReplicaDriver, nursery: trio.Nursery) -> None:
+    def __init__(self, config: Config, env: Env, driver: ReplicaDriver, nursery: ProtectedNursery) -> None:
         self.now: Final = env.clock.now
         self.utc: Final = env.clock.utc
         self.start_soon: Final = nursery.start_soon

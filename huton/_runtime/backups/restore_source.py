@@ -22,6 +22,7 @@ from trio.to_thread import run_sync  # noqa: TID251  # the thread calls back int
 from huton._runtime.backups.archive_store import Store, is_backup_target, open_store
 from huton._runtime.backups.directory import staging_directory
 from huton._runtime.eventloop.env import Env
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.restore import (
     BACKUP_DATA_VERSION,
     InitialState,
@@ -380,7 +381,7 @@ class _ObjectReader:
                 self._fetched[segment] = error  # The replay may not need this segment.
 
         self._fetched.clear()
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             for segment in self._segments[start : start + REQUESTS_MAX]:
                 nursery.start_soon(fetch, segment)
 

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from huton._runtime.backend.local import InProcessBackend
 from huton._runtime.backend.submit import submit
 from huton._runtime.backups.directory import BackupFile
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._util.object_url import ObjectUrl
 from huton._util.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton._util.system.loggers import get_logger
@@ -267,7 +268,7 @@ class BackupScheduler:
             return True
         started_at = self._clock.now()
         outcome: BackupFile | Exception
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             nursery.start_soon(self._renew, claim)
             try:
                 outcome = await self._write(schedule, claim)

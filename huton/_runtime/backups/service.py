@@ -15,6 +15,7 @@ from huton._runtime.backups.outdated import IS_COPY, CopyGuard, StartCheck
 from huton._runtime.backups.scheduler import BackupScheduler
 from huton._runtime.backups.target import StoredBackups
 from huton._runtime.backups.timeline import OwnTimeline
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.driver import ReplicaDriver
 from huton._runtime.node.restore import Origin
 from huton._util.object_url import parse_object_url
@@ -240,7 +241,7 @@ class NodeBackups:
         assert self._timeline is not None, "continuous backup has timelines"
         archive = self._timeline.archive(storage.cluster_info.cluster_id.hex())
         rules = ShippingRules(interval_ns=round((config.backup_log_interval or 0) * 1e9))
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             host = NodeShipperHost(config, core.env, driver, nursery)
             audit = Audit(archive, rules.interval_ns, host.now, log)
             shipper = Shipper(

@@ -35,6 +35,7 @@ import trio
 
 from huton._runtime.eventloop.coroutines import CallbackFuture, Coroutine, InTask
 from huton._runtime.eventloop.env import Poller
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.polled_stream import Arrival, PolledStream
 from huton._runtime.eventloop.wakeup import Wakeup
 
@@ -119,7 +120,7 @@ class Reactor:
         """
         self._time = trio.lowlevel.current_clock().current_time  # The clock of trio's cancel scopes.
         try:
-            async with trio.open_nursery() as nursery:
+            async with ProtectedNursery() as nursery:
                 nursery.start_soon(self._poll_loop)
                 nursery.start_soon(self._action_loop)
         finally:

@@ -17,6 +17,7 @@ import attrs
 import trio
 
 from huton._runtime.eventloop.env import Env
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.reactor import Reactor
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.checkpoint_pacing import PacedChanges, yield_gil
@@ -128,7 +129,7 @@ class DiskDriver:
             StorageError: the disk failed.
         """
         try:
-            async with trio.open_nursery() as nursery:
+            async with ProtectedNursery() as nursery:
                 nursery.start_soon(self._run_log_writer)
                 nursery.start_soon(self._run_checkpoint_writer)
                 nursery.start_soon(self._run_log_reader)

@@ -24,6 +24,7 @@ import trio
 
 from huton._runtime.eventloop.coroutines import CallbackFuture
 from huton._runtime.eventloop.env import Clock, Env
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.reactor import Reactor
 from huton._runtime.eventloop.slices import ThreadPacer, on_long_work, report_long_work
 from huton._runtime.eventloop.thread_guard import Closed
@@ -353,7 +354,7 @@ class ReplicaDriver:
         self._running = True
         self._schedule_batch()
         try:
-            async with trio.open_nursery() as nursery:
+            async with ProtectedNursery() as nursery:
                 nursery.start_soon(self._timers.run)
                 nursery.start_soon(self.disk.run)
                 nursery.start_soon(self._apply_slices)

@@ -14,6 +14,7 @@ import huton.core.kv.scripts.redis_api  # noqa: F401  # An upgrade may replace t
 from huton._lmdb.directory import PREVIOUS_DIRECTORY
 from huton._lmdb.quarantine import QUARANTINE_DIRECTORY
 from huton._runtime.eventloop.env import Env
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.reactor import Reactor
 from huton._runtime.eventloop.thread_guard import ThreadGuard
 from huton._runtime.node.admin import AdminRequests, MembershipAdmin
@@ -166,8 +167,8 @@ class LocalNode:
         # Why client requests are refused; None while they are accepted.
         self._refusal: str | None = None
         self._cross_thread_reader: Final = CrossThreadReader(self.guard, self._checked_state)
-        self._nursery: trio.Nursery | None = None
-        self._member_nursery: trio.Nursery
+        self._nursery: ProtectedNursery | None = None
+        self._member_nursery: ProtectedNursery
         self._read_snapshots = ReadSnapshots(env.clock, round(config.view_age_max * 1e9), self.guard)
         self._readiness_logger = ReadinessLogger(env.clock, self.not_ready_reason)
         self._create_member(storage)
@@ -252,7 +253,7 @@ class LocalNode:
             SafetyViolation: a safety property from Figure 3 of the Raft paper is violated.
         """
         try:
-            async with trio.open_nursery() as nursery:
+            async with ProtectedNursery() as nursery:
                 self._nursery = nursery
                 nursery.start_soon(self.reactor.run)
                 await nursery.start(self._run_members, listeners)
@@ -276,7 +277,7 @@ class LocalNode:
     ) -> None:
         """Run the components that belong to one node id, and replace them after a removal or a quarantine."""
         while True:
-            async with trio.open_nursery() as nursery:
+            async with ProtectedNursery() as nursery:
                 self._member_nursery = nursery
                 self.version_hold.begin()
                 if self._storage.cluster_info is None:

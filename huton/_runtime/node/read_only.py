@@ -18,6 +18,7 @@ import trio
 from huton._lmdb.directory import DataDirectory
 from huton._lmdb.storage import LmdbStorage
 from huton._runtime.eventloop.env import Env
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.recovery.startup import verify_state
 from huton._runtime.node.stopped_member import StoppedMember
 from huton.config import NO_ADDRESS, Config
@@ -67,7 +68,7 @@ class ReadOnlyNode(StoppedMember):
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             await nursery.start(super().run, listeners)
             assert self.driver is not None
             replica, clock = self.driver.replica, self.env.clock

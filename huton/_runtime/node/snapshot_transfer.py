@@ -15,6 +15,7 @@ import attrs
 import trio
 
 from huton._runtime.eventloop.env import Env, Offload
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.wakeup import Wakeup
 from huton._runtime.node.driver import ReplicaDriver
 from huton._runtime.node.logs.errors import format_error
@@ -188,7 +189,7 @@ class SnapshotTransfers:
 
     async def run(self) -> None:
         """Start the queued outgoing transfers until cancelled."""
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             nursery.start_soon(self._partly_sent.run)
             nursery.start_soon(self._partly_received.run)
             while True:

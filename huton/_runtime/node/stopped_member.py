@@ -9,6 +9,7 @@ from typing import Any, Final, cast
 import attrs
 import trio
 
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.driver import ReplicaDriver
 from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.recovery.startup import recover_replica
@@ -52,7 +53,7 @@ class StoppedMember(LocalNode):
         )
         self.bootstrapped.set()
         try:
-            async with trio.open_nursery() as self._nursery:
+            async with ProtectedNursery() as self._nursery:
                 self._nursery.start_soon(self._read_snapshots.run)
                 task_status.started()
         finally:

@@ -12,6 +12,7 @@ from typing import Final, NoReturn
 import trio
 
 from huton._runtime.eventloop.env import Clock
+from huton._runtime.eventloop.interrupts import ProtectedNursery, protected_methods
 from huton._runtime.eventloop.thread_guard import DirectoryGone, ThreadGuard
 from huton._runtime.eventloop.wakeup import TaskWaiter, Wakeup
 from huton._runtime.rpc.client_protocol import Loan, PendingCalls, Result, ResultCallback
@@ -76,6 +77,7 @@ It raises a ``HutonError`` if connecting is impossible.
 """
 
 
+@protected_methods
 class RpcClient(ABC):
     """The base class of the trio RPC clients. It manages calls; subclasses maintain the connection.
 
@@ -202,6 +204,7 @@ class RpcClient(ABC):
         )
         return await self._call(start, min_version)
 
+    @trio.lowlevel.enable_ki_protection
     def notify_node(self, method: str, arguments: bytes, min_version: int) -> None:
         """Call *method* on the node without waiting for the reply."""
         self.guard.check_usable()
@@ -250,7 +253,7 @@ class RpcClient(ABC):
         self._flush()
         try:
             return await waiter.wait()
-        except trio.Cancelled:
+        except (trio.Cancelled, KeyboardInterrupt):
             self.calls.abort(id)
             raise
 
@@ -282,7 +285,7 @@ class SharedNodeClient(RpcClient):
 
     async def _stay_connected(self, started: Callable[[], object]) -> NoReturn:
         stream, reader = await self._connect()
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             nursery.start_soon(self._expire_calls)
             started()
             while True:
@@ -369,7 +372,7 @@ class SharedNodeClient(RpcClient):
         sender = self._sender = SendBuffer(stream)
         self.calls.on_connected(self._clock.now(), self.welcome.version, has_positions=self.welcome.has_positions)
         self._flush()
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             nursery.start_soon(sender.run)
             try:
                 await self._receive_replies(stream, reader)

@@ -12,6 +12,7 @@ from typing import Final, NoReturn
 import trio
 
 from huton._runtime.eventloop.env import Clock, Network
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.thread_guard import members_in_this_thread
 from huton._runtime.node.logs.errors import connect_failure_reason
 from huton._runtime.node.transport.names import follow_names
@@ -68,14 +69,14 @@ class ClusterClient(RpcClient):
         self._addresses = cluster.addresses
         self._network = network
         self._failover = Failover(self.calls, self.members, self, cluster.token, os.getpid())
-        self._nursery: trio.Nursery
+        self._nursery: ProtectedNursery
         self._scopes: dict[MemberLink, trio.CancelScope] = {}
         self._senders: dict[MemberLink, SendBuffer] = {}
         # Set when the first connection succeeds, or when a member refuses the client before that.
         self._first_reply = trio.Event()
 
     async def _stay_connected(self, started: Callable[[], object]) -> NoReturn:
-        async with trio.open_nursery() as self._nursery:
+        async with ProtectedNursery() as self._nursery:
             self._nursery.start_soon(self._run_ticks)
             self._nursery.start_soon(self._follow_names)
             with trio.move_on_after(self.timeout_s):
@@ -161,7 +162,7 @@ class ClusterClient(RpcClient):
         """Use *stream* until it ends, and return the reason."""
         sender = self._senders[link] = SendBuffer(stream)
         reason = "connection closed by the member"
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             nursery.start_soon(sender.run)
             self._failover.on_opened(link)
             try:

@@ -12,6 +12,7 @@ import attrs
 import trio
 
 from huton._runtime.eventloop.coroutines import InTask
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.polled_stream import PolledStream
 from huton._runtime.eventloop.reactor import ReactorWakeup
 from huton._runtime.eventloop.slices import read_in_slices
@@ -125,7 +126,7 @@ async def serve_connection(
     """
     with closing(node.reactor.open_stream(stream)) as polled_stream:
         connection = _ServerConnection(node, polled_stream, get_welcome, call_node, start_call, permissions=permissions)
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             connection.start_soon, connection.close = nursery.start_soon, nursery.cancel_scope.cancel
             nursery.start_soon(node.reactor.run_coroutine, connection.send_loop())
             with _announcing(node, get_welcome, connection):

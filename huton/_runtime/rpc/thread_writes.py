@@ -20,6 +20,7 @@ from typing import Final
 import trio
 
 from huton._runtime.eventloop.env import Clock
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.rpc.blocking_client import RECEIVE_BYTES, Connection
 from huton._runtime.rpc.client import GRACE_S, RpcClient
 from huton._runtime.rpc.client_protocol import Loan, Result
@@ -71,7 +72,7 @@ class ThreadWriter:
     """
 
     def __init__(
-        self, client: RpcClient, connect: Callable[[], Connection | None], nursery: trio.Nursery, clock: Clock
+        self, client: RpcClient, connect: Callable[[], Connection | None], nursery: ProtectedNursery, clock: Clock
     ) -> None:
         self.link: DirectLink | None = None
         self._client: Final = client

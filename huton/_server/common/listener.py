@@ -12,6 +12,7 @@ import trio
 
 from huton._runtime.backend.monitoring.connection_stats import ConnectionStats
 from huton._runtime.eventloop.env import Clock, Env, PausingListener
+from huton._runtime.eventloop.interrupts import ProtectedNursery, serve_listeners
 from huton._server.common.lingering_close import close_gracefully
 from huton._server.common.reply_budget import SMALL_MESSAGE_BYTES, get_reply_budget
 from huton._server.common.tracebacks import clear_tracebacks
@@ -204,11 +205,11 @@ async def listen(
     listeners = [PausingListener(listener, env.clock, pending.must_wait) for listener in listeners]
     if tls is not None:
         listeners = [trio.SSLListener(listener, tls, https_compatible=True) for listener in listeners]
-    async with trio.open_nursery() as nursery:
+    async with ProtectedNursery() as nursery:
         nursery.start_soon(_flush_warnings, warning_log, env.clock)
         for work in background_tasks:
             nursery.start_soon(work)
-        await nursery.start(trio.serve_listeners, serve_connection, listeners)
+        await nursery.start(serve_listeners, serve_connection, listeners)
         on_bound(Address(address.host, port))
         task_status.started(Address(address.host, port))
 

@@ -12,6 +12,7 @@ import trio
 from huton._runtime.backend.server_context import ServerContext
 from huton._runtime.backend.submit import WriteBackend, put, submit_transaction, supports_transactions
 from huton._runtime.backend.ttl import ttl_ns
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.slices import TaskRunner
 from huton._server.common.paging import KeyRange, read_page
 from huton._server.common.reply_budget import get_reply_budget
@@ -160,7 +161,7 @@ async def _put_each(backend: WriteBackend, bucket: bytes, by_ttl: _ItemsByTtl) -
         except RequestError as error:
             errors.append(error)
 
-    async with trio.open_nursery() as nursery:
+    async with ProtectedNursery() as nursery:
         for count, (ttl, items) in enumerate(by_ttl.items(), 1):
             nursery.start_soon(write, ttl, items)
             if not count % LIMIT_DEFAULT:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from huton._runtime.eventloop.coroutines import CallbackFuture, InTask
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.slices import report_long_work
 from huton._server.common.listener import RECEIVE_BYTES, send
 from huton._server.common.reply_budget import SMALL_MESSAGE_BYTES
@@ -209,7 +210,7 @@ class StreamTransport:
 
     async def _send_and_read_ahead(self, pieces: Sequence[bytes]) -> None:
         broken: trio.BrokenResourceError | None = None
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             with trio.CancelScope() as sending:
                 if self._session.authenticated:
                     nursery.start_soon(self._read_ahead_loop, sending)

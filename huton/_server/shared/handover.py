@@ -10,6 +10,7 @@ from typing import Final
 import attrs
 import trio
 
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.system import accept_with_retry
 from huton._runtime.shared.deployments import Deployment
 from huton._runtime.shared.directory import HANDOVER_FILE, LOG_FILE, SharedDirectory
@@ -54,7 +55,7 @@ class AttachedPrograms:
 
     async def serve(self, listening: trio.socket.SocketType) -> None:
         """Accept the connections of programs and successors."""
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             while True:
                 nursery.start_soon(self._serve, trio.SocketStream(await accept_with_retry(listening)))
 

@@ -19,6 +19,7 @@ from huton._runtime.runs.legacy_limits import Limit
 from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import Call, State, Step, StepKind, busy_key, pause_key
 from huton._runtime.runs.store import RunStore
+from huton._util.exception_groups import leaves
 from huton._util.public import public
 from huton._util.system.loggers import get_logger
 from huton.tasks._calls.connection import RETRY_INTERVAL_S, TEMPORARY_ERRORS, Connection, Known
@@ -277,13 +278,6 @@ def _replaced_by(error: BaseException) -> BaseException | None:
         return None
     is_statement = dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS"
     return earlier if is_statement and last.tb_frame is earlier.__traceback__.tb_frame else None
-
-
-def leaves(error: BaseException) -> list[BaseException]:
-    """Return the exceptions in a group, or only *error*."""
-    if isinstance(error, BaseExceptionGroup):
-        return [leaf for each in error.exceptions for leaf in leaves(each)]
-    return [error]
 
 
 current_attempt: Final[ContextVar[Attempt | None]] = ContextVar("current_attempt", default=None)

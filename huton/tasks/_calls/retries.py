@@ -26,7 +26,8 @@ import attrs
 import trio
 
 from huton._runtime.runs.records import derive_id
-from huton.tasks._calls.attempt import Attempt, leaves, report_error, running_step
+from huton._util.exception_groups import leaves
+from huton.tasks._calls.attempt import Attempt, report_error, running_step
 from huton.tasks._calls.overruns import Overrun, Watchdog
 from huton.tasks._calls.runtimes import ASYNCIO, BLOCKING, WAIT_MIN_S, current_runtime, start_thread
 from huton.tasks._calls.supervisor import POLL_S, has_lost_lease

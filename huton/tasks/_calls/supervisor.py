@@ -23,7 +23,8 @@ import trio
 import huton
 import huton.sync
 from huton._runtime.runs.records import State, busy_key, evolve
-from huton.tasks._calls.attempt import Attempt, current_attempt, leaves
+from huton._util.exception_groups import leaves
+from huton.tasks._calls.attempt import Attempt, current_attempt
 from huton.tasks._calls.loops import Loop, Running, shared_loop, start_alone
 from huton.tasks._calls.overruns import Overrun, ReusedThreads
 from huton.tasks._calls.runtimes import BLOCKING, WAIT_MIN_S, AsyncRuntime, Runtime, start_thread

@@ -27,7 +27,8 @@ from huton._runtime.runs.limiters import NOT_ADMITTED, Cool, Limiter, to_ns
 from huton._runtime.runs.records import Call, State, busy_key, describe_error, evolve, parse_job_value
 from huton._runtime.runs.store import RunStore
 from huton._runtime.runs.tracebacks import exc_info
-from huton.tasks._calls.attempt import Attempt, leaves
+from huton._util.exception_groups import leaves
+from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.connection import Connection, SpeculativeTransaction
 from huton.tasks._calls.overruns import KilledStep, Overrun
 from huton.tasks._calls.retries import may_retry, requested_retry, unwrapped

@@ -21,7 +21,8 @@ import trio
 
 from huton._runtime.runs.records import Step, timeout_name
 from huton._runtime.runs.store import Waits
-from huton.tasks._calls.attempt import Attempt, leaves
+from huton._util.exception_groups import leaves
+from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.replay_log import ReplayLog, wait_name
 from huton.tasks._calls.runtimes import TRIO, current_runtime
 from huton.tasks._calls.unwinding import Suspended

@@ -16,7 +16,7 @@ from __future__ import annotations
 import time
 import tomllib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, contextmanager, suppress
 from functools import partial
 from inspect import isawaitable
 from math import inf
@@ -140,6 +140,10 @@ class Trial:
         has_cause = self._stops if crossing == CONFLICT else self._interrupted_at  # A rival runs on the second member.
         if has_cause and self.has(crossing):
             self._reached.add(crossing)
+
+    def open_again(self) -> AbstractAsyncContextManager[Any]:
+        """Return the block of a further node or client of the caller."""
+        return (huton if self.example.loop == "trio" else huton.aio).open(DIRECTORY)
 
     def choose(self, *alternatives: Any) -> Any:
         return alternatives[self.example.variant % len(alternatives)]
@@ -393,7 +397,7 @@ class RealTrial(Trial):
                 trial._start_on_other = lambda run: nursery.start_soon(run, cluster.nodes[trial.other])
                 trial.node, trial._send_to_caller = cluster.nodes[trial.caller], trial._own_sender()
                 if example.route == "connect":
-                    trial.node = await stack.enter_async_context(huton.connect(cluster.address(trial.caller)))
+                    trial.node = await stack.enter_async_context(trial.open_again())
                 if finish := await scenario(trial):
                     await finish()
                 reached.update(trial.reached)
@@ -402,6 +406,9 @@ class RealTrial(Trial):
         cluster, reached = RealCluster(example.seed), set()
         cluster.run(main, has_servers=example.route == "servers")
         return frozenset(reached)
+
+    def open_again(self) -> AbstractAsyncContextManager[Any]:
+        return huton.connect(self.cluster.address(self.caller))
 
     async def dial(self, port: int) -> trio.abc.Stream:
         """Connect to a server of the caller's member."""

@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 import huton
-from tests.routes.promises.crossings import CONFLICT, MARK, UNKNOWN, crossed, until
+from tests.routes.promises.crossings import CONFLICT, MARK, UNKNOWN, crossed, take_lock, until
 
 
 class Holders:
@@ -205,3 +205,33 @@ async def test_a_waiter_outlasts_an_outage(trial):
 
     assert outcome.error is None
     assert len(holders.fences) == 2 or not outcome.has_returned
+
+
+@crossed
+async def test_a_stopped_program_loses_nothing(trial):
+    """A program with a lock and a job pops an element. The crossing's cancellation is around its whole block."""
+    queue, deque = trial.node.queue("jobs", tries=2, backoff=0), trial.node.bucket("data").as_deque(MARK)
+    await queue.put(b"")
+    await deque.append(b"element")
+    popped, cleanups = [], []
+
+    with trial.crossed(None):
+        async with trial.open_again() as node:
+            try:
+                async with node.lock("lock", ttl=12):
+                    await node.queue("jobs", lease=12).take()
+                    trial.aim()
+                    popped.append(await node.bucket("data").as_deque(MARK).popleft(timeout=30))
+                    trial.note_timeout()
+            finally:
+                with anyio.CancelScope(shield=True):
+                    cleanups.append(await node.bucket("data").increment("cleanups"))
+                left_at = trial.cluster.now
+    assert trial.cluster.now - left_at < 2
+    await trial.settle()
+
+    assert cleanups == [1]
+    assert popped + await deque.slice() == [b"element"]
+    with anyio.fail_after(3):  # The leases have not run out by then.
+        await trial.elsewhere(take_lock, "lock")
+        assert (await queue.take()).attempt == 1

@@ -11,6 +11,7 @@ import trio
 from huton._runtime.backend.leases.lock_lease import LockLease, local_lease
 from huton._runtime.backend.leases.lock_tasks import TOKEN_BYTES, TaskSleeper, acquire_within
 from huton._runtime.backend.submit import WatchBackend
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.local_node import LocalNode
 from huton._util.text import quote_bytes
 from huton.core.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt
@@ -62,7 +63,7 @@ class ClientLockService:
             scope.cancel()
 
         try:
-            async with trio.open_nursery() as nursery:
+            async with ProtectedNursery() as nursery:
                 nursery.start_soon(watch_disconnect, nursery.cancel_scope)
                 try:
                     await acquire_within(

@@ -6,10 +6,10 @@ from typing import Final
 
 import attrs
 import msgspec
-import trio
 
 from huton._runtime.backend.leases.lock_tasks import HeldLeases
 from huton._runtime.backend.remote.polling import WAIT_NS_MAX
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._runtime.node.system import system_random
 from huton._runtime.rpc.blocking_client import BlockingClient
@@ -37,7 +37,7 @@ class RpcConnection:
 
     client: RpcClient
     blocking_client: BlockingClient
-    nursery: trio.Nursery
+    nursery: ProtectedNursery
     mapped_reader: MappedReader | None
     thread_writer: ThreadWriter
     held_leases: HeldLeases = attrs.field(factory=HeldLeases)

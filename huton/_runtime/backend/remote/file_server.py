@@ -21,6 +21,7 @@ from huton._runtime.backend.local import LocalBackend
 from huton._runtime.backend.monitoring.status import MemberReport
 from huton._runtime.backend.remote.handlers import serve_rpc_client
 from huton._runtime.backend.server_context import NodeAdmin
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.ticker import IDLE_TICK_NS, sleep_aligned
 from huton._runtime.node.read_only import ReadOnlyNode, load_read_only_node
 from huton._runtime.node.system import stream_from_socket, system_env
@@ -65,7 +66,7 @@ class FileServer:
         self._node: ReadOnlyNode | None = None
         self._admin: NodeAdmin
         self._token: trio.lowlevel.TrioToken
-        self._nursery: trio.Nursery
+        self._nursery: ProtectedNursery
         self._is_stopping = False
         release_in_children(self)
         try:
@@ -131,7 +132,7 @@ class FileServer:
             async with load_read_only_node(self._config, system_env(self._config)) as node:
                 opening.close()
                 backend = _Backend(node)
-                async with backend.run([]), trio.open_nursery() as self._nursery:
+                async with backend.run([]), ProtectedNursery() as self._nursery:
                     self._admin, self._token = self._make_admin(backend), trio.lowlevel.current_trio_token()
                     self._node = node
                     while not (self._is_stopping or identity.describe_loss() or await self._is_wanted(node)):

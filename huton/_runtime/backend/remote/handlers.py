@@ -32,6 +32,7 @@ from huton._runtime.backend.subscriber_counts import has_old_workers
 from huton._runtime.backend.waiting.job_waiter import JobWaiter
 from huton._runtime.backend.waiting.waiters import Waiter
 from huton._runtime.backend.waiting.watch_cursor import KEEP_ALIVE_NS, WatchCursor
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.backend import ReactorBackend, TaskBackend
 from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.logs.errors import ErrorLog
@@ -538,7 +539,7 @@ async def serve_unix_socket(
     close_in_children(listening)
     with for_trio(listening) as accepting:
         try:
-            async with trio.open_nursery() as nursery:
+            async with ProtectedNursery() as nursery:
                 while True:
                     connection = await accept_with_retry(accepting)
                     nursery.start_soon(serve, connection, stream_from_socket(connection))

@@ -23,6 +23,7 @@ import trio
 
 from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.backend.leases.lock_lease import LockLease
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.logs.errors import ErrorLog
 from huton._util.system.loggers import get_logger
 from huton.core.kv.commands import Acquire
@@ -208,7 +209,7 @@ class Turns:
             with _ignore_errors(), scope:
                 self._backend.held_leases.add(lease, scope)
                 await self._acquire(lease, queue)
-                async with trio.open_nursery() as nursery:
+                async with ProtectedNursery() as nursery:
                     nursery.start_soon(lease.keep_alive)
                     nursery.start_soon(lease.wait_for_expiry)
                     await self._give_turns(name, queue)

@@ -9,6 +9,7 @@ import attrs
 import trio
 
 from huton._runtime.eventloop.env import Env
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.key_file import load_cluster_keys
 from huton._runtime.node.logs.errors import connect_failure_reason
 from huton._runtime.node.system import system_env
@@ -83,7 +84,7 @@ class _Prober:
         async def probe(member: Member) -> None:
             results[member.id] = await self._probe(member)
 
-        async with trio.open_nursery() as nursery:
+        async with ProtectedNursery() as nursery:
             for member in members:
                 nursery.start_soon(probe, member)
         return [results[member.id] for member in members]

@@ -15,6 +15,7 @@ from typing import Final, NoReturn
 import trio
 
 from huton._runtime.eventloop.env import Env, PausingListener
+from huton._runtime.eventloop.interrupts import ProtectedNursery, serve_listeners
 from huton._runtime.eventloop.polled_stream import PolledStream
 from huton._runtime.eventloop.reactor import Reactor, ReactorWakeup
 from huton._runtime.node.logs.errors import connect_failure_reason, format_error, format_error_types
@@ -141,7 +142,7 @@ class PeerTransport:
         self.serve_http_client: Callable[[trio.abc.Stream], Awaitable[None]] | None = None
         self._sockets: dict[PeerConnection, PeerSocket] = {}
         self._unflushed: list[PeerConnection] = []
-        self._nursery: trio.Nursery | None = None
+        self._nursery: ProtectedNursery | None = None
         self._sleep_scope = trio.CancelScope()
         self._sleep_deadline: int | None = None
 
@@ -150,13 +151,13 @@ class PeerTransport:
     async def run(self, listeners: list[trio.abc.Listener[trio.abc.Stream]]) -> NoReturn:
         """Accept connections, dial peers and run timers until cancelled."""
         try:
-            async with trio.open_nursery() as nursery:
+            async with ProtectedNursery() as nursery:
                 self._nursery = nursery
                 self._execute_effects()
                 nursery.start_soon(self._run_timer)
                 pausing = [PausingListener(listener, self._env.clock, self._peers.must_wait) for listener in listeners]
                 if pausing:
-                    await trio.serve_listeners(self._accept, pausing)
+                    await serve_listeners(self._accept, pausing)
         finally:
             self._nursery = None
         raise AssertionError("the timer never returns")
@@ -385,7 +386,7 @@ class PeerTransport:
             self._execute_effects()
         sock.is_writable = True
         with closing(self._reactor.open_stream(stream)) as polled:
-            async with trio.open_nursery() as nursery:
+            async with ProtectedNursery() as nursery:
                 nursery.start_soon(self._reactor.run_coroutine, self._write(connection, sock, polled))
                 await self._reactor.run_coroutine(self._read(connection, sock, polled))
                 nursery.cancel_scope.cancel()

@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-import trio
-
 from huton._runtime.eventloop.env import Clock, Network
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._util.address import Address
 
 SEARCH_INTERVAL_NS: Final = 1_000_000_000
@@ -34,7 +33,7 @@ async def resolve_all(network: Network, addresses: Sequence[Address], own: Addre
                 results = [own if each.is_loopback and each.port == own.port else each for each in results]
         found[name] = results or [name]
 
-    async with trio.open_nursery() as nursery:
+    async with ProtectedNursery() as nursery:
         for address in found:
             if address.needs_lookup:
                 nursery.start_soon(resolve, address)

@@ -1,0 +1,86 @@
+"""Keep trio from raising ``KeyboardInterrupt`` in the middle of huton's code.
+
+trio raises Ctrl-C in whichever task is running, unless a function on that task's stack is *protected*. The program's
+main task then gets the interrupt at its next checkpoint. An interrupt in a background task would stop the node before
+the program has cleaned up. One between sending a request and waiting for it would let the reply wake another call.
+
+So every task of huton is protected, and so is every call that enters huton from a task of the program. Code that calls
+a function of the program from there must lift the protection, or Ctrl-C could not end an endless loop in it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from inspect import isasyncgenfunction, iscoroutinefunction
+from types import FunctionType, TracebackType
+from typing import Any, TypeVar
+
+import trio
+
+C = TypeVar("C", bound=type)
+T = TypeVar("T")
+
+
+def protected_methods(cls: C) -> C:
+    """Decorate *cls* to protect its async methods and ``close``. Put it last. A call costs no more than before.
+
+    Other methods stay interruptible, because they only read, and a loop around them may never reach a checkpoint.
+    """
+    for name, method in vars(cls).items():
+        if isinstance(method, FunctionType) and (
+            iscoroutinefunction(method) or isasyncgenfunction(method) or name == "close"
+        ):
+            trio.lowlevel.enable_ki_protection(method)
+    return cls
+
+
+@trio.lowlevel.enable_ki_protection
+async def _run_protected(function: Callable[..., Awaitable[T]], /, *args: object, **kwargs: object) -> T:
+    """Await *function*. Unlike trio's decorator, this also protects a compiled function, which has no frame."""
+    return await function(*args, **kwargs)
+
+
+class ProtectedNursery:
+    """A nursery whose tasks are protected. Use it instead of ``trio.open_nursery()``."""
+
+    async def __aenter__(self) -> ProtectedNursery:
+        self._manager = trio.open_nursery()  # noqa: TID251  # the one place that may
+        self._nursery = await self._manager.__aenter__()
+        self.cancel_scope = self._nursery.cancel_scope
+        return self
+
+    def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> Awaitable[bool | None]:
+        return self._manager.__aexit__(kind, error, traceback)
+
+    def start_soon(self, function: Callable[..., Awaitable[object]], *args: object) -> None:
+        self._nursery.start_soon(_run_protected, function, *args, name=function)
+
+    async def start(self, function: Callable[..., Awaitable[object]], *args: object) -> Any:  # Any: as in trio
+        return await self._nursery.start(_run_protected, function, *args, name=function)
+
+
+async def serve_listeners(
+    handler: Callable[[trio.abc.Stream], Awaitable[object]],
+    listeners: Sequence[trio.abc.Listener[trio.abc.Stream]],
+    *,
+    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Like ``trio.serve_listeners``, with protected tasks. The *listeners* must retry after errors themselves."""
+
+    async def serve(stream: trio.abc.Stream) -> None:
+        try:
+            await handler(stream)
+        finally:
+            await trio.aclose_forcefully(stream)
+
+    async def accept(listener: trio.abc.Listener[trio.abc.Stream]) -> None:
+        async with listener:
+            while True:
+                nursery.start_soon(serve, await listener.accept())
+
+    async with ProtectedNursery() as nursery:
+        for listener in listeners:
+            nursery.start_soon(accept, listener)
+        task_status.started()

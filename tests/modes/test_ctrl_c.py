@@ -1,0 +1,181 @@
+"""Ctrl-C at any point of a trio program comes out as ``KeyboardInterrupt``, and leaves its cleanup a working node."""
+
+from __future__ import annotations
+
+import dis
+import signal
+import sys
+from contextlib import asynccontextmanager, contextmanager
+from itertools import count
+from pathlib import Path
+from random import Random
+
+import pytest
+import trio
+
+import huton
+from tests.modes.cases import PATIENT, address
+from tests.support.long_timeouts import LEASE_S, raise_waits
+from tests.support.waiting import DEADLINE_S
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+
+PACKAGE = f"{Path(huton.__file__).parent}/"
+TRIO = f"{Path(trio.__file__).parent}/"
+RESUME = dis.opmap["RESUME"]
+MODES = ("embedded", "shared", "connect")
+
+
+@pytest.fixture(autouse=True)
+def _let_trio_handle_ctrl_c(monkeypatch):
+    raise_waits(monkeypatch)
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, previous)
+
+
+@asynccontextmanager
+async def open_node(mode, path):
+    """In the mode "connect", the member runs in the same event loop, so Ctrl-C also meets its server."""
+    settings = {"bind": address(), "client_token": "secret"} if mode == "connect" else {}
+    async with huton.open(path, shared=mode == "shared", **settings, **PATIENT) as node:
+        if mode == "connect":
+            async with huton.connect(node.address, token="secret", **PATIENT) as client:
+                yield client
+        else:
+            yield node
+
+
+@contextmanager
+def profiled(function):
+    sys.setprofile(function)
+    try:
+        yield
+    finally:
+        sys.setprofile(None)
+
+
+def press_ctrl_c(frame):
+    """Call the handler as Python does if the signal arrives in *frame*."""
+    signal.getsignal(signal.SIGINT)(signal.SIGINT, frame)
+
+
+async def use_each_feature(node, name, popped):
+    bucket = node.bucket(name)
+
+    async def transfer(transaction):
+        await bucket.within(transaction).get("count")
+        transaction.bucket(name).set("transferred", b"")
+
+    @bucket.memoize(ttl=None, name="square")
+    async def square(number):
+        return b"%d" % (number * number)
+
+    async def run_job(job):
+        await bucket.increment("count")
+        await job.release()
+        stop.set()
+
+    stop = trio.Event()
+    async with node.lock(name, ttl=LEASE_S), bucket.watch() as watch, node.subscribe(name) as messages:
+        popped.append(await bucket.as_deque("deque").popleft(timeout=None))
+        await node.queue(name, lease=LEASE_S).work(run_job, stop=stop)
+        await node.transact(transfer)
+        await anext(watch)
+        await node.publish(name, b"")
+        await anext(messages)
+        await square(3)
+        await bucket.count()
+
+
+async def interrupt_at(node, name, number):
+    """Press Ctrl-C at the call or return *number* in huton or trio. Return the count of those, if it was too small."""
+    bucket, queue, popped, events, where = node.bucket(name), node.queue(name, tries=1), [], count(), []
+    await bucket.as_deque("deque").append(b"element")
+    await queue.put(b"job")
+
+    def on_event(frame, event, _):
+        # No handler runs when a coroutine is suspended or resumed by an exception, which are events too.
+        is_possible = event == "c_return" or (event == "call" and frame.f_lasti <= frame.f_code.co_code.index(RESUME))
+        if is_possible and frame.f_code.co_filename.startswith((PACKAGE, TRIO)) and next(events) == number:
+            where.append(f"Ctrl-C in {frame}")
+            press_ctrl_c(frame)
+
+    is_interrupted = False
+    try:
+        with profiled(on_event):
+            await use_each_feature(node, name, popped)
+        await trio.lowlevel.checkpoint()
+    except KeyboardInterrupt:
+        is_interrupted = True
+
+    assert is_interrupted == bool(where), where
+    with trio.fail_after(DEADLINE_S):
+        assert await bucket.increment("cleanups", 7) == 7, where
+        async with node.lock(name), await queue.take() as job:
+            assert job.attempt == 1, where
+        assert popped or await bucket.as_deque("deque").popleft(timeout=None) == b"element", where
+    return next(events)
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("rounds", [12, pytest.param(150, marks=pytest.mark.long)])
+def test_ctrl_c_at_any_point(mode, rounds, tmp_path):
+    async def main():
+        async with open_node(mode, tmp_path) as node:
+            await interrupt_at(node, "imports", -1)
+            events = await interrupt_at(node, "count", -1)
+            for number in Random(rounds).sample(range(events), rounds):
+                await interrupt_at(node, str(number), number)
+
+    trio.run(main)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_background_tasks_and_wakeups_are_protected(mode, tmp_path):
+    checked, exposed = set(), set()
+
+    def on_event(frame, event, _):
+        if event != "call" or not trio.lowlevel.in_trio_task():
+            return
+        code = frame.f_code
+        is_wakeup = not {"reschedule", "wait_task_rescheduled"}.isdisjoint(code.co_names)
+        is_background = trio.lowlevel.current_task().name not in program_tasks
+        if code.co_filename.startswith(PACKAGE) and (is_wakeup or is_background):
+            checked.add(code.co_qualname)
+            if not trio.lowlevel.currently_ki_protected():  # This function has the protection of *frame*.
+                exposed.add(code.co_qualname)
+
+    async def main():
+        program_tasks.add(trio.lowlevel.current_task().name)
+        with profiled(on_event):
+            async with open_node(mode, tmp_path) as node:
+                await node.bucket("b").as_deque("deque").append(b"element")
+                await node.queue("b").put(b"job")
+                await use_each_feature(node, "b", [])
+
+    program_tasks = set()
+    trio.run(main)
+
+    assert {"TaskWaiter.wait", "Wakeup.wait", "Consumer._run"} <= checked
+    assert exposed == {"_call_interruptibly"}
+
+
+@pytest.mark.parametrize("caller", ["transact", "work", "memoize"])
+def test_ctrl_c_ends_an_endless_loop_in_a_function_of_the_program(caller, tmp_path):
+    async def function(_):
+        signal.raise_signal(signal.SIGINT)
+        pytest.fail("the interrupt waits for a checkpoint")
+
+    async def main():
+        async with open_node("embedded", tmp_path) as node:
+            await node.queue("jobs").put(b"job")
+            if caller == "transact":
+                await node.transact(function)
+            elif caller == "work":
+                await node.queue("jobs").work(function)
+            else:
+                await node.bucket("cache").memoize(ttl=None)(function)(1)
+
+    with pytest.raises(KeyboardInterrupt):
+        trio.run(main)
