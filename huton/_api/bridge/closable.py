@@ -119,7 +119,7 @@ class ClosedNode:
         if self._attached:
             from huton._api.bridge.lifetime import close_and_release
 
-            close_and_release(self._attached[None][1].attachment.detach())
+            close_and_release(self._attached[None][1].attachment)
         self.state.close()
 
     def bucket(self, facade: type[B], name: object) -> B | None:
@@ -214,7 +214,7 @@ class Closable:
         elif self._was_opened():
             from huton._api.bridge.lifetime import close_and_release
 
-            close_and_release(self._loop.attachment.detach())
+            close_and_release(self._loop.attachment)
 
     def __enter__(self) -> Self:
         if self._connect is not None:

@@ -155,8 +155,10 @@ class NodeLoop:
         self.attachment: Final = attachment
 
     def new_waiter(self) -> ThreadWaiter:
-        """See ``TrioLoop.new_waiter``."""
-        return self._loop().new_waiter()
+        """See ``TrioLoop.new_waiter``. In the trio thread, raise ``WrongThread``."""
+        loop = self._loop()
+        loop.guard.check_may_wait()
+        return loop.new_waiter()
 
     def submit(self, call: LoopCall[T]) -> LoopCall[T]:
         """See ``TrioLoop.submit``. Every call except ``Bucket.get`` first waits for the node's background sets."""
@@ -174,7 +176,9 @@ class NodeLoop:
         if self.attachment.is_shared and isinstance(getattr(function, "__self__", None), BLOCKING_CLASSES):
             self._check_process()
             return function(*args, **kwargs)
-        return self._loop().run_sync(function, *args, **kwargs)
+        loop = self._loop()
+        loop.guard.check_may_wait()
+        return loop.run_sync(function, *args, **kwargs)
 
     def call_soon(self, function: Callable[[], None]) -> None:
         """Schedule *function* in the trio thread. In a forked child, this does not open a new connection."""

@@ -23,7 +23,7 @@ from huton._api.arguments import Seconds, check_timeout
 from huton._api.bridge import threads as from_threads
 from huton._api.bridge.forks import Attachment, NodeAttachment, NodeLoop
 from huton._api.bridge.lifecycle import NodeRunner, enter_loop
-from huton._api.bridge.trio_thread import run_in_task
+from huton._api.bridge.trio_thread import deliver_log, run_in_task
 from huton._api.node import Node
 from huton._api.open import open_or_connect
 from huton._api.sigterm import back_up_on_sigterm, forget_node
@@ -40,6 +40,9 @@ N = TypeVar("N")
 
 COLLECT_TIMEOUT_S: Final = 1.0
 """How long garbage collection waits for an unreferenced node to close. Closing then continues in the background."""
+
+OPEN_HANDLER_TIMEOUT_S: Final = 1.0
+"""``open`` waits for its log records, unless one takes longer than this. A handler itself may be opening the node."""
 
 LOGGING_CHECKS_MAX: Final = 15
 """``open`` gives up if other threads cannot log for this many checks, which are a second apart."""
@@ -103,6 +106,7 @@ class NodeContext(BaseContext[N]):
                 node = run_in_task(runner.loop, runner.open, timeout, timeout, _LoggingProbe().check)
             except TimeoutError:
                 raise TimeoutError(f"the node did not open within {timeout:g} s; opening was cancelled") from None
+            deliver_log(OPEN_HANDLER_TIMEOUT_S)
             return self._attach(node, config, runner)
         except BaseException as error:
             self._detach()
@@ -114,7 +118,9 @@ class NodeContext(BaseContext[N]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        close_and_release(self._detach())
+        attachment, self._attachment = self._attachment, None
+        if attachment is not None:
+            close_and_release(attachment)
 
 
 class _LoggingProbe:
@@ -145,10 +151,13 @@ def attach_closed(state: ClosedState, keep: Callable[[tuple[Node, NodeLoop]], bo
         _close_when_unreferenced(loop)
 
 
-def close_and_release(runner: NodeRunner | None) -> None:
-    """Close the node of *runner*, if there is one, and raise the error that stopped it, if any."""
-    if runner is not None:
+def close_and_release(attachment: Attachment) -> None:
+    """Close the node of *attachment*, if it is open, and raise the error that stopped it, if any."""
+    if (loop := attachment.last_loop()) is not None:
+        loop.guard.check_may_wait()
+    if (runner := attachment.detach()) is not None:
         try:
+            deliver_log()  # A handler can still write to the node.
             _close(runner)
         finally:
             release_runner(runner)
@@ -162,9 +171,10 @@ def _close(runner: NodeRunner) -> None:
 
 
 def release_runner(runner: NodeRunner) -> None:
-    """Unregister the node from the trio loop, and raise the error that stopped the node, if any."""
+    """Unregister the node from the trio loop, deliver its last log records, and raise its error, if any."""
     forget_node(runner)
     runner.release()
+    deliver_log()
     if runner.failure is not None:
         raise runner.failure
 

@@ -12,11 +12,11 @@ from huton._api.arguments import Seconds, check_timeout
 from huton._api.bridge.forks import NodeLoop
 from huton._api.bridge.single_command import SINGLE_COMMAND_METHODS, run_in_caller
 from huton._api.bridge.single_query import try_in_caller
-from huton._api.bridge.trio_thread import GeneratorProxy, Loop, run_in_task
+from huton._api.bridge.trio_thread import GeneratorProxy, Loop, LoopCall, run_in_task
 from huton._api.locks import Lock, LockBlock
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.declined import DECLINED
-from huton.errors import WrongProcess
+from huton.errors import WrongProcess, WrongThread
 
 if TYPE_CHECKING:
     from huton._api.bridge.deferred_start import DeferredAttachment
@@ -57,7 +57,10 @@ def iterate(loop: Loop, items: AsyncGenerator[T, None]) -> Generator[T, None, No
             yield item
     finally:
         with suppress(Closed, WrongProcess):
-            call(loop, None, iteration.close)
+            try:
+                call(loop, None, iteration.close)
+            except WrongThread:  # The garbage collector is closing this generator in the trio thread.
+                loop.submit(LoopCall(iteration.close, lambda: None))
 
 
 # Locks in threads. A thread can't be cancelled, so it learns of a loss from ``check`` or at the end of its block.

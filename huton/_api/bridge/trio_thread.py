@@ -25,10 +25,12 @@ from huton._api.bridge.call_queue import CallQueue
 from huton._runtime.backend.blocking import on_discard
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
+from huton._runtime.shared.node_log import repeat_node_logs
 from huton._util.fork_safety import check_fork
 from huton._util.system.exit_handlers import FINALIZING_MESSAGE, exit_handlers
 from huton._util.system.forks import register_at_fork
 from huton._util.system.hosted_trio import run_trio
+from huton._util.system.loggers import deferring_log, flush_log
 from huton._util.system.polling import MONKEY_PATCHED_MESSAGE, can_run_trio
 from huton.errors import HutonError, WrongProcess
 
@@ -197,6 +199,7 @@ class TrioLoop:
         Raises:
             HutonError: the thread could not start; a later call tries again.
             WrongProcess: nodes cannot be opened in this forked process.
+            WrongThread: the caller runs in the loop.
         """
         check_fork()
         _check_not_finalizing()
@@ -204,6 +207,8 @@ class TrioLoop:
         if process is not None:
             simulated_loop: TrioLoop = process.loop()
             return simulated_loop
+        if (running := cls._current) is not None:
+            running.guard.check_may_wait()
         with cls._lock:
             loop = cls._current
             if loop is None:
@@ -287,7 +292,8 @@ class TrioLoop:
         try:
             if threading.get_native_id() == self._starter_thread_id or not can_run_trio():
                 raise RuntimeError(MONKEY_PATCHED_MESSAGE)
-            run_trio(self._run)
+            with deferring_log():
+                run_trio(self._run)
         except BaseException as error:
             if self._started.done():
                 raise
@@ -337,11 +343,13 @@ class TrioLoop:
     @classmethod
     def _at_exit(cls) -> None:
         """Close the nodes that are still open when the interpreter exits."""
+        deliver_log()
         loop, cls._current = cls._current, None
         if loop is not None:
             loop._shut_down(loop.node_nursery.cancel_scope.cancel)
             loop._thread.join(loop.final_backup_s)
             cls.stopped_by_exit = loop
+        deliver_log()
 
     @classmethod
     def _after_fork(cls) -> None:
@@ -360,6 +368,13 @@ register_at_fork(after_in_child=TrioLoop._after_fork)
 def _check_not_finalizing() -> None:
     if sys.is_finalizing():
         raise Closed(FINALIZING_MESSAGE)
+
+
+def deliver_log(handler_timeout_s: float | None = None) -> None:
+    """Wait until the program's log handlers have the records that its nodes have logged so far."""
+    if simulated_process.get() is None:
+        repeat_node_logs()
+        flush_log(handler_timeout_s)
 
 
 def run_in_task(

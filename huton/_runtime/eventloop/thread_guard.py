@@ -119,6 +119,18 @@ class ThreadGuard:
         if get_ident() != self.thread_id[0] or not _in_task():
             self.raise_wrong_context()
 
+    def check_may_wait(self) -> None:
+        """Check that the caller can block until huton's background event loop has done something.
+
+        Raises:
+            WrongThread: the caller runs in that loop, for example as a destructor.
+        """
+        if get_ident() == self.thread_id[0]:
+            raise WrongThread(
+                "this call runs in huton's own thread, and would wait for that thread forever: "
+                "if a destructor or callback makes the call, pass the work to another thread"
+            )
+
 
 @contextmanager
 def register_member(guard: ThreadGuard, get_address: Callable[[], str]) -> Iterator[None]:

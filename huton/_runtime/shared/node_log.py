@@ -24,7 +24,7 @@ from huton._lmdb.permissions import inherit_access
 from huton._util.log_format import EscapingFormatter
 from huton._util.system.files import open_file
 from huton._util.system.forks import register_at_fork
-from huton._util.system.loggers import get_logger
+from huton._util.system.loggers import deferring_log, get_logger
 from huton._util.system.processes import open_log
 from huton._util.text import escape_controls
 
@@ -187,6 +187,14 @@ def following(path: Path) -> Iterator[LogReader]:
         if not reader.users and _readers.get(path) is reader:
             _readers.pop(path, None)
         reader.repeat()
+
+
+def repeat_node_logs() -> None:
+    """Repeat the new records of all open directories now, without waiting for the log handlers."""
+    with deferring_log():
+        for reader in _readers.copy().values():
+            if reader.users:
+                reader.repeat()
 
 
 register_at_fork(after_in_child=_readers.clear)
