@@ -321,6 +321,15 @@ def test_direct_reads_work_in_the_loop(node):
     assert node._loop.run_sync(lambda: bucket.get_local("k")) == b"1"
 
 
+def test_an_iterator_can_be_finalized_in_the_loop(node):
+    chunks = node.backup()
+    next(chunks)
+
+    node._loop.run_sync(chunks.close)
+
+    assert b"".join(node.backup())
+
+
 def test_modules_log_through_guarded_loggers():
     """The exceptions configure their loggers, or never log in a program's event loop."""
     package = Path(huton.__file__).parent
