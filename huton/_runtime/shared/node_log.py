@@ -21,7 +21,6 @@ from pathlib import Path
 from typing import Final
 
 from huton._lmdb.permissions import inherit_access
-from huton._util.log_format import EscapingFormatter
 from huton._util.system.files import open_file
 from huton._util.system.forks import register_at_fork
 from huton._util.system.loggers import deferring_log, get_logger
@@ -52,6 +51,8 @@ class LogWriter(logging.Handler):
     """The handler of a node process, whose descriptor *fd* is the file *path*."""
 
     def __init__(self, path: Path, fd: int = 2) -> None:
+        from huton._util.log_format import EscapingFormatter  # Programs only read the log.
+
         super().__init__()
         self._path, self._fd = path, fd
         self._directory: os.stat_result | None = None
