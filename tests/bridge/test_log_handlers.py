@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -18,6 +19,7 @@ import trio
 import huton
 import huton.aio
 import huton.sync
+from huton._runtime.eventloop.thread_guard import ThreadGuard
 from huton._runtime.node.logs.events import log
 from huton._runtime.shared.directory import LOG_FILE
 from huton._util.system import loggers
@@ -319,6 +321,16 @@ def test_direct_reads_work_in_the_loop(node):
     bucket.set("k", b"1")
 
     assert node._loop.run_sync(lambda: bucket.get_local("k")) == b"1"
+
+
+def test_a_thread_that_reuses_the_id_of_a_dead_loop_may_wait():
+    with ThreadPoolExecutor(1) as pool:
+        guard = pool.submit(ThreadGuard).result()
+    guard.thread_id[0] = threading.get_ident()
+
+    guard.check_may_wait()
+
+    assert guard.in_loop_thread
 
 
 def test_an_iterator_can_be_finalized_in_the_loop(node):

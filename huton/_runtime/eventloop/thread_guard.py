@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from threading import RLock, get_ident  # noqa: TID251  # starts no thread; only identifies the calling thread
+from threading import RLock, current_thread, get_ident  # noqa: TID251  # starts no thread; only identifies the caller
 from typing import Final, NoReturn
 
 import trio
@@ -47,6 +47,7 @@ class ThreadGuard:
     def __init__(self) -> None:
         self.thread_id: Final[ProcessLocalInt] = process_local_int(get_ident())
         self.read_lock: Final[AbstractContextManager[object]] = RLock()
+        self._thread: Final = current_thread()
         self._closed = False
         self._loss: str | None = None
 
@@ -125,7 +126,8 @@ class ThreadGuard:
         Raises:
             WrongThread: the caller runs in that loop, for example as a destructor.
         """
-        if get_ident() == self.thread_id[0]:
+        # If the loop has crashed, or its simulated process was killed, a new thread can have its id.
+        if get_ident() == self.thread_id[0] and current_thread() is self._thread:
             raise WrongThread(
                 "this call runs in huton's own thread, and would wait for that thread forever: "
                 "if a destructor or callback makes the call, pass the work to another thread"
