@@ -29,6 +29,7 @@ from huton._runtime.shared.directory import STOPPING_FILE, SharedDirectory
 from huton._util.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton._util.system import IS_WINDOWS
 from huton._util.system.forks import register_at_fork
+from huton._util.system.loggers import flush_log
 from huton._util.system.signals import request_own_stop
 from huton.config import Config, DirectoryConfig, make_directory_config, restores_on_start
 from huton.errors import ConfigError
@@ -275,6 +276,7 @@ def _deferring_log() -> Iterator[None]:
     def emit() -> None:
         for record in records:
             log.handle(record)
+        flush_log()
 
     log.addFilter(defer)
     try:

@@ -19,6 +19,7 @@ import trio
 import huton
 import huton.aio
 import huton.sync
+from huton._api.bridge.trio_thread import run_in_task
 from huton._runtime.eventloop.thread_guard import ThreadGuard
 from huton._runtime.node.logs.events import log
 from huton._runtime.shared.directory import LOG_FILE
@@ -134,6 +135,33 @@ def test_records_arrive_before_an_asyncio_close_returns(mode, tmp_path):
 
     with opener(mode, tmp_path) as open_with:
         asyncio.run(main())
+
+
+def test_a_handler_can_write_through_the_asyncio_loop_that_is_closing_the_node(tmp_path):
+    async def main():
+        loop = asyncio.get_running_loop()
+
+        def write(record):
+            results.append(asyncio.run_coroutine_threadsafe(node.bucket("log").increment("n"), loop).result())
+
+        with handling(write):
+            async with huton.aio.open(tmp_path, shared=False) as node:
+                log_in_loop(node, "test 1", "test 2")
+
+    results = []
+    asyncio.run(main())
+
+    assert results == [1, 2]
+
+
+def test_a_worker_thread_of_the_node_calls_no_handler(node):
+    threads = []
+    with handling(lambda record: threads.append(threading.current_thread().name)):
+        offload = node._inner._backend.core.env.offload
+        run_in_task(node._loop, lambda: offload.run_sync(lambda: log.warning("test")), None, None)
+        flush_log()
+
+    assert threads == ["huton-log"]
 
 
 @pytest.mark.slow

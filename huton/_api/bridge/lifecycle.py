@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
+from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
@@ -168,7 +169,8 @@ def open_runner(
 class _ExitSafeOffload:
     """Runs blocking calls in worker threads through *offload*, except during interpreter exit.
 
-    An exiting interpreter can no longer start threads, so the calls then run in the calling thread.
+    An exiting interpreter can no longer start threads, so the calls then run in the calling thread. The calls get the
+    loop's context, so that they defer their log records too.
     """
 
     def __init__(self, offload: Offload) -> None:
@@ -182,7 +184,7 @@ class _ExitSafeOffload:
         return self._offload.run_timed(function)
 
     def start(self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
-        self._offload.start(function, on_done)
+        self._offload.start(partial(copy_context().run, function), on_done)
 
     async def run_sync(self, function: Callable[[], T]) -> T:
         started = False
@@ -193,7 +195,7 @@ class _ExitSafeOffload:
             return function()
 
         try:
-            return await self._offload.run_sync(run)
+            return await self._offload.run_sync(partial(copy_context().run, run))
         except RuntimeError:
             if started:
                 raise

@@ -111,6 +111,7 @@ class NodeContext(BaseContext[N]):
         except BaseException as error:
             self._detach()
             release_runner(runner)
+            deliver_log(OPEN_HANDLER_TIMEOUT_S)
             if isinstance(error, ConfigError):
                 error.__traceback__ = None  # The caller's argument is wrong, so the node's frames do not help.
             raise
@@ -159,6 +160,7 @@ def close_and_release(attachment: Attachment) -> None:
         try:
             deliver_log()  # A handler can still write to the node.
             _close(runner)
+            deliver_log()
         finally:
             release_runner(runner)
 
@@ -171,10 +173,9 @@ def _close(runner: NodeRunner) -> None:
 
 
 def release_runner(runner: NodeRunner) -> None:
-    """Unregister the node from the trio loop, deliver its last log records, and raise its error, if any."""
+    """Unregister the node from the trio loop, and raise the error that stopped the node, if any."""
     forget_node(runner)
     runner.release()
-    deliver_log()
     if runner.failure is not None:
         raise runner.failure
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import ContextVar
@@ -30,7 +30,7 @@ from huton._util.fork_safety import check_fork
 from huton._util.system.exit_handlers import FINALIZING_MESSAGE, exit_handlers
 from huton._util.system.forks import register_at_fork
 from huton._util.system.hosted_trio import run_trio
-from huton._util.system.loggers import deferring_log, flush_log
+from huton._util.system.loggers import deferring_log, flush_log, log_delays
 from huton._util.system.polling import MONKEY_PATCHED_MESSAGE, can_run_trio
 from huton.errors import HutonError, WrongProcess
 
@@ -375,6 +375,13 @@ def deliver_log(handler_timeout_s: float | None = None) -> None:
     if simulated_process.get() is None:
         repeat_node_logs()
         flush_log(handler_timeout_s)
+
+
+def delivery_delays(handler_timeout_s: float | None = None) -> Iterator[float]:
+    """Like ``deliver_log``, but yield the times to sleep."""
+    if simulated_process.get() is None:
+        repeat_node_logs()
+        yield from log_delays(handler_timeout_s)
 
 
 def run_in_task(
