@@ -62,6 +62,8 @@ class Directory:
         if self.forbids_deletion:
             raise OSError(errno.EACCES, "Permission denied")
 
+    trim = prune
+
     async def find_conflict(self) -> None:
         return None
 

@@ -70,6 +70,8 @@ class BackupTarget(Protocol):
 
     async def prune(self, newest: BackupFile) -> None: ...
 
+    async def trim(self, newest: BackupFile) -> None: ...
+
     async def find_conflict(self) -> str | None: ...
 
 
@@ -162,6 +164,8 @@ class BackupScheduler:
             ship_log: completes the continuous backup. If it returns True, no other backup is needed.
             prepare: a sole member calls this once the scheduler has stopped.
         """
+        reason: str | None = f"it took longer than {FINAL_BACKUP_TIMEOUT_S:g} seconds"
+        file = None
         with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S):
             try:
                 status = self._backend.status()
@@ -172,40 +176,47 @@ class BackupScheduler:
                 async with self._running:
                     # A follower leaves this to its leader, so that a rolling restart does not wait for each member.
                     if status.leader in (None, self._backend.name) and not (ship_log and await ship_log()):
-                        await self._write_final()
+                        file = await self._write_final()
             except Exception as error:
                 return self._describe(error)
             conflict = self._describe_conflict()
-            return conflict and self._at_target(conflict)
-        return f"it took longer than {FINAL_BACKUP_TIMEOUT_S:g} seconds"
+            reason = conflict and self._at_target(conflict)
+            if file is not None:
+                async with self._running:
+                    await self._delete_old(self._target.trim, file)
+        return reason
 
     async def prune_overdue(self) -> None:
         """Delete the backups that the current interval's scheduled backup would have deleted, had it finished."""
         if self._unpruned is not None:
-            try:
-                await self._target.prune(self._unpruned)
-            except (OSError, HutonError) as error:
-                log.error("%s", self._describe(error, "cannot delete old backups: "))
+            await self._delete_old(self._target.prune, self._unpruned)
 
-    async def _write_final(self) -> None:
-        """Back up the local state. This needs no quorum, so the backup is neither claimed nor recorded."""
+    async def _delete_old(self, delete: Callable[[BackupFile], Awaitable[None]], newest: BackupFile) -> None:
+        try:
+            await delete(newest)
+        except (OSError, HutonError) as error:
+            log.error("%s", self._describe(error, "cannot delete old backups: "))
+
+    async def _write_final(self) -> BackupFile | None:
+        """Back up the local state, if no backup has it. This needs no quorum, so nothing is claimed or recorded."""
         replica = self._backend.replica
         writes, last = self._backend.last_write, read_schedule(replica.state()).last
         if writes <= max(self._saved, 0 if last is None else last.revision):
-            return
+            return None
         for revision in sorted({writes, replica.revision}):
             if await self._target.has(revision):
-                return
+                return None
         self._check_undisputed()
         await self._target.remove_incomplete(self._backend.name)
         is_due = self._is_due(read_schedule(replica.state()))
         async with aclosing(self._backend.backup(local=True)) as blocks:
             file = await self._target.save(blocks, trio.lowlevel.checkpoint)
         self._saved = file.revision
-        # Other final backups delete nothing, because a node is often stopped in order to restore an earlier one.
+        # Other final backups only trim, because a node is often stopped in order to restore an earlier one.
         if is_due or self._unpruned is not None:
             self._unpruned = file
         log.info("wrote the final backup %s: %d keys, %d bytes", self._target.path / file.name, file.keys, file.size)
+        return file
 
     def _check_undisputed(self) -> None:
         if self._backend.is_disputed:

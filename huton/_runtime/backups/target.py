@@ -111,7 +111,16 @@ class StoredBackups:
             await self._store.create_empty(position.path)
 
     async def prune(self, newest: BackupFile) -> None:
-        """Delete the ``expired_backups`` of this cluster and of those that it continues."""
+        """Delete the ``expired_backups`` of this cluster and of those that it continues, and prune the archive."""
+        await self._delete_expired(newest, spared=0)
+
+    async def trim(self, newest: BackupFile) -> None:
+        """Delete only the oldest of those backups, until twice ``backup_keep`` are left."""
+        limit = 2 * self._config.backup_keep
+        if len(list_backups(await self._store.names())) > limit:
+            await self._delete_expired(newest, spared=limit)
+
+    async def _delete_expired(self, newest: BackupFile, spared: int) -> None:
         earlier = set()
         history = survey = None
         with suppress(RequestError):  # The node is stopping before its timeline has begun.
@@ -119,12 +128,14 @@ class StoredBackups:
         if self._archive is not None and history is not None:
             survey = await self._archive.survey()
             earlier = {each.cluster for each in shares_retention(survey, history.timeline)}
-            await self._archive.prune(survey)
+            if not spared:
+                await self._archive.prune(survey)
             # A backup that has appeared since the survey may be a conflict.
             earlier = {each.name for each in survey.backups if each.cluster in earlier}
         # Revisions order the backups even if the wall clock has jumped. A higher one may belong to another history.
         listed = [each for each in await self._list(earlier) if each.revision <= newest.revision]
         expired = expired_backups([(each.name, each.written_s) for each in listed], newest, self._config)
+        expired = expired[::-1][: max(0, len(listed) - spared)]
         for name in expired:
             await self._store.delete(name)
             log.info("deleted the old backup %s", self.path / name)
