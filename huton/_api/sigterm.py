@@ -45,6 +45,7 @@ REPLY_TIMEOUT_S: float = FINAL_BACKUP_TIMEOUT_S + 1
 
 WAKE_TIMEOUT_S: Final = 1.0
 LOG_TIMEOUT_S: Final = 0.2
+RETRY_DELAY_S: Final = 0.05
 
 STILL_RUNNING_S: float = 5.0
 """When to warn that a program may expect this handler to end it. Docker kills a container after 10 seconds."""
@@ -289,12 +290,24 @@ def _deferring_log() -> Iterator[None]:
 def _back_up_shared(config: Config) -> str | None:
     # The signal may have interrupted a call, so this uses a connection of its own.
     directory = SharedDirectory(config.data_dir)
-    if (connection := directory.connect(STOPPING_FILE)) is None:
-        return None if directory.is_agent_owned else "no node with restore on start is running in the data directory"
-    _connections.append(connection)
-    connection.settimeout(REPLY_TIMEOUT_S)
-    with connection.makefile(encoding="utf-8", errors="replace") as replies:
-        return (replies.readline() or "the node's process has exited").strip()
+    reason, deadline = (
+        "no node with restore on start is running in the data directory",
+        time.monotonic() + REPLY_TIMEOUT_S,
+    )
+    # An owner that hands over exits without a reply. Its successor listens by then.
+    while (connection := directory.connect(STOPPING_FILE)) is not None:
+        _connections.append(connection)
+        connection.settimeout(REPLY_TIMEOUT_S)
+        with suppress(ConnectionError), connection.makefile(encoding="utf-8", errors="replace") as replies:
+            if reply := replies.readline():
+                return reply.strip()
+        _connections.remove(connection)
+        connection.close()
+        reason = "the node's process has exited"
+        if time.monotonic() >= deadline:
+            break
+        time.sleep(RETRY_DELAY_S)
+    return None if directory.is_agent_owned else reason
 
 
 def _after_fork() -> None:

@@ -362,6 +362,59 @@ class Deployment:
         survived.set()
 
     @step(2)
+    async def close_beside_writer(self):
+        """A script closes while the application writes. The storage may fail or hang, before or after the close."""
+
+        async def disturb():
+            self.has_had_failures = True
+            setattr(machine, *self.random.choice([("failure_rate", 1), ("latency_s", 25)]))
+
+        async def write_without_delay():
+            for _ in range(3):
+                started_at = trio.current_time()
+                await self.write()
+                assert trio.current_time() - started_at < 2.5, "a close does not stall another program"
+
+        await self.write()
+        await self.random.choice([self.wait_for_backup, self.write])()
+        machine, survived, outage = self.machine, trio.Event(), self.random.choice(["before", "after", None])
+        if outage == "before":
+            await disturb()
+        acknowledged = self.states[-1]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write_without_delay)
+            failure = await machine.close_program(survived)
+        assert failure is None or outage == "before", f"the backup of a close succeeds: {failure}"
+        if failure is None:
+            del self.states[: self.states.index(acknowledged)]
+        if outage == "after":
+            await disturb()
+        await write_without_delay()
+        if self.setup.log_interval and not outage:  # The container may have ended with the script.
+            self.mark_safe()
+        if self.random.random() < 0.5:
+            machine.latency_s = 0
+            await self.crash()
+        survived.set()
+        machine.repair()
+        await trio.sleep(30 * bool(outage))
+
+    @step(1)
+    async def close_often(self):
+        """Scripts write and close, beside an application or alone."""
+        is_alone = self.random.random() < 0.5
+        for _ in range(2 * KEEP + 4):
+            await self.write()
+            if is_alone:
+                await self.stop()
+            else:
+                failure = await self.machine.close_program(survived := trio.Event())
+                assert failure is None, f"the backup of a close succeeds: {failure}"
+                self.mark_safe()
+                survived.set()
+        self.check_retention()
+
+    @step(2)
     async def fail_storage(self):
         async def has_no_error():
             return not (await self.machine.backup_status()).log_error

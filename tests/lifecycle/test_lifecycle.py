@@ -11,7 +11,16 @@ import trio
 import huton
 from huton.core.archive import plan
 from huton.core.archive.prefix import ClusterArchive
-from tests.lifecycle.model import SAMPLES, WITHOUT_TIMELINES, Setup, State, check_history, draw_history, read_state
+from tests.lifecycle.model import (
+    KEEP,
+    SAMPLES,
+    WITHOUT_TIMELINES,
+    Setup,
+    State,
+    check_history,
+    draw_history,
+    read_state,
+)
 from tests.lifecycle.world import Machine
 
 pytestmark = pytest.mark.slow
@@ -42,6 +51,25 @@ def test_random_history_keeps_each_promise(seed):
 )
 def test_history_keeps_each_promise(steps, log_interval):
     check_history(Setup(log_interval=log_interval, interval=4), steps)
+
+
+@with_and_without_log
+@pytest.mark.parametrize("storage", ["directory", "s3"])
+def test_close_fails_no_write_of_another_program(storage, log_interval):
+    check_history(Setup(storage, log_interval), " ".join(f"close_beside_writer:{seed}" for seed in range(12)))
+
+
+@pytest.mark.parametrize(
+    "steps", ["close_often:0", "close_often:2", "replace write " * 8], ids=["alone", "beside", "replaced"]
+)
+def test_frequent_closes_keep_twice_backup_keep(steps):
+    @Setup(log_interval=None).run
+    async def _(deployment):
+        await deployment.write()
+        await trio.sleep(5)  # Until the interval has its scheduled backup, each final one applies the retention.
+        await deployment.take(steps)
+
+        assert sum(name.endswith(".backup") for name in deployment.world.objects()) <= 2 * KEEP
 
 
 @pytest.mark.parametrize("seconds_before", [2, 0])

@@ -102,7 +102,7 @@ class World:
         return next((each.free_bytes for each in self.machines if Path(path).is_relative_to(each.disk)), DISK_BYTES)
 
     async def _use_directory(self, function, **_):
-        await trio.sleep(self.random.uniform(0, 0.004))
+        await trio.sleep(current_machine.get().latency_s + self.random.uniform(0, 0.004))
         with self._unmounted() if current_machine.get().next_request_fails() else nullcontext():
             return function()
 
@@ -115,7 +115,7 @@ class World:
             hidden.rename(self.backups)
 
     async def _use_bucket(self, function, *args, **_):
-        await trio.sleep(self.random.uniform(0, 0.01))
+        await trio.sleep(current_machine.get().latency_s + self.random.uniform(0, 0.01))
         result = function(*args)
         await trio.sleep(self.random.uniform(0, 0.01))
         return result
@@ -128,6 +128,7 @@ class Machine:
         requests: the number of requests to object storage, by kind.
         requests_left: after this many more requests, the machine no longer reaches the backups.
         failure_rate: the fraction of requests that fail before then.
+        latency_s: the additional time that each request takes.
         free_bytes: the free space that the disk reports.
     """
 
@@ -139,7 +140,7 @@ class Machine:
         self.repair()
 
     def repair(self):
-        self.requests_left, self.failure_rate, self.free_bytes = float("inf"), 0, DISK_BYTES
+        self.requests_left, self.failure_rate, self.latency_s, self.free_bytes = float("inf"), 0, 0, DISK_BYTES
 
     def next_request_fails(self):
         self.requests_left -= 1
@@ -188,6 +189,11 @@ class Machine:
         """Do what the handler of SIGTERM does, and return the reason for a failure."""
         current_machine.set(self)
         return await self.node._backend.core.prepare_for_kill(survived)
+
+    async def close_program(self, survived):
+        """Do what a program does that closes a shared directory beside others. Return the reason for a failure."""
+        current_machine.set(self)
+        return await self.node._backend.core.prepare_for_close(survived)
 
     async def backup_status(self):
         return (await self.node.metrics()).backups

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 from unittest import mock
 
@@ -18,8 +19,24 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from huton._runtime.shared.config import describe_deployment, describe_node, describe_restore, find_ignored
-from huton._runtime.shared.lifecycle import AskForSuccessor, Departure, Exit, Lifecycle, Phase, Tell
+from huton._runtime.shared.config import (
+    continue_settings,
+    describe_deployment,
+    describe_node,
+    describe_restore,
+    find_ignored,
+)
+from huton._runtime.shared.lifecycle import (
+    HEIR_DELAY_S,
+    AskForHeir,
+    AskForSuccessor,
+    Departure,
+    Exit,
+    Heir,
+    Lifecycle,
+    Phase,
+    Tell,
+)
 from huton._util.version import DATA_VERSION
 from huton.config import make_directory_config, restores_on_start
 
@@ -61,6 +78,17 @@ class Program:
         ):
             return function(self.config, *args, **kwargs)
 
+    def inherit(self, node):
+        """Return the node that this program would start with the settings of *node*, or None."""
+        if (config := self.call(continue_settings, node.deployment)) is None:
+            return None
+        heir = copy.copy(self if config is self.config else node)
+        heir.config, heir.is_broken = config, self.is_broken
+        heir.deployment = heir.call(describe_deployment, self.deployment.installation)
+        assert heir.deployment.settings == node.deployment.settings, "an heir loses no setting"
+        assert config.client_token in (None, self.config.client_token), "a secret comes only from the program"
+        return heir
+
     def connect(self, node):
         self.warnings = {
             text.partition(":")[0] for text in self.call(lambda config: list(find_ignored(config, node.description)))
@@ -75,36 +103,55 @@ class Directory(RuleBasedStateMachine):
         self.programs, self.switches, self.node, self.lifecycle = [], set(), None, None
         self.now = self.changed_at = self.moves = 0
         self.is_told = False
+        # The programs of a service that has had SIGTERM, and whether the node process belongs to that service.
+        self.draining, self.is_in_stopping_service, self.terminated_at = [], False, 0
 
-    def start_node(self, program, is_first):
-        self.node, self.lifecycle, self.is_told = program, Lifecycle(program.deployment, is_first=is_first), False
+    def start_node(self, program, is_first, launcher=None, stopping_s=0):
+        heir = Heir(id(launcher), stopping_s) if stopping_s else None
+        self.node, self.is_told = program, False
+        self.lifecycle = Lifecycle(program.deployment, is_first=is_first, heir=heir)
+        self.is_in_stopping_service = launcher in self.draining and heir is not None
         self.lifecycle.opened()
         for each in self.programs:
             self.attach(each)
 
     def attach(self, program):
         self.lifecycle.attach(program, DATA_VERSION)
-        self.lifecycle.programs[program] = program.deployment
+        self.lifecycle.programs[program], self.lifecycle.process_ids[program] = program.deployment, id(program)
         program.connect(self.node)
 
     def detach(self, index):
         self.lifecycle.leave(self.now, program := self.programs.pop(index % len(self.programs)))
-        del self.lifecycle.programs[program]
+        del self.lifecycle.programs[program], self.lifecycle.process_ids[program]
+        self.lifecycle.stopping.pop(program, None)
         self.changed_at, self.moves = self.now, 0
 
     def wait(self, seconds):
         for _ in range(seconds):
             self.now += 1
             match self.lifecycle and self.lifecycle.tick(self.now, DATA_VERSION):
-                case AskForSuccessor(deployment):
-                    self.hand_over(next(each for each in self.programs if each.deployment == deployment))
+                case AskForSuccessor(deployment, stopping_s):
+                    launcher = next(each for each in self.programs if each.deployment == deployment)
+                    self.hand_over(launcher, launcher, stopping_s)
+                case AskForHeir(deployments, stopping_s):
+                    assert self.now - self.terminated_at >= HEIR_DELAY_S, "a quick stop needs no handover"
+                    assert not self.lifecycle.stopping, "restore on start protects a draining program"
+                    for launcher in self.programs:
+                        if launcher.deployment in deployments and (heir := launcher.inherit(self.node)):
+                            self.moves = -1
+                            self.hand_over(heir, launcher, stopping_s)
+                            self.changed_at = self.now
+                            break
                 case Tell():
                     self.is_told = True
                 case Exit():
                     assert not self.programs, "the node outlasts its programs"
                     self.node = self.lifecycle = None
 
-    def hand_over(self, successor):
+    def hand_over(self, successor, launcher, stopping_s):
+        if self.lifecycle.has_stopping_program(self.now):
+            self.is_told = True  # The successor waits.
+            return
         old, handover = self.node, self.lifecycle.successor_ready(successor.deployment)
         assert successor.target or not restores_on_start(old.config), "restore on start keeps its backups"
         assert handover.needs_final_backup == (old.target not in (None, successor.target)), "a target gets all writes"
@@ -117,7 +164,7 @@ class Directory(RuleBasedStateMachine):
             self.lifecycle.opened()
             self.is_told = True
         else:
-            self.start_node(successor, is_first=False)
+            self.start_node(successor, False, launcher, stopping_s)
 
     @initialize(first=st.sampled_from(["restore", "backups", "http"]))
     def begin(self, first):
@@ -168,11 +215,21 @@ class Directory(RuleBasedStateMachine):
         self.changed_at, self.moves = self.now, 0
 
     @precondition(lambda self: self.node)
-    @rule()
-    def terminate_node(self):
-        self.lifecycle.is_terminating = True
+    @rule(count=st.integers(0, 2), seconds=st.sampled_from([30, 1]))
+    def stop_service(self, count, seconds):
+        """The node and the *count* oldest programs get SIGTERM. Those drain for *seconds*."""
+        self.draining, self.is_in_stopping_service, self.terminated_at = self.programs[:count], True, self.now
+        self.lifecycle.terminate(self.now)
+        self.lifecycle.stopping.update({each: self.now for each in self.draining if restores_on_start(each.config)})
         self.wait(1)
         assert self.programs or self.node is None, "after SIGTERM, an unused node exits at once"
+        self.wait(seconds)
+        for _ in self.draining:
+            self.detach(0)
+        self.wait(2 * SETTLED_S)
+        if self.node and self.is_in_stopping_service and not any(each.is_broken for each in self.programs):
+            assert not any(each.inherit(self.node) for each in self.programs), "the node does not hold up its service"
+        self.draining = []
 
     @invariant()
     def each_setting_applies_or_its_program_is_told(self):
@@ -194,6 +251,27 @@ class Directory(RuleBasedStateMachine):
 def test_lifecycle_keeps_each_promise():
     examples = int(os.environ.get("HUTON_TEST_EXAMPLES", "150"))
     run_state_machine_as_test(Directory, settings=settings(max_examples=examples, stateful_step_count=8, deadline=None))
+
+
+@pytest.mark.parametrize(
+    ("switches", "process", "data_version", "is_asked"),
+    [
+        ({"http"}, 0, DATA_VERSION, True),
+        (set(), 0, DATA_VERSION, False),
+        (set(), 1, DATA_VERSION, True),
+        ({"http"}, 1, 1, False),
+    ],
+)
+def test_heir_must_run_the_settings_and_the_data_version(switches, process, data_version, is_asked):
+    """A program without a process id is of an older release, which starts a node only with its own settings."""
+    lifecycle = Lifecycle(Program({"http"}).deployment, is_first=True)
+    lifecycle.opened()
+    lifecycle.attach("worker", data_version)
+    lifecycle.programs["worker"] = attrs.evolve(Program(switches).deployment, data_version=data_version)
+    lifecycle.process_ids["worker"] = process
+    lifecycle.terminate(0)
+
+    assert isinstance(lifecycle.tick(HEIR_DELAY_S, DATA_VERSION), AskForHeir) == is_asked
 
 
 def test_node_of_new_code_stays_with_the_old_program_that_started_it():

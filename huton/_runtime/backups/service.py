@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -18,6 +18,7 @@ from huton._runtime.backups.timeline import OwnTimeline
 from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.node.driver import ReplicaDriver
 from huton._runtime.node.restore import Origin
+from huton._runtime.shared.lifecycle import STOPPING_S_MAX
 from huton._util.object_url import parse_object_url
 from huton._util.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton._util.system.loggers import get_logger
@@ -32,14 +33,14 @@ from huton.errors import HutonError
 
 log: Final = get_logger("huton.backup")
 
-STOPPING_S_MAX: Final = 600.0
-"""A program that still runs this long after SIGTERM is not stopping, and its node returns to normal."""
-
 CLAIM_WAIT_S: Final = 3.0
 """How long the first start after an explicit restore or a recovery waits for the storage before it serves."""
 
 AUDIT_WAIT_S: float = 3.0
 """How long the search for a conflict may delay the program's own handler of SIGTERM."""
+
+CLOSE_UPLOAD_S_MAX: Final = 1.0
+"""After a program's ``close``, a longer upload no longer delays other programs; at most 1/4 of ``request_timeout``."""
 
 STOPPING_POLL_S: Final = 0.01
 
@@ -59,11 +60,14 @@ class NodeBackups:
         self._restored = origin.first_revision if origin is not None and is_latest else None
         self._scheduler: BackupScheduler | None = None
         self._has_been_ready = False
+        # The number of stopping programs that need the shipper to ship at once.
+        self._flushes = 0
         if config.backup_log_interval is not None:
             backend.core.ship_log = self._ship_log
         self._restores_on_start = restores_on_start(config)
         if self._restores_on_start:
             backend.core.prepare_for_kill = self.prepare_for_kill
+            backend.core.prepare_for_close = self.prepare_for_close
         self._timeline: OwnTimeline | None = None
         if config.backup_url or config.backup_log_interval is not None or is_latest or self._restores_on_start:
             self._timeline = OwnTimeline(backend, config, self._guard, origin, is_latest=is_latest)
@@ -146,7 +150,7 @@ class NodeBackups:
                 await self._begin_timeline()
             await driver.drain_writes()
 
-        with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S, shield=True):
+        with trio.move_on_after(FINAL_BACKUP_TIMEOUT_S, shield=True), self._flushing():
             failure = await scheduler.finish(drain_writes, core.shipper.flush if core.shipper else None)
             core.final_backup_error = failure if self._restores_on_start else None
             if failure is None and is_alone:
@@ -163,38 +167,46 @@ class NodeBackups:
         With continuous backup, a sole member then acknowledges writes only once they are shipped, until *survived*.
         None means that the process is about to end. Later writes then wait even without continuous backup.
         """
+        return await self._start_stop(partial(self._ship_each_write, survived))
+
+    async def prepare_for_close(self, survived: trio.Event) -> str | None:
+        """Back up the writes so far for a program that has closed the directory. Return the reason for a failure.
+
+        The container may end with that program. So until *survived*, a sole member with continuous backup acknowledges
+        writes only once they are shipped. It stops doing so if the storage fails or is slow, and fails no write.
+        """
+        return await self._start_stop(partial(self._ship_while_possible, survived))
+
+    async def _start_stop(
+        self, work: Callable[[ReplicaDriver, trio.MemorySendChannel[str | None]], Awaitable[None]]
+    ) -> str | None:
+        """Run *work* as a task of the node, and return the outcome that it sends."""
         core = self._backend.core
         if core.driver is None or not core.guard.is_open:
             return core.final_backup_error
         send, receive = trio.open_memory_channel[str | None](1)
-        core.start_soon(self._ship_each_write, core.driver, send, survived)
+        core.start_soon(work, core.driver, send)
         async for reason in receive:
             return reason
         return core.final_backup_error  # The node has closed meanwhile.
 
     async def _ship_each_write(
-        self, driver: ReplicaDriver, outcome: trio.MemorySendChannel[str | None], survived: trio.Event | None
+        self, survived: trio.Event | None, driver: ReplicaDriver, outcome: trio.MemorySendChannel[str | None]
     ) -> None:
         scheduler, shipper = self._get_scheduler(), self._backend.core.shipper
         ship_log = shipper.flush if shipper else None
-        with outcome, scheduler.paused(), ExitStack() as stack:
+        with outcome, scheduler.paused(), self._flushing(), ExitStack() as stack:
             if shipper is None and survived is not None:
                 outcome.send_nowait(await scheduler.flush(None, partial(self._wait_for_replay, driver)))
                 return
 
             async def hold_results() -> None:
-                await self._wait_for_replay(driver)
-                await self._begin_timeline()
-                driver.holds += 1
-                stack.callback(end_hold)
-
-            def end_hold() -> None:
-                driver.holds -= 1
+                await self._prepare_flush(driver)
+                stack.enter_context(_holding_results(driver))
 
             reason = await scheduler.flush(ship_log, hold_results)
-            if shipper is not None and reason is None:
-                with trio.move_on_after(AUDIT_WAIT_S):
-                    await shipper.wait_for_audit()
+            if reason is None:
+                await self._wait_for_audit()
             outcome.send_nowait(reason)
             with trio.move_on_after(STOPPING_S_MAX):
                 while survived is None or not survived.is_set() or not driver.is_open:
@@ -204,10 +216,58 @@ class NodeBackups:
                         driver.release_results(
                             ids, reason and f"this node is stopping, and the write is in no backup: {reason}"
                         )
-        # A cancellation skips this, and the closing driver then fails the held writes.
-        if not driver.holds:
-            driver.release_results(list(driver.held_results))
-            if shipper is not None:
+        _release_results(driver)  # A cancellation skips this, and the closing driver then fails the held writes.
+
+    async def _ship_while_possible(
+        self, survived: trio.Event, driver: ReplicaDriver, outcome: trio.MemorySendChannel[str | None]
+    ) -> None:
+        scheduler, shipper = self._get_scheduler(), self._backend.core.shipper
+        if shipper is None:
+            await self._ship_each_write(survived, driver, outcome)  # Without a log to ship, that holds no write.
+            return
+
+        async def ship_in_time() -> bool:
+            ids, is_shipped = list(driver.held_results), False
+            with trio.move_on_after(min(CLOSE_UPLOAD_S_MAX, self._config.request_timeout / 4)):
+                is_shipped = await shipper.flush()
+            if is_shipped:
+                driver.release_results(ids)
+            return is_shipped
+
+        with outcome, self._flushing():
+            with scheduler.paused():
+                reason = await scheduler.flush(shipper.flush, partial(self._prepare_flush, driver))
+            if reason is None:
+                await self._wait_for_audit()
+            if reason is not None or shipper.error is not None or len(self._backend.status().members) > 1:
+                outcome.send_nowait(reason)
+                return
+            with _holding_results(driver), trio.move_on_after(STOPPING_S_MAX):
+                is_shipping = await ship_in_time()  # Other programs have written during the first upload.
+                outcome.send_nowait(None)
+                while is_shipping and not survived.is_set():
+                    await trio.sleep(STOPPING_POLL_S)
+                    is_shipping = not driver.held_results or await ship_in_time()
+        _release_results(driver)
+
+    async def _prepare_flush(self, driver: ReplicaDriver) -> None:
+        await self._wait_for_replay(driver)
+        await self._begin_timeline()
+
+    async def _wait_for_audit(self) -> None:
+        if (shipper := self._backend.core.shipper) is not None:
+            with trio.move_on_after(AUDIT_WAIT_S):
+                await shipper.wait_for_audit()
+
+    @contextmanager
+    def _flushing(self) -> Iterator[None]:
+        """Let the shipper return to its interval after the last of these blocks."""
+        self._flushes += 1
+        try:
+            yield
+        finally:
+            self._flushes -= 1
+            if not self._flushes and (shipper := self._backend.core.shipper) is not None:
                 shipper.end_flush()
 
     def _get_scheduler(self) -> BackupScheduler:
@@ -257,3 +317,18 @@ class NodeBackups:
             )
             core.shipper = shipper
             await shipper.run()
+
+
+@contextmanager
+def _holding_results(driver: ReplicaDriver) -> Iterator[None]:
+    driver.holds += 1
+    try:
+        yield
+    finally:
+        driver.holds -= 1
+
+
+def _release_results(driver: ReplicaDriver) -> None:
+    """Answer the held writes, unless another stopping program still holds them."""
+    if not driver.holds:
+        driver.release_results(list(driver.held_results))

@@ -111,7 +111,7 @@ class LocalNode:
         is_handing_over: whether the node closes only so that another process can open it at once.
         ship_log: runs beside each replica, and ends before its storage is closed. Set it before ``run``.
         shipper: the continuous backup that ``ship_log`` runs, if any.
-        prepare_for_kill: with restore on start, the method of ``NodeBackups``.
+        prepare_for_kill, prepare_for_close: with restore on start, the methods of ``NodeBackups``.
         final_backup_error: with restore on start, why the backups may lack the last writes of the closed node.
     """
 
@@ -146,6 +146,7 @@ class LocalNode:
         self.ship_log: Callable[[ReplicaDriver, Storage], Awaitable[None]] | None = None
         self.shipper: Shipper | None = None
         self.prepare_for_kill: Callable[[trio.Event | None], Awaitable[str | None]] | None = None
+        self.prepare_for_close: Callable[[trio.Event], Awaitable[str | None]] | None = None
         self.final_backup_error: str | None = None
         self.version_hold: Final = VersionHold(config, env)
         self._storage_lock = trio.Lock()

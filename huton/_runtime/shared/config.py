@@ -234,6 +234,35 @@ def describe_deployment(config: Config, installation: str) -> Deployment:
     return Deployment(installation, DATA_VERSION, settings, names, describe_inherited(config))
 
 
+def continue_settings(config: Config, running: Deployment) -> Config | None:
+    """Return *config* with the settings of a node that has the deployment *running*.
+
+    Return None if this program cannot run those: it lacks a secret, the node's user or its storage credentials.
+    """
+    own = describe_deployment(config, running.installation)
+    if own.can_continue(running):
+        return config
+    changed = own.differences(running)
+    try:
+        # A secret appears only as a hash, which is not JSON. Any: the fields have different types.
+        changes: dict[str, Any] = {name: json.loads(running.settings[name]) for name in changed - {"restore"}}
+        if changes.get("tls") is not None:
+            changes["tls"] = decode_tls(changes["tls"])
+        if running.restores_on_start:
+            changes["restore"] = json.loads(running.backup_target or "null")
+        elif "restore" in changed:
+            changes["restore"] = None
+        if isinstance(config, DirectoryConfig):
+            changes["given"] = sorted(set(config.given) - changed | running.given & changed)
+        config = attrs.evolve(config, request_timeout=float(running.inherited["request_timeout"]), **changes)
+        result = describe_deployment(config, running.installation)
+    except (KeyError, ValueError, OSError, ConfigError):
+        return None
+    if config.autopilot and "bind" in changed:
+        return None  # A deployment does not show whether the node has chosen its address itself.
+    return config if result.can_continue(running) and result.inherited == running.inherited else None
+
+
 def decode_tls(paths: list[str]) -> Tls:
     """Load the TLS settings from their serialized form."""
     cert, key, ca, revoked = paths

@@ -81,6 +81,10 @@ class Deployment:
             and all(float(self.settings[name]) >= float(other.settings[name]) for name in LIMITS if name in changed)
         )
 
+    def can_continue(self, other: Deployment) -> bool:
+        """Return whether this deployment has all settings of *other*, whatever its code and its user."""
+        return other.given <= self.settings.keys() and not self.differences(other)
+
     def differences(self, other: Deployment) -> set[str]:
         """Return the names of the settings that have another value in *other*."""
         return {name for name, value in self.settings.items() if other.settings.get(name, value) != value}

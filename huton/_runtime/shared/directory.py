@@ -60,6 +60,12 @@ STANDBY_FILE: Final = "shared.next"
 LOG_FILE: Final = "shared.log"
 INSPECTION_FILE: Final = "shared.inspect"
 
+CLOSING_PREFACE: Final = b"c"
+"""Tells the owner on ``shared.stopping`` that the program is closing the directory, and has not had SIGTERM.
+
+After SIGTERM, a program must send nothing, because an owner of huton 0.7 takes any byte for the program's exit.
+"""
+
 HTTP_PREFACE: Final = bytes.fromhex(
     "6875010900000032f9ba18fd0184a770726f6365737300a775706461746573c2ab76657273696f6e5f6d6178cd1f90ab76657273696f6e5f6d696ecd1f90"
 )
@@ -67,6 +73,9 @@ HTTP_PREFACE: Final = bytes.fromhex(
 
 FINGERPRINT_VARIABLE: Final = "_HUTON_FINGERPRINT"
 """Gives a node process the ``fingerprint`` of the program whose settings it has. A standby inherits it."""
+
+HEIR_VARIABLE: Final = "_HUTON_HEIR"
+"""Gives a successor the fields of its ``Heir``, separated by a space."""
 
 LAUNCHES_MAX: Final = 5
 """A client gives up after launching this many node processes without connecting to any of them."""
@@ -163,13 +172,17 @@ class SharedDirectory:
             os.close(lock_fd)
         return True
 
-    def launch_successor(self, config: Config, role: Role) -> bool:
-        """Start a process that takes the node over from its owner. Return False if one is starting already."""
+    def launch_successor(self, config: Config, role: Role, stopping_s: float = 0) -> bool:
+        """Start a process that takes the node over from its owner. Return False if one is starting already.
+
+        Args:
+            stopping_s: see ``Notice``.
+        """
         lock_fd = self.try_lock(SUCCESSOR_FILE)
         if lock_fd is None:
             return False
         try:
-            reap_launched(self.launch(config, lock_fd, role))
+            reap_launched(self.launch(config, lock_fd, role, stopping_s=stopping_s))
         finally:
             os.close(lock_fd)
         return True
@@ -177,17 +190,26 @@ class SharedDirectory:
     # ------------------------------------------------------------------ for owners
 
     def launch(
-        self, config: Config, lock_fd: int, role: Role, heartbeats: tuple[int, float] | None = None
+        self,
+        config: Config,
+        lock_fd: int,
+        role: Role,
+        heartbeats: tuple[int, float] | None = None,
+        *,
+        stopping_s: float = 0,
     ) -> subprocess.Popen[bytes]:
         """Start a process that will run the directory's node as soon as no other process is running it.
 
         Args:
             lock_fd: the file lock that allows only one standby or successor at a time. The new process inherits it.
             heartbeats: for a standby, the pipe with this process's heartbeats, and the silence that counts as a hang.
+            stopping_s: for a successor, see ``Notice``.
         """
         environment = node_environment() | {"PYTHONPATH": os.pathsep.join(_import_paths())}
         if role is not Role.STANDBY:
             environment[FINGERPRINT_VARIABLE] = fingerprint(config)
+        if stopping_s:
+            environment[HEIR_VARIABLE] = f"{os.getpid()} {stopping_s}"
         # The operator's take_over applies only to the first start.
         config = attrs.evolve(config, data_dir=self.path, take_over=config.take_over and role is Role.FIRST)
         settings = encode_settings(config, handle_of(lock_fd))

@@ -3,6 +3,7 @@
 1. Each program sends the owner an ``Offer`` with its deployment, and stays connected.
 2. When the owner has chosen another deployment, it sends a ``Notice`` to the programs that have it. One of them starts
    a *successor* process. The owner never runs code that a program names, because their users may differ.
+   After SIGTERM, the owner asks in the same way for a successor with its own settings: see ``lifecycle``.
 3. The successor imports its code, and then sends an ``Offer`` too.
 4. The owner disconnects its clients, closes the node, and sends one byte with the descriptors of its two file locks.
    Both processes now hold the locks, so no third one can become the owner, whichever of the two is killed.
@@ -28,17 +29,29 @@ MESSAGE_BYTES_MAX: Final = 1 << 20
 
 @attrs.frozen
 class Offer:
-    """States the deployment of a program, or of a successor that is ready to open the node."""
+    """States the deployment of a program, or of a successor that is ready to open the node.
+
+    Attributes:
+        process: the program's process id. Programs before huton 0.8 do not state it.
+    """
 
     deployment: Deployment
     is_successor: bool = False
+    process: int = 0
 
 
 @attrs.frozen
 class Notice:
-    """Tells the receiver to go ahead, or why the successor could not open the node."""
+    """Tells the receiver to go ahead, or why the successor could not open the node.
+
+    Attributes:
+        running: the owner's deployment, if the successor must have its settings instead of the program's.
+        stopping_s: if the owner has had SIGTERM, see ``Heir``.
+    """
 
     error: str = ""
+    running: Deployment | None = None
+    stopping_s: float = 0
 
 
 M = TypeVar("M", Offer, Notice)

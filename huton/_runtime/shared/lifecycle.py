@@ -4,6 +4,11 @@
 
     OPENING ─► SERVING ─► HANDING_OVER    a failed handover returns to OPENING
        └──────────┴─────► STOPPING
+
+A service manager stops a service by sending SIGTERM to all its processes, and waits until they have exited. The node
+process belongs to the service that started it, but programs of other services may still need it. So a while after
+SIGTERM, one of the remaining programs, the *heir*, starts a successor with the node's settings. An heir that then
+leaves may have been a draining program of the stopping service, so the successor acts as if it had received SIGTERM.
 """
 
 from __future__ import annotations
@@ -15,7 +20,7 @@ from typing import Final, Generic, TypeVar
 
 import attrs
 
-from huton._runtime.shared.deployments import DataVersionHold, Deployment, DeploymentChoice
+from huton._runtime.shared.deployments import SETTLE_S, DataVersionHold, Deployment, DeploymentChoice
 from huton._util.version import DATA_VERSION
 
 IDLE_TIMEOUT_S: Final = 5.0
@@ -23,6 +28,12 @@ IDLE_TIMEOUT_S: Final = 5.0
 
 ASK_INTERVAL_S: Final = 15.0
 """How long the owner waits for a successor before it asks the programs again."""
+
+HEIR_DELAY_S: Final = 5.0
+"""How long after SIGTERM the owner asks for an heir. By then, most programs that had the same signal have left."""
+
+STOPPING_S_MAX: Final = 600.0
+"""A program that still runs this long after SIGTERM is not stopping, and its node returns to normal."""
 
 C = TypeVar("C", bound=Hashable)
 P = TypeVar("P", bound=Hashable)
@@ -50,9 +61,31 @@ class Departure(Enum):
 
 @attrs.frozen
 class AskForSuccessor:
-    """Ask the programs that have *deployment* to start a successor."""
+    """Ask the programs that have *deployment* to start a successor. For *stopping_s*, see ``Heir``."""
 
     deployment: Deployment
+    stopping_s: float = 0
+
+
+@attrs.frozen
+class AskForHeir:
+    """Ask the programs that have one of the *deployments* to start a successor with the node's settings."""
+
+    deployments: list[Deployment]
+    stopping_s: float
+
+
+@attrs.frozen
+class Heir:
+    """The program that has started this process in the place of one that had SIGTERM.
+
+    Attributes:
+        process: its process id.
+        stopping_s: for how much longer its departure may be due to that signal.
+    """
+
+    process: int
+    stopping_s: float
 
 
 @attrs.frozen
@@ -89,21 +122,46 @@ class Lifecycle(Generic[C, P]):
     Attributes:
         clients: each connection for calls, with its ``ClientHello.data_version`` if it has sent one.
         programs: each connection that has offered a deployment, in the order of arrival.
-        is_terminating: whether the process has received SIGTERM. It then exits as soon as it has no client.
+        process_ids: the ``Offer.process`` of each program.
+        stopping: each connection of a program that relies on this process for its last backups, and when it began.
     """
 
-    def __init__(self, running: Deployment, *, is_first: bool) -> None:
+    def __init__(self, running: Deployment, *, is_first: bool, heir: Heir | None = None) -> None:
         self.running: Final = running
         self.phase = Phase.OPENING
         self.clients: Final[dict[C, int | None]] = {}
         self.programs: Final[dict[P, Deployment]] = {}
-        self.is_terminating = False
+        self.process_ids: Final[dict[P, int]] = {}
+        self.stopping: Final[dict[C, float]] = {}
+        self._heir = heir
+        # From this time on, an heir that is not attached has left. Before it, the heir may still be reconnecting.
+        self._heir_due_at: float | None = None
+        self._terminated_at = inf
+        self._stop_ends_at = -inf
+        self._heirs_asked_at = -inf
+        self._failed_heirs: list[tuple[str, str | None]] = []
+        self._successor: Deployment | None = None
+        self._data_version = DATA_VERSION
         self._choice = DeploymentChoice(running)
         self._hold = DataVersionHold(is_held=not is_first)
         self._wanted: Deployment | None = None
         self._asked_at = -inf
         self._idle_since: float | None = None
         self._told = ""
+
+    @property
+    def is_terminating(self) -> bool:
+        """Whether the process should end. It then exits as soon as it has no client, or hands over to an heir."""
+        return self._terminated_at < inf
+
+    def terminate(self, now: float) -> None:
+        """Record that the process has received SIGTERM."""
+        self._terminated_at, self._stop_ends_at = min(self._terminated_at, now), now + STOPPING_S_MAX
+        self._heir = None
+
+    def has_stopping_program(self, now: float) -> bool:
+        """Return whether a handover must wait, because a successor would not back up that program's writes in time."""
+        return any(now - since < STOPPING_S_MAX for since in self.stopping.values())
 
     def attach(self, client: C, data_version: int | None = None) -> None:
         """Record a new client, or the version of a known one."""
@@ -130,7 +188,7 @@ class Lifecycle(Generic[C, P]):
         self._hold.update(now, has_older=has_older, has_current=bool(versions))
         return self._hold.is_held
 
-    def tick(self, now: float, data_version: int | None) -> AskForSuccessor | Tell | Exit | None:
+    def tick(self, now: float, data_version: int | None) -> AskForSuccessor | AskForHeir | Tell | Exit | None:
         """Return the action that is due. *data_version* is that of the stored data, or None before the bootstrap."""
         if self._idle_since is None:
             self._idle_since = now
@@ -141,17 +199,52 @@ class Lifecycle(Generic[C, P]):
             return Exit()
         if self.phase is Phase.OPENING or data_version is None:
             return None
+        self._data_version = data_version
+        self._follow_heir(now)
+        return self._choose_successor(now)
+
+    def _choose_successor(self, now: float) -> AskForSuccessor | AskForHeir | Tell | None:
+        stopping_s = max(0, self._stop_ends_at - now)
         offers, has_legacy = list(self.programs.values()), 0 in self.clients.values()
-        self._wanted = self._choice.update(now, offers, data_version, has_legacy_programs=has_legacy)
+        self._wanted = self._choice.update(now, offers, self._data_version, has_legacy_programs=has_legacy)
         if self._wanted is None:
             self._asked_at = -inf
         elif now - self._asked_at >= ASK_INTERVAL_S:
             self._asked_at = now
-            return AskForSuccessor(self._wanted)
+            return AskForSuccessor(self._wanted, stopping_s)
+        if self._wanted is None and now - self._heirs_asked_at >= ASK_INTERVAL_S and (heirs := self._find_heirs(now)):
+            self._heirs_asked_at = now
+            return AskForHeir(heirs, stopping_s)
         told, self._told = self._told, self._choice.obstacle
         if self._told not in ("", told):
             return Tell(f"the node keeps its previous code and settings, because {self._told}")
         return None
+
+    def _follow_heir(self, now: float) -> None:
+        if self._heir is None:
+            return
+        if self._heir_due_at is None:
+            self._heir_due_at, self._stop_ends_at = now + SETTLE_S, now + self._heir.stopping_s
+        if now >= self._stop_ends_at:
+            self._heir = None
+        elif self._heir.process in self.process_ids.values():
+            self._heir_due_at = now
+        elif now >= self._heir_due_at:
+            self._heir, self._terminated_at = None, now
+
+    def _find_heirs(self, now: float) -> list[Deployment]:
+        if now - self._terminated_at < HEIR_DELAY_S or self.has_stopping_program(now):
+            return []
+        # A program without a process id is older than huton 0.8, and can start a successor only with its own settings.
+        return [
+            deployment
+            for program, deployment in self.programs.items()
+            if self._may_inherit(deployment)
+            and (self.process_ids.get(program) or deployment.can_continue(self.running))
+        ]
+
+    def _may_inherit(self, deployment: Deployment) -> bool:
+        return deployment.data_version >= self._data_version and _identify_heir(deployment) not in self._failed_heirs
 
     def release(self, *, has_live_client: bool) -> Departure:
         """Decide what follows when a program has closed the directory."""
@@ -162,8 +255,11 @@ class Lifecycle(Generic[C, P]):
 
     def successor_ready(self, successor: Deployment) -> HandOver | None:
         """Decide whether to hand over to a process that has the deployment *successor*."""
-        if self.phase is not Phase.SERVING or self._wanted is None or not successor.matches(self._wanted):
+        is_wanted = self._wanted is not None and successor.matches(self._wanted)
+        is_heir = self.is_terminating and self._may_inherit(successor) and successor.can_continue(self.running)
+        if self.phase is not Phase.SERVING or not (is_wanted or is_heir):
             return None
+        self._successor, self._wanted = successor, self._wanted if is_wanted else None
         self.phase, target = Phase.HANDING_OVER, self.running.backup_target
         warning = ""
         if target is not None and successor.backup_target is None:
@@ -173,6 +269,15 @@ class Lifecycle(Generic[C, P]):
     def successor_failed(self) -> Deployment:
         """Record that the node must open again. Return the deployment whose programs must learn the reason."""
         wanted, self._wanted, self.phase = self._wanted, None, Phase.OPENING
-        assert wanted is not None, "the choice does not change during a handover"
-        self._choice.failed.append(wanted)
-        return wanted
+        if wanted is not None:
+            self._choice.failed.append(wanted)
+            return wanted
+        assert self._successor is not None, "a handover has begun"
+        self._failed_heirs.append(_identify_heir(self._successor))
+        self._heirs_asked_at = -inf
+        return self._successor
+
+
+def _identify_heir(deployment: Deployment) -> tuple[str, str | None]:
+    """Return what a program has in common with a successor that it starts with the node's settings."""
+    return deployment.installation, deployment.inherited.get("user")

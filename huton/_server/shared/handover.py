@@ -44,13 +44,16 @@ class Successor:
 
 
 class AttachedPrograms:
-    """The connections on which programs state their deployments, which this class keeps in *programs*."""
+    """The connections on which programs state their deployments and process ids, which this class records."""
 
     def __init__(
-        self, programs: dict[trio.SocketStream, Deployment], on_successor: Callable[[Successor], Awaitable[None]]
+        self,
+        programs: dict[trio.SocketStream, Deployment],
+        process_ids: dict[trio.SocketStream, int],
+        on_successor: Callable[[Successor], Awaitable[None]],
     ) -> None:
         self._on_successor = on_successor
-        self._programs = programs
+        self._programs, self._process_ids = programs, process_ids
         self._sending = trio.Lock()
 
     async def serve(self, listening: trio.socket.SocketType) -> None:
@@ -68,14 +71,14 @@ class AttachedPrograms:
             if offer.is_successor:
                 await self._on_successor(Successor(offer.deployment, stream))
                 return
-            self._programs[stream] = offer.deployment
+            self._programs[stream], self._process_ids[stream] = offer.deployment, offer.process
             await reader.receive(Offer)  # Returns when the program leaves.
-            del self._programs[stream]
+            del self._programs[stream], self._process_ids[stream]
 
-    async def notify(self, deployment: Deployment, notice: Notice) -> None:
-        """Send *notice* to the programs that have *deployment*."""
+    async def notify(self, deployments: Sequence[Deployment], notice: Notice) -> None:
+        """Send *notice* to the programs that have one of the *deployments*."""
         async with self._sending:
-            for stream in [stream for stream, offered in self._programs.items() if offered == deployment]:
+            for stream in [stream for stream, offered in self._programs.items() if offered in deployments]:
                 with trio.move_on_after(SEND_TIMEOUT_S), suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                     await stream.send_all(encode_message(notice))
 

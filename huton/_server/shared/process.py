@@ -6,7 +6,8 @@ once, and a client created by ``huton.open`` does so when it closes. It also exi
 or settings (``huton._runtime.shared.handover``), and when its directory is gone. ``Lifecycle`` makes these decisions.
 
 After SIGTERM, the process keeps running until no client is left, and then exits at once. A service manager may signal
-all processes at the same time, and the clients need the node until they have exited.
+all processes at the same time, and the clients need the node until they have exited. If some stay for seconds, it hands
+over to one of them.
 """
 
 from __future__ import annotations
@@ -32,9 +33,12 @@ from huton._runtime.node.driver import wait_for_tick
 from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.system import accept_with_retry, stream_from_socket, system_env
 from huton._runtime.shared.config import decode_settings, describe_deployment
+from huton._runtime.shared.deployments import SETTLE_S
 from huton._runtime.shared.directory import (
+    CLOSING_PREFACE,
     FINGERPRINT_VARIABLE,
     HANDOVER_FILE,
+    HEIR_VARIABLE,
     LOG_FILE,
     RELEASE_FILE,
     SOCKET_FILE,
@@ -44,12 +48,13 @@ from huton._runtime.shared.directory import (
 )
 from huton._runtime.shared.handover import Notice
 from huton._runtime.shared.legacy import find_legacy_group
-from huton._runtime.shared.lifecycle import AskForSuccessor, Departure, Exit, Lifecycle, Phase, Tell
+from huton._runtime.shared.lifecycle import AskForHeir, AskForSuccessor, Departure, Exit, Heir, Lifecycle, Phase, Tell
 from huton._runtime.shared.node_log import START_LOGGER, LogWriter
 from huton._server.process_tuning import exit_at_once, tune_interpreter
 from huton._server.shared.handover import AttachedPrograms, Predecessor, Successor, wait_for_handover
 from huton._server.shared.watchdog import Heartbeat, Watchdog, load_timeout
 from huton._util.security.tls import FileSignatures, source_of
+from huton._util.system.child_reaper import peer_pid
 from huton._util.system.files import remove_file
 from huton._util.system.local_sockets import Listener, count_hung_up, for_trio
 from huton._util.system.processes import ForkedProcess, can_fork_safely, descriptor_of, fork, kill_group
@@ -83,11 +88,17 @@ DRAIN_POLL_S: Final = 0.002
 KILL_DELAY_S_MAX: Final = 1.0
 """How soon after the exit of its first process a container kills the others."""
 
+PREFACE_TIMEOUT_S: Final = 0.1
+"""How long the process waits for ``CLOSING_PREFACE``."""
+
 RETRY_DELAY_S: Final = 0.05
 """The delay between attempts to open the node while the process that previously owned its directory is exiting."""
 
 VIEWS_TIMEOUT_S: Final = 60.0
-"""How long a handover waits for a moment without open views and backups, which would end with this process."""
+"""How long a handover waits for a moment without open views and backups, which would end with this process.
+
+After SIGTERM, it waits without a limit, because a draining program must be able to finish.
+"""
 
 SUCCESSOR_TIMEOUT_S: Final = 30
 """A successor exits if it takes longer to open the node."""
@@ -145,15 +156,17 @@ class _SharedNodeProcess:
         self._releases: list[socket.socket] = []
         self._predecessor: Predecessor | None = None
         self._successor: Successor | None = None
+        heir = os.environ.pop(HEIR_VARIABLE, "").split()
         self._lifecycle = Lifecycle[trio.socket.SocketType, trio.SocketStream](
-            self._deployment, is_first=role is Role.FIRST
+            self._deployment, is_first=role is Role.FIRST, heir=Heir(int(heir[0]), float(heir[1])) if heir else None
         )
-        self._programs = AttachedPrograms(self._lifecycle.programs, self._start_handover)
+        self._programs = AttachedPrograms(self._lifecycle.programs, self._lifecycle.process_ids, self._start_handover)
         self._local_node: LocalNode | None = None
         self._node: Node | None = None
         # Set once the node has opened or has failed to open.
         self._startup_done = trio.Event()
         self._has_opened = False
+        self._opened_at = 0.0
         self._refusal: ClientRefusal | None = None
         self._accepting = trio.CancelScope()
         self._running = trio.CancelScope()
@@ -260,7 +273,7 @@ class _SharedNodeProcess:
                     log.info("%s opened %s", node, config.data_dir)
                     retry_until = trio.current_time()
                     self._replace_predecessor(nursery)
-                    self._node, self._has_opened = node, True
+                    self._node, self._has_opened, self._opened_at = node, True, trio.current_time()
                     self._lifecycle.opened()
                     self._startup_done.set()
                     await self._shutdown.wait()
@@ -363,9 +376,16 @@ class _SharedNodeProcess:
 
     async def _start_handover(self, successor: Successor) -> None:
         """Disconnect the clients and close the node, if *successor* is still wanted."""
-        with trio.move_on_after(VIEWS_TIMEOUT_S):
-            while self._local_node is not None and self._local_node.has_read_snapshots:  # noqa: ASYNC110  # there is no event
-                await trio.sleep(DRAIN_POLL_S)
+        lifecycle, views_end_at = self._lifecycle, trio.current_time() + VIEWS_TIMEOUT_S
+
+        def must_wait(now: float) -> bool:
+            has_views = self._local_node is not None and self._local_node.has_read_snapshots
+            return lifecycle.has_stopping_program(now) or (
+                has_views and (lifecycle.is_terminating or now < views_end_at)
+            )
+
+        while must_wait(trio.current_time()):  # noqa: ASYNC110  # there is no event
+            await trio.sleep(DRAIN_POLL_S)
         if self._standby_lock is None or self._local_node is None:
             return
         if (handover := self._lifecycle.successor_ready(successor.deployment)) is None:
@@ -392,7 +412,7 @@ class _SharedNodeProcess:
             return True
         start_log.error("keeping the previous code and settings: %s", error)
         self._successor, self._shutdown = None, trio.Event()
-        await self._programs.notify(self._lifecycle.successor_failed(), Notice(error))
+        await self._programs.notify([self._lifecycle.successor_failed()], Notice(error))
         # If the successor got as far as replacing the sockets, clients cannot reach this process and must start one.
         return self._directory.owner_pid() != os.getpid()
 
@@ -426,8 +446,10 @@ class _SharedNodeProcess:
             driver = None if self._local_node is None else self._local_node.driver
             data_version = None if driver is None else driver.replica.raft.log.configurations.newest.version
             match lifecycle.tick(trio.current_time(), data_version):
-                case AskForSuccessor(deployment):
-                    await self._programs.notify(deployment, Notice())
+                case AskForSuccessor(deployment, stopping_s):
+                    await self._programs.notify([deployment], Notice(stopping_s=stopping_s))
+                case AskForHeir(deployments, stopping_s):
+                    await self._programs.notify(deployments, Notice(running=self._deployment, stopping_s=stopping_s))
                 case Tell(warning):
                     log.warning("%s: %s", self._directory.path, warning)
                 case Exit():
@@ -438,11 +460,11 @@ class _SharedNodeProcess:
         while True:
             with await accept_with_retry(listening) as request:
                 with trio.move_on_after(DRAIN_TIMEOUT_S):
-                    while self._lifecycle.clients and not self._has_live_client():  # noqa: ASYNC110  # no event says "hung up"
+                    while self._lifecycle.clients and not self._live_clients():  # noqa: ASYNC110  # no event says "hung up"
                         await trio.sleep(DRAIN_POLL_S)
                 self._check_directory()
                 # A client that must flush sees that from the socket for this purpose, which then remains.
-                if self._lifecycle.release(has_live_client=self._has_live_client()) is Departure.EXIT:
+                if self._lifecycle.release(has_live_client=bool(self._live_clients())) is Departure.EXIT:
                     # The client waits for the end of this connection, which now comes when this process exits.
                     self._releases.append(socket.socket(fileno=request.detach()))
                     self._shutdown.set()
@@ -467,24 +489,39 @@ class _SharedNodeProcess:
 
     async def _serve_stopping(self, program: trio.socket.SocketType) -> None:
         """Prepare to be killed when *program* exits. The reply is a line with the reason for a failure, if any."""
-        survived = trio.Event()
+        survived, stopping, is_closing = trio.Event(), self._lifecycle.stopping, False
+        stopping[program] = trio.current_time()
         with program, suppress(OSError):
+            is_closing = await self._is_closing(program)
             await self._startup_done.wait()
-            if (
-                self._node is not None
-                and self._local_node is not None
-                and self._local_node.prepare_for_kill is not None
-            ):
-                reason = await self._local_node.prepare_for_kill(survived)
+            node = self._local_node
+            if self._node is not None and node is not None and node.prepare_for_close and node.prepare_for_kill:
+                reason = await (node.prepare_for_close if is_closing else node.prepare_for_kill)(survived)
                 await program.send(f"{reason or ''}\n".encode())
                 await program.recv(1)
+        if is_closing:
+            del stopping[program]  # Frequent closes must leave time for a handover.
         await trio.sleep(KILL_DELAY_S_MAX)
+        stopping.pop(program, None)
         survived.set()
 
-    def _has_live_client(self) -> bool:
-        """Return whether any client is still connected. A closed connection never counts, even with unread data."""
-        descriptors = [connection.fileno() for connection in self._lifecycle.clients if connection.fileno() >= 0]
-        return count_hung_up(descriptors) < len(descriptors)
+    async def _is_closing(self, program: trio.socket.SocketType) -> bool:
+        """Return whether *program* asks for a backup because it has closed the directory, and not after SIGTERM."""
+        with trio.move_on_after(PREFACE_TIMEOUT_S):
+            return await program.recv(1) in (CLOSING_PREFACE, b"")
+        # A program of huton 0.7 sends nothing in either case, but disconnects before it closes. That shows only
+        # if the system reveals process ids, and once the programs have reconnected after a crash or a handover.
+        has_reconnected = self._node is not None and trio.current_time() >= self._opened_at + SETTLE_S
+        pid = peer_pid(program)
+        return (
+            (has_reconnected or self._role is Role.FIRST)
+            and bool(pid)
+            and pid not in map(peer_pid, self._live_clients())
+        )
+
+    def _live_clients(self) -> list[trio.socket.SocketType]:
+        """Return the clients that are still connected. A closed connection never counts, even with unread data."""
+        return [each for each in self._lifecycle.clients if each.fileno() >= 0 and not count_hung_up([each.fileno()])]
 
     def _has_standby(self) -> bool:
         return (standby := self._standby) is not None and standby.poll() is None
@@ -543,7 +580,7 @@ class _SharedNodeProcess:
     async def _handle_signals(self) -> None:
         with trio.open_signal_receiver(signal.SIGTERM) as signals:
             async for _ in signals:
-                self._lifecycle.is_terminating = True
+                self._lifecycle.terminate(trio.current_time())
 
 
 def _is_transient(error: Exception) -> bool:

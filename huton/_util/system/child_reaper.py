@@ -17,7 +17,10 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    import trio
 
 CREDENTIALS: Final = struct.Struct("iII")  # pid, uid, gid
 
@@ -48,7 +51,7 @@ def reap_peer(connection: socket.socket) -> None:
             _start_reaper(group, lambda: None)
 
 
-def peer_pid(connection: socket.socket) -> int | None:
+def peer_pid(connection: socket.socket | trio.socket.SocketType) -> int | None:
     """Return the process id at the other end: 0 in another PID namespace, and None if the system does not tell."""
     if not hasattr(socket, "SO_PEERCRED"):
         return None

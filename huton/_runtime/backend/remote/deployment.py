@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from typing import Final
 
@@ -12,7 +13,7 @@ import trio
 
 from huton._runtime.backend.remote.backend import RpcBackend
 from huton._runtime.node.system import stream_from_socket
-from huton._runtime.shared.config import describe_deployment, find_ignored
+from huton._runtime.shared.config import continue_settings, describe_deployment, find_ignored
 from huton._runtime.shared.deployments import ON_START, SETTLE_S
 from huton._runtime.shared.directory import HANDOVER_FILE, Role, SharedDirectory
 from huton._runtime.shared.handover import MessageReader, Notice, Offer, encode_message
@@ -91,7 +92,7 @@ async def offer_deployment(backend: RpcBackend, config: Config, directory: Share
 
 async def _follow_owner(stream: trio.abc.Stream, config: Config, directory: SharedDirectory) -> None:
     offered = describe_deployment(config, directory.installation)
-    await stream.send_all(encode_message(Offer(offered)))
+    await stream.send_all(encode_message(Offer(offered, process=os.getpid())))
     reader = MessageReader(stream)
     while (notice := await reader.receive(Notice)) is not None:
         if notice.error:
@@ -100,7 +101,8 @@ async def _follow_owner(stream: trio.abc.Stream, config: Config, directory: Shar
         if describe_deployment(config, directory.installation) != offered:
             return  # The program has changed its user or its credentials, and must make a new offer.
         try:
-            directory.launch_successor(config, Role.SUCCESSOR)
+            if settings := config if notice.running is None else continue_settings(config, notice.running):
+                directory.launch_successor(settings, Role.SUCCESSOR, notice.stopping_s)
         except (HutonError, OSError) as error:
             _log_failure(directory, error)
 

@@ -10,6 +10,7 @@ import trio
 
 from huton._runtime.shared.deployments import ON_START, find_backup_target
 from huton._runtime.shared.directory import (
+    CLOSING_PREFACE,
     LOG_FILE,
     RELEASE_FILE,
     SOCKET_FILE,
@@ -18,6 +19,7 @@ from huton._runtime.shared.directory import (
 )
 from huton._util.settings_table import FINAL_BACKUP_TIMEOUT_S
 from huton._util.system.loggers import get_logger
+from huton._util.system.signals import without_sigpipe
 from huton.config import Config, restores_on_start
 from huton.errors import HutonError, StorageError
 
@@ -71,7 +73,7 @@ async def _flush(config: Config, directory: SharedDirectory, *, release: bool) -
     """
     has_crashed, path = False, directory.path / STOPPING_FILE
     while path.exists():
-        if reply := await _request(directory, STOPPING_FILE):
+        if reply := await _request(directory, STOPPING_FILE, CLOSING_PREFACE):
             reason = reply.strip()
             # After a crash, this node has missed the first release. It replies only if it exits without a final backup.
             if release and (has_crashed or reason) and await _request(directory, RELEASE_FILE):
@@ -92,10 +94,13 @@ async def _flush(config: Config, directory: SharedDirectory, *, release: bool) -
     return "", False
 
 
-async def _request(directory: SharedDirectory, name: str) -> str:
+async def _request(directory: SharedDirectory, name: str, preface: bytes = b"") -> str:
     """Connect to the socket *name*, and return what arrives until the end of a line or of the connection."""
     reply = b""
     if (connection := directory.connect(name)) is not None:
+        if preface:
+            with suppress(OSError), without_sigpipe():
+                connection.send(preface)
         with trio.socket.from_stdlib_socket(connection) as request, suppress(OSError):
             while not reply.endswith(b"\n") and (part := await request.recv(1024)):
                 reply += part
