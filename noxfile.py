@@ -76,18 +76,18 @@ COMPILER_MINUTES = 6.8
 
 QUICK = "-m 'not slow and not long'"
 
-WAITING = "(real_time and not api)"
+WAITING = "(real_time and (not api or bridge and not asyncio_api))"
 """Tests on the real clock mostly wait, so ``nox`` runs only those of the Python API and leaves the rest to the gate."""
 
 VERSION_SENSITIVE = """
     tests/contrib/django/test_cache.py tests/contrib/django/test_checks.py tests/cli/test_signals.py
-    tests/cli/test_streams.py tests/base/test_tls.py tests/base/test_fork_safety.py tests/api/test_config.py
-    tests/api/test_slots.py tests/bridge/test_aio.py tests/bridge/test_processes.py tests/bridge/test_sync.py
-    tests/bridge/test_interrupts.py tests/server/http/test_server.py tests/server/test_authentication.py
-    tests/node/test_tls.py tests/storage/test_forks.py tests/storage/test_kill.py tests/storage/test_lmdb.py
-    tests/tasks/test_timeouts.py tests/tasks/test_deployments.py
-    tests/wire/test_codec.py tests/base/test_keys.py
-    tests/bridge/test_deferred_start.py::test_annotations_and_attributes_need_no_earlier_import
+    tests/cli/test_streams.py tests/util/security/test_tls.py tests/util/test_fork_safety.py tests/api/test_config.py
+    tests/api/queues/test_slots.py tests/api/bridge/test_aio.py tests/api/bridge/test_processes.py
+    tests/api/bridge/test_sync.py tests/api/bridge/test_interrupts.py tests/server/http/test_server.py
+    tests/server/test_authentication.py tests/runtime/node/test_tls.py tests/lmdb/test_forks.py tests/lmdb/test_kill.py
+    tests/lmdb/test_storage.py tests/tasks/test_timeouts.py tests/tasks/test_deployments.py
+    tests/core/wire/test_codec.py tests/util/security/test_keys.py
+    tests/api/bridge/test_deferred_start.py::test_annotations_and_attributes_need_no_earlier_import
     tests/cli/commands/test_redis_copy.py::test_a_closed_idle_connection_is_reopened
     tests/cli/commands/test_redis_copy.py::test_a_read_only_user_suffices
     tests/cli/commands/test_redis_copy.py::test_tls_checks_the_certificate_and_the_host
@@ -95,24 +95,25 @@ VERSION_SENSITIVE = """
 """Tests that use sockets, threads, files or other packages, where Python and dependency versions differ."""
 
 BLACK_BOX = """
-    tests/cli tests/cluster tests/server/redis/test_libraries.py tests/bridge/test_processes.py
-    tests/storage/test_kill.py tests/api/test_arguments.py tests/api/test_transact.py tests/api/test_trio_api.py
+    tests/cli tests/system/cluster tests/system/macos tests/server/redis/test_libraries.py
+    tests/api/bridge/test_processes.py tests/lmdb/test_kill.py tests/api/test_arguments.py tests/api/test_transact.py
+    tests/api/test_trio_api.py
 """
 """Tests that can run against the compiled wheel. The others patch internals, which mypyc does not allow."""
 
 LONG = "-m 'long or deferred'"
 
 LONG_TESTS = {
-    "clusters": "cluster deploying rpc workers",
-    "released": "released",
+    "clusters": "runtime/rpc runtime/shared system/cluster system/deployment system/macos system/web_servers",
+    "released": "compatibility/released",
     "tasks": "tasks",
     "servers": "cli server",
     "simulator": "sim testing",
-    "docs": "examples libraries repository support",
+    "docs": "compatibility/libraries examples repository support",
 }
 """The directories of each check of the long and deferred tests. A failure repeats only its own check."""
 
-TOOL_TESTS = "bench power_loss soak trials"
+TOOL_TESTS = "bench guarantees/boundaries system/power_loss system/soak"
 """The long tests of these directories test benchmarks and checks, so the nightly searches run them."""
 
 
@@ -133,16 +134,17 @@ def long_tests(name: str, subject: str, minutes: float) -> Check:
 SIM = "python -m huton.sim"
 PYTEST = f"pytest --numprocesses={JOBS}"
 OLDEST_AND_NEWEST = (PYTHONS[0], NEWEST_PYTHON)
-CLUSTER = "tests/cluster/test_embedded.py tests/cluster/test_recover.py"
+CLUSTER = "tests/system/cluster/test_embedded.py tests/system/cluster/test_recover.py"
 ARGUMENTS = "tests/api/test_arguments.py -k 'each_parameter and embedded'"
 RARE_SCHEDULES = "sim/schedules/7-full-follower.jsonl specs/schedules"
 TLC = "--require-hashes --requirement specs/requirements.txt"
 Z3 = "--requirement specs/proof/requirements.txt"
 TASKS = "tests/contrib/django_tasks/tasks_check.py"
-ROUTES = "tests/routes/search_check.py"
-WINDOWS = "tests/windows/windows_check.py"
+ROUTES = "tests/guarantees/promises/search_check.py"
+WINDOWS = "tests/system/windows/windows_check.py"
 (LOWEST_DASK,) = (each.replace(">=", "==") for each in PROJECT["project"]["optional-dependencies"]["dask"])
 SCRIPT_LIBRARIES = f"{groups('queues')} channels-redis>=4.3 huey>=3.6.1 limits>=5.8 python-redis-lock>=4"
+PYTHON_LIBRARIES = [name for name in tables("tests/compatibility/libraries/libraries.toml") if ".py" in name]
 WEB_APPLICATIONS = [Path(file).parent.name for file in files("tests/testing/web_mistakes/*/app.py")]
 LARGE_REQUESTS = "transaction keys python http_writes elements script read_elements read_keys backlog replies value"
 MAIN_MODELS = " ".join(name for name in stems("specs/quick/*.cfg") if "-" not in name)
@@ -190,31 +192,31 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     ),
     "direct-reads": Check(
         "Checks that reads from other processes are linearizable.",
-        "python -m tests.direct_reads",
+        "python -m tests.guarantees.direct_reads",
         nightly=Form("--rounds 1", 4),
     ),
     "broken-reads": Check(
         "Removes each safeguard of those reads, and expects a violation.",
-        "python -m tests.direct_reads --broken",
-        nightly=Form(in_turn(tables("tests/direct_reads/safeguards.toml"), 2), 2),
+        "python -m tests.guarantees.direct_reads --broken",
+        nightly=Form(in_turn(tables("tests/guarantees/direct_reads/safeguards.toml"), 2), 2),
     ),
     "workers": Check(
         "Kills a process of a web server each second.",
-        "python -m tests.workers",
+        "python -m tests.system.web_servers",
         release=Form("--seconds 20", 0.2),
         nightly=Form("", 1.5),
         default="",
     ),
     "power-loss": Check(
         "Cuts the power of real nodes at their system calls.",
-        "python -m tests.power_loss",
+        "python -m tests.system.power_loss",
         gate=Form("", 1.5),
         nightly=Form(lambda number: f"--seed {number} --images 100", 2),
     ),
     "macos": Check(
         "Runs the main uses without the calls that only Linux has.",
         PYTEST,
-        release=Form("tests/cluster/macos_check.py", 0.4),
+        release=Form("tests/system/macos/macos_check.py", 0.4),
     ),
     "random-deployments": Check(
         "Edits the code of random workflows between their replays.",
@@ -239,7 +241,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     ),
     "lifecycle": Check(
         "Searches for a history in which restore on start breaks a promise.",
-        "python -m tests.lifecycle",
+        "python -m tests.guarantees.restore_on_start",
         nightly=Form(lambda number: f"{seeds(400)(number)} --minutes 2", 2.5),
     ),
     "task-limits": Check(
@@ -249,7 +251,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     ),
     "trials": Check(
         "Runs new random trials of each component.",
-        "python -m tests.trials",
+        "python -m tests.guarantees.boundaries",
         nightly=Form(lambda number: f"{number} --scale 3", 2),
         default="0",
     ),
@@ -400,28 +402,28 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
 define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip uv {groups('quick')}", {
     "differential": Check(
         "Sends random commands to huton and Redis, and compares the replies.",
-        "python -m tests.conformance.differential",
+        "python -m tests.compatibility.redis.differential",
         gate=Form("--seeds 10", 0.1),
         nightly=Form(first_and_seeds(100), 1.5),
         default="",
     ),
     "tiny-limits": Check(
         "Does the same with tiny limits, at which huton refuses commands.",
-        "python -m tests.conformance.tiny_limits",
+        "python -m tests.compatibility.redis.tiny_limits",
         gate=Form("--seeds 8", 0.2),
         nightly=Form(first_and_seeds(50), 1.5),
         default="",
     ),
     "lua": Check(
         "Compares huton's Lua interpreter with real Lua.",
-        "python -m tests.lua.oracle",
+        "python -m tests.core.lua.oracle",
         gate=Form("--seeds 20", 0.1),
         nightly=Form(first_and_seeds(250), 1.5),
         default="",
     ),
     "library-scripts": Check(
         "Runs the Lua scripts of libraries on huton and Redis, and compares the results.",
-        "python -m tests.conformance.library_scripts",
+        "python -m tests.compatibility.redis.library_scripts",
         release=Form("--seeds 4", 0.4),
         nightly=Form(first_and_seeds(15), 1.5),
         default="--seeds 20",
@@ -429,39 +431,44 @@ define("redis", "Comparisons with Redis 7.2, and client libraries.", f"-e . pip 
     ),
     "libraries": Check(
         "Runs a program with each Redis library.",
-        "python -m tests.libraries {tmp}",
+        "python -m tests.compatibility.libraries {tmp}",
         gate=Form("--quick bullmq.py taskiq-redis.py pydocket.py faststream.py", 0.2),
         release=Form("", 1.6),
         default="--table",
     ),
     "sentinel": Check(
-        "Fails clients over through Sentinel.", "python -m tests.libraries.sentinel {tmp}", release=Form("", 0.7),
+        "Fails clients over through Sentinel.",
+        "python -m tests.compatibility.libraries.sentinel {tmp}",
+        release=Form("", 0.7),
     ),
     "libraries-killed": Check(
         "Kills the leader in each step of the libraries' programs.",
-        "python -m tests.libraries --kill {tmp}",
-        nightly=Form(in_turn([name for name in tables("tests/libraries/libraries.toml") if ".py" in name], 2), 2),
+        "python -m tests.compatibility.libraries --kill {tmp}",
+        nightly=Form(in_turn(PYTHON_LIBRARIES, 2), 2),
     ),
     "django": Check(
         "Runs Django's tests of its Redis cache.",
-        "python -m tests.libraries.suites django {tmp}",
+        "python -m tests.compatibility.libraries.suites django {tmp}",
         release=Form("", 0.3),
     ),
     "redis-py": Check(
         "Runs the tests of redis-py.",
-        "python -m tests.libraries.suites redis {tmp}",
+        "python -m tests.compatibility.libraries.suites redis {tmp}",
         release=Form("", 0.3),
         needs="pytest-asyncio",
     ),
     "rq": Check(
-        "Runs the tests of RQ.", "python -m tests.libraries.suites rq {tmp}", nightly=Form("", 5), needs="rq psutil",
+        "Runs the tests of RQ.",
+        "python -m tests.compatibility.libraries.suites rq {tmp}",
+        nightly=Form("", 5),
+        needs="rq psutil",
     ),
-    "suite": Check("Runs the tests of Redis.", "python -m tests.conformance.redis_suite", release=Form("", 5)),
+    "suite": Check("Runs the tests of Redis.", "python -m tests.compatibility.redis.redis_suite", release=Form("", 5)),
 })
 define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e . {groups('queues')}", {
     "faults": Check(
         "Checks that the task libraries lose no job while their broker fails.",
-        "python -m tests.queues faults",
+        "python -m tests.system.task_queues faults",
         gate=Form("--jobs 200 --quick", 0.6),
         nightly=Form("--jobs 200", 4),
         default="",
@@ -469,32 +476,32 @@ define("queues", "Celery, RQ, Dramatiq, Huey and node.queue under faults.", f"-e
     ),
     "exactly-once": Check(
         "Kills workers and leaders, and counts the effects of each job.",
-        "python -m tests.queues.exactly_once",
+        "python -m tests.system.task_queues.exactly_once",
         gate=Form("--jobs 200 --kills 4", 0.2),
         nightly=Form("--jobs 3000 --kills 16", 1.5),
         default="",
     ),
     "workflows": Check(
         "Does the same for the steps of workflows.",
-        "python -m tests.queues.workflows",
+        "python -m tests.system.task_queues.workflows",
         gate=Form("--workflows 50 --kills 4", 0.3),
         nightly=Form("--workflows 300 --kills 12", 1.5),
         default="",
     ),
     "speed": Check(
         "Measures Celery and RQ on huton and on Redis.",
-        "python -m tests.queues speed",
+        "python -m tests.system.task_queues speed",
         nightly=Form("--jobs 100 --rounds 1", 2),
     ),
     "bulk": Check(
         "Runs the bulk operations of six libraries.",
-        "python -m tests.queues.bulk",
+        "python -m tests.system.task_queues.bulk",
         nightly=Form(in_turn(["celery", "rq", "dramatiq", "huey", "saq", "django_redis"]), 3),
         needs="saq django-redis",
     ),
     "sizes": Check(
         "Checks that large requests cause no election, and have a linear cost.",
-        "python -m tests.cluster.sizes",
+        "python -m tests.system.cluster.sizes",
         nightly=Form(in_turn(LARGE_REQUESTS.split()), 2),
     ),
 })
@@ -529,7 +536,7 @@ define("dask", "The Dask example, and campaigns on Dask.", f"-e .[dask] {groups(
 define("s3", "Backups on a real S3 server.", f"-e .[s3] uvicorn {groups('quick')}", {
     "backups": Check(
         "Backs up and restores on SeaweedFS, with refused and hanging requests.",
-        "pytest tests/node/s3_check.py",
+        "pytest tests/runtime/backups/s3_check.py",
         gate=Form("-m 'not long'", 0.7),
         release=Form("-m long", 2),
         default="",
@@ -538,7 +545,7 @@ define("s3", "Backups on a real S3 server.", f"-e .[s3] uvicorn {groups('quick')
 define("hosts", "One application in real servers and tools.", f"-e . uv {groups('quick', 'hosts')}", {
     "application": Check(
         "Runs one application in web servers, debuggers and bundles.",
-        "pytest tests/hosts/hosts_check.py",
+        "pytest tests/system/hosts/hosts_check.py",
         release=Form("-n 3 --dist loadgroup", 1.5),
     ),
 })
@@ -618,7 +625,7 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
     ),
     "soak": Check(
         "Runs real processes under load and random faults.",
-        compiled("python -m tests.soak"),
+        compiled("python -m tests.system.soak"),
         release=Form("--minutes 1", 1.5, PYTHONS[:1]),
         nightly=Form(lambda number: f"--seed {number} --minutes 4", 5),
         default="",
@@ -635,7 +642,7 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
     "forks": Check(
         "Forks processes that have an open node.",
         PYTEST,
-        release=Form("-m 'slow and not long' tests/bridge/test_processes.py", 0.4),
+        release=Form("-m 'slow and not long' tests/api/bridge/test_processes.py", 0.4),
     ),
     "timeouts": Check(
         "Tests the timeouts of workflows on each Python.",
@@ -649,7 +656,9 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
         default=QUICK,
     ),
     "cost": Check(
-        "Counts the bytecodes of requests, a task and a contended lock.", "python -m tests.cost", gate=Form("", 0.5),
+        "Counts the bytecodes of requests, a task and a contended lock.",
+        "python -m tests.system.cost",
+        gate=Form("", 0.5),
     ),
     "project": Check(
         "Tests and type-checks a sample project that uses huton's fixtures.",

@@ -13,7 +13,7 @@ from huton._runtime.backend.replica_backend import ReplicaBackend
 from huton._runtime.rpc.errors import error_from_name, error_reply
 from huton._runtime.runs.records import describe_error
 from huton.core.kv.commands import decode_command
-from tests.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 
 pytestmark = pytest.mark.real_time
 

@@ -131,7 +131,7 @@ VALID_ARGUMENTS: dict[str, object] = {
     "n": 2,
     "name": "unknown",
     "revision": 0,
-    "transaction": None,  # tests/bridge/test_within.py passes real ones.
+    "transaction": None,  # tests/api/bridge/test_within.py passes real ones.
     "ttl": 60,
     "value": b"1",
 }

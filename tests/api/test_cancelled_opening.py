@@ -14,7 +14,7 @@ import trio
 import huton
 from huton._runtime.backend.remote import handlers
 from huton._runtime.rpc.blocking_client import BlockingClient
-from tests.node.cluster import local_cluster, single_node_config
+from tests.runtime.node.cluster import local_cluster, single_node_config
 from tests.server.harness import in_thread
 from tests.support.waiting import until
 

@@ -13,7 +13,7 @@ import huton
 from huton._runtime.backend.leases.lock_lease import local_lease
 from huton._runtime.backend.leases.lock_tasks import RELEASE_TIMEOUT_S, HeldLeases
 from huton.core.kv.coordination.locks import get_lock
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 from tests.support.waiting import until
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from huton._api.open import open_node
 from huton.errors import CompareFailed, InvalidRequest
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

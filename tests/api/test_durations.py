@@ -19,7 +19,7 @@ import huton
 from huton.prometheus import Collector
 from huton.testing import open_cluster, simulate
 from huton.testing.strategies import runs
-from tests.bridge.opening import endless_opening
+from tests.api.bridge.opening import endless_opening
 
 SHORT, LONG = timedelta(milliseconds=10), timedelta(minutes=2)
 

@@ -14,8 +14,8 @@ from huton._api.bucket import Bucket
 from huton._api.open import open_node
 from huton._runtime.backend.replica_backend import ReplicaBackend
 from huton.errors import CompareFailed, InvalidRequest, LockLost, NotUpgraded
-from tests.backend.fake_backend import FakeBackend
-from tests.node.cluster import local_cluster, single_node_config, wait_caught_up
+from tests.runtime.backend.fake_backend import FakeBackend
+from tests.runtime.node.cluster import local_cluster, single_node_config, wait_caught_up
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

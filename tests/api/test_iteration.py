@@ -16,7 +16,7 @@ import huton
 import huton.sync
 from huton._api import iteration
 from huton.core.kv import queries
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 
 pytestmark = pytest.mark.real_time
 

@@ -20,7 +20,7 @@ from huton._runtime.backend.submit import submit
 from huton.core.kv.coordination.semaphores import AcquirePermit, scan_semaphores
 from huton.core.kv.results import LockResult
 from tests.api.test_expiry import FakeBackend
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 from tests.support.forking import forked_child
 from tests.support.waiting import DEADLINE_S, until
 

@@ -17,7 +17,7 @@ from huton._runtime.backend.submit import submit
 from huton.core.kv.commands import Release
 from huton.core.kv.coordination.locks import get_lock
 from huton.core.kv.results import ChangeResult
-from tests.node.cluster import local_cluster, single_node_config
+from tests.runtime.node.cluster import local_cluster, single_node_config
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

@@ -14,7 +14,7 @@ import trio
 
 import huton
 from tests.support.waiting import DEADLINE_S, wait_until
-from tests.workers.server import node_processes, wait_for_node_exit
+from tests.system.web_servers.server import node_processes, wait_for_node_exit
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 

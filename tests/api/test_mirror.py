@@ -21,7 +21,7 @@ import huton.testing
 from huton._api.mirror import Mirror
 from huton._runtime.backend.changes import Batch, Change
 from huton._runtime.backend.leases.lock_tasks import HeldLeases
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S, wait_until
 
 

@@ -24,7 +24,7 @@ from huton.errors import (
     OutcomeUnknown,
     StorageError,
 )
-from tests.node.cluster import free_address, local_cluster, single_node_config, wait_caught_up
+from tests.runtime.node.cluster import free_address, local_cluster, single_node_config, wait_caught_up
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

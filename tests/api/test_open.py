@@ -21,13 +21,13 @@ import trio
 import huton
 from huton._runtime.shared.directory import OWNER_FILE
 from huton.config import Settings
-from tests.node.cluster import free_address
+from tests.runtime.node.cluster import free_address
 from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
-RELEASED = Path(__file__).parents[1] / "released"
+RELEASED = Path(__file__).parents[1] / "compatibility/released"
 
 
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")

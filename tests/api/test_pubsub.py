@@ -16,7 +16,7 @@ import huton.aio
 import huton.sync
 from huton.core.replica import subscribers
 from huton.errors import Conflict, InvalidRequest, MessagesLost, WrongProcess
-from tests.node.cluster import local_cluster
+from tests.runtime.node.cluster import local_cluster
 from tests.server.harness import in_thread, open_servers
 from tests.support.forking import forked_child
 from tests.support.waiting import DEADLINE_S

@@ -20,7 +20,7 @@ import huton
 from huton._lmdb.borrowing import borrow, borrow_for_reading
 from huton._lmdb.directory import DataDirectory
 from huton.cli.client.closed_directory import DirectoryClient
-from tests.node.cluster import local_cluster
+from tests.runtime.node.cluster import local_cluster
 from tests.support.closed_directories import write_and_close
 from tests.support.command import huton as run_huton
 from tests.support.forking import forked_child

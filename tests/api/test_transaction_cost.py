@@ -17,7 +17,7 @@ from huton._runtime.backend.replica_backend import ReplicaBackend
 from huton._runtime.backend.transactions.read_set import ReadSet
 from huton.core.kv import queries
 from huton.core.kv.conditions import AtRevision, RangeUnchanged
-from tests.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 
 READS = {
     "absent keys": lambda bucket, number: bucket.get(f"absent {number}"),

@@ -16,7 +16,7 @@ from huton._api.transactions import Transaction
 from huton._runtime.backend.replica_backend import ReplicaBackend
 from huton.core.kv.queries import Query
 from huton.errors import CompareFailed, Conflict, InvalidRequest, NotAnInteger
-from tests.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 
 Call = tuple[str, tuple[Any, ...], dict[str, Any]]
 

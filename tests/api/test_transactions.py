@@ -21,8 +21,8 @@ from huton._runtime.eventloop.thread_guard import Closed
 from huton.core.kv.keyspace import KeyValue, scan
 from huton.core.statemachine import StateReader
 from huton.errors import CompareFailed, Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown
-from tests.backend.fake_backend import FakeBackend, run_now
-from tests.node.cluster import local_cluster
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.node.cluster import local_cluster
 
 # ------------------------------------------------------------------------- against a model
 

@@ -10,7 +10,14 @@ import trio
 
 from huton import Config, InvalidRequest, NoLeader, Overloaded, ViewExpired, open_node
 from huton._runtime.node.read_snapshots import VIEWS_MAX
-from tests.node.cluster import free_address, local_cluster, local_contents, single_node_config, wait_caught_up, write
+from tests.runtime.node.cluster import (
+    free_address,
+    local_cluster,
+    local_contents,
+    single_node_config,
+    wait_caught_up,
+    write,
+)
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

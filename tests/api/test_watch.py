@@ -18,7 +18,7 @@ from huton._api.codecs import make_coder
 from huton._api.open import open_node
 from huton._api.watch import ThreadConsumer
 from huton._runtime.backend.changes import Batch, Change
-from tests.node.cluster import local_cluster, single_node_config
+from tests.runtime.node.cluster import local_cluster, single_node_config
 from tests.support.waiting import DEADLINE_S, until, wait_until
 
 pytestmark = pytest.mark.real_time

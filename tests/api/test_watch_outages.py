@@ -14,7 +14,7 @@ import huton
 from huton._server.http import watch as watching
 from huton.cli.client.http_client import HttpClient, Unreachable
 from huton.core.replica import contact
-from tests.node.cluster import free_address, local_cluster
+from tests.runtime.node.cluster import free_address, local_cluster
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.support.waiting import DEADLINE_S, asleep_at_least, until, wait_until

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import redis
 
-from tests.conformance.servers import open_redis
+from tests.compatibility.redis.servers import open_redis
 from tests.support.agents import Agent, make_agents, stop_on_exit
 
 FILL = {

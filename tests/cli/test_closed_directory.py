@@ -16,8 +16,8 @@ from click.testing import CliRunner, Result
 import huton.sync
 from huton.cli.client.closed_directory import DirectoryClient
 from huton.cli.main import main
-from tests.node.cluster import local_cluster, wait_caught_up
-from tests.storage.harness import open_lmdb_storage
+from tests.core.storage.harness import open_lmdb_storage
+from tests.runtime.node.cluster import local_cluster, wait_caught_up
 from tests.support.releases import ROOT, released_python
 from tests.support.waiting import DEADLINE_S
 

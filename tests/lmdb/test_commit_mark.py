@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from huton.core.raft.types import NO_COMMIT_MARK
-from tests.storage.harness import CLUSTER_INFO, LmdbDisk
+from tests.core.storage.harness import CLUSTER_INFO, LmdbDisk
 
 MARK = (7, 2, 1 << 62)
 

@@ -22,7 +22,7 @@ from huton._lmdb.storage import LmdbStorage
 from huton._util.system import files, fsync
 from huton.core.raft.types import HardState
 from huton.errors import CorruptRecord, NoSpace, StorageError
-from tests.storage.harness import CLUSTER_INFO, LmdbDisk, entry, persist, snapshot_at
+from tests.core.storage.harness import CLUSTER_INFO, LmdbDisk, entry, persist, snapshot_at
 
 KEYS = [b"k%d" % number for number in range(8)] + [b"k4" * 300 + b"%d" % number for number in range(3)]
 DATA = {key: key[-2:] * 2500 for key in KEYS}

@@ -15,7 +15,7 @@ import pytest
 from huton._lmdb.directory import DataDirectory
 from huton._lmdb.storage import LmdbStorage
 from huton.errors import DirectoryLocked, WrongProcess
-from tests.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, open_lmdb_storage, snapshot_at
+from tests.core.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, open_lmdb_storage, snapshot_at
 from tests.support.forking import FORKS, forked_child
 
 pytestmark = pytest.mark.real_time

@@ -21,7 +21,7 @@ from huton._util.system import files
 from huton.core.raft.configurations import encode_configuration
 from huton.core.raft.types import DATA_VERSION, Entry, EntryKind, Index, Term
 from huton.errors import CorruptRecord
-from tests.storage.harness import (
+from tests.core.storage.harness import (
     CLUSTER_INFO,
     LmdbDisk,
     LossySyncOs,

@@ -11,8 +11,8 @@ from random import Random
 import pytest
 
 from huton._lmdb.storage import LmdbStorage
-from tests.storage import write_storm
-from tests.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, open_lmdb_storage, read_all
+from tests.core.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, open_lmdb_storage, read_all
+from tests.lmdb import write_storm
 
 pytestmark = pytest.mark.real_time
 

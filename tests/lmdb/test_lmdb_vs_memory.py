@@ -26,7 +26,7 @@ from huton.core.raft.effects import Persist
 from huton.core.raft.types import EntryKind, Index, Snapshot, Term
 from huton.core.storage.interface import Storage
 from huton.errors import CorruptRecord, SafetyViolation
-from tests.storage.harness import CLUSTER_INFO, LmdbDisk, MemoryDisk, entry, persist, persist_term
+from tests.core.storage.harness import CLUSTER_INFO, LmdbDisk, MemoryDisk, entry, persist, persist_term
 
 UNLIMITED_BYTES: Final = 1 << 30
 LEADERS: Final = (None, "n1#01", "n2#02")

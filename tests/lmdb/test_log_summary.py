@@ -14,7 +14,16 @@ from huton.core.raft.types import EntryKind, Index, RecoveredState
 from huton.core.storage.interface import Storage
 from huton.core.storage.layout import entry_key
 from huton.errors import CorruptRecord
-from tests.storage.harness import CLUSTER_INFO, Disk, LmdbDisk, MemoryDisk, entry, persist, persist_term, snapshot_at
+from tests.core.storage.harness import (
+    CLUSTER_INFO,
+    Disk,
+    LmdbDisk,
+    MemoryDisk,
+    entry,
+    persist,
+    persist_term,
+    snapshot_at,
+)
 
 COUNT = 5000
 """Enough entries to trigger saving a log summary."""

@@ -16,7 +16,7 @@ from huton._lmdb import map as lmdb_map
 from huton._lmdb.env import create_environment
 from huton._lmdb.state import LmdbState, open_state
 from huton.errors import NoSpace
-from tests.storage.harness import snapshot_at
+from tests.core.storage.harness import snapshot_at
 
 MIB = 1 << 20
 QUOTA = 16 * MIB

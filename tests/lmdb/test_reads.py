@@ -18,8 +18,8 @@ from huton._lmdb.scrub import check_at_startup, make_record_check
 from huton._lmdb.state import LmdbState, LmdbStateReader
 from huton._lmdb.verify import open_file_tree
 from huton.errors import CorruptRecord
-from tests.storage.dict_state import scan_dict
-from tests.storage.harness import snapshot_at
+from tests.core.storage.dict_state import scan_dict
+from tests.core.storage.harness import snapshot_at
 
 SALT = 7
 ITEMS = {b"k" * 400 + b"%03d" % number: bytes(5000 if number % 9 == 4 else number) for number in range(0, 260, 2)}

@@ -14,7 +14,7 @@ import pytest
 from huton._lmdb.directory import DataDirectory
 from huton._lmdb.markers import is_data_directory
 from huton._lmdb.storage import LmdbStorage
-from tests.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, open_lmdb_storage
+from tests.core.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, open_lmdb_storage
 from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # an autouse fixture
 
 RECORDS = [(b"key", b"value")]

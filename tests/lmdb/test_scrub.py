@@ -11,7 +11,7 @@ import pytest
 from huton._lmdb.storage import LmdbStorage
 from huton.core.raft.types import HardState, Index, Term
 from huton.errors import CorruptRecord
-from tests.storage.harness import CLUSTER_INFO, LmdbDisk, entry, persist, persist_term, snapshot_at
+from tests.core.storage.harness import CLUSTER_INFO, LmdbDisk, entry, persist, persist_term, snapshot_at
 
 ENTRIES = [entry(1, b"%d" % number) for number in range(1, 7)]
 

@@ -21,7 +21,7 @@ from huton._util.system import files
 from huton.core.storage.interface import SnapshotReader, SnapshotWriter, Storage
 from huton.core.storage.memory import MemoryStorage
 from huton.errors import CorruptRecord, NoSpace
-from tests.storage.harness import (
+from tests.core.storage.harness import (
     CLUSTER_INFO,
     IDENTITY,
     MAP_SIZE_BYTES,

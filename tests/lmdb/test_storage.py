@@ -26,7 +26,7 @@ from huton.core.raft.types import DATA_VERSION, HardState, Index, NodeId, Term
 from huton.core.storage import layout
 from huton.core.storage.interface import ClusterInfo
 from huton.errors import CorruptRecord, DirectoryLocked, FormatTooNew, StorageError, WrongIdentity
-from tests.storage.harness import (
+from tests.core.storage.harness import (
     CLUSTER_INFO,
     IDENTITY,
     MAP_SIZE_BYTES,

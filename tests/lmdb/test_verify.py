@@ -19,7 +19,7 @@ from huton._lmdb.storage import LmdbStorage
 from huton._lmdb.verify import RecordCheck, TreeVerifier
 from huton.core.storage.layout import checksum_salt
 from huton.errors import CorruptRecord
-from tests.storage.harness import CLUSTER_INFO, LmdbDisk, entry, persist, persist_term, snapshot_at
+from tests.core.storage.harness import CLUSTER_INFO, LmdbDisk, entry, persist, persist_term, snapshot_at
 
 Records = list[tuple[bytes, bytes]]
 

@@ -17,7 +17,7 @@ from queue import Queue
 from huton._lmdb.storage import LmdbStorage
 from huton.core.raft.effects import Persist
 from huton.core.raft.types import Entry, HardState, Index, NodeId, Term
-from tests.storage.harness import IDENTITY, MAP_SIZE_BYTES, entry, open_lmdb_storage, persist, snapshot_at
+from tests.core.storage.harness import IDENTITY, MAP_SIZE_BYTES, entry, open_lmdb_storage, persist, snapshot_at
 
 BATCH_ENTRIES = 5
 CUT_ENTRIES = 2

@@ -8,9 +8,9 @@ import pytest
 
 from huton.sim.mix import MIX, ROTATIONS
 from noxfile import COMMIT_MINUTES, COMPILER_MINUTES, LARGE_REQUESTS, LONG_TESTS, TOOL_TESTS
-from tests.cluster.sizes import CASES
 from tests.support import gate
 from tests.support.files import find_files
+from tests.system.cluster.sizes import CASES
 from tools.checks.__main__ import level_jobs, searches
 from tools.checks.table import SESSIONS, describe
 
@@ -67,7 +67,9 @@ def test_the_release_runs_each_deferred_test_once():
 
     assert set(named.values()) == {1}
     assert all((ROOT / "tests" / name).is_dir() for name in named)
-    assert {prefix.partition("/")[0] for prefix in gate.DEFERRED}.isdisjoint(TOOL_TESTS.split())
+    assert not [(inner, outer) for inner in named for outer in named if inner.startswith(f"{outer}/")]
+    tools = [f"{name}/" for name in TOOL_TESTS.split()]
+    assert not [each for each in gate.DEFERRED for tool in tools if each.startswith(tool) or tool.startswith(each)]
     assert {f"release-tests-long-{name}" for name in LONG_TESTS} <= {job.name for job in level_jobs("release")}
 
 

@@ -26,9 +26,9 @@ from huton.core.raft.types import DATA_VERSION, HardState, Index, NodeId, Snapsh
 from huton.core.storage.layout import encode_entry, entry_key
 from huton.core.wire import admin, bootstrap, forwarding, frames, handshake, messages, relay, rpc, snapshots
 from huton.core.wire.codec import Codec
-from tests.storage import harness
-from tests.storage.dict_state import DictState
-from tests.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, entry, persist
+from tests.core.storage import harness
+from tests.core.storage.dict_state import DictState
+from tests.core.storage.harness import CLUSTER_INFO, IDENTITY, MAP_SIZE_BYTES, entry, persist
 
 PAGE = (Path(__file__).parents[2] / "docs/internals/formats.md").read_text(encoding="utf-8")
 

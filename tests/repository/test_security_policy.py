@@ -14,7 +14,7 @@ import pytest
 from huton import open_node
 from huton._util.address import parse_address
 from huton.cli import main
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 from tests.support.files import find_files
 
 ROOT: Final = Path(__file__).parents[2]
@@ -27,12 +27,12 @@ TESTS_BY_CLAIM: Final = {
         "cli/test_main.py::test_insecure_agent_logs_warnings",
     ],
     "Malformed input": [
-        "wire/test_frames.py::test_random_bytes_give_only_frame_errors",
+        "core/wire/test_frames.py::test_random_bytes_give_only_frame_errors",
         "server/redis/test_resp.py::test_random_bytes_never_crash_the_parser",
         "server/http/test_server.py::test_bad_request_gets_an_error_and_affects_no_other_connection",
     ],
     "Parsing time is linear": [
-        "kv/test_work.py::test_expensive_arguments_count_as_work",
+        "core/kv/test_work.py::test_expensive_arguments_count_as_work",
         "server/common/test_linear_cost.py::test_parsing_long_input_takes_linear_time",
         "server/redis/test_resp.py::test_the_longest_command_in_small_pieces_takes_linear_time",
     ],
@@ -42,70 +42,74 @@ TESTS_BY_CLAIM: Final = {
         "server/test_authentication.py::test_auth_takes_effect_in_the_middle_of_a_pipeline",
     ],
     "A port that is full of unauthenticated": [
-        "peers/test_eviction.py::test_a_full_port_waits_before_it_evicts",
-        "peers/test_eviction.py::test_a_flood_is_evicted_without_delay",
+        "core/peers/test_eviction.py::test_a_full_port_waits_before_it_evicts",
+        "core/peers/test_eviction.py::test_a_flood_is_evicted_without_delay",
         "server/common/test_unauthenticated.py::test_oldest_unauthenticated_connection_is_evicted",
     ],
     "Data on disk is not encrypted": ["repository/test_security_policy.py::test_data_on_disk_is_not_encrypted"],
     # Named credentials
     "The node limits a [named credential]": [
-        "access/test_every_request.py::test_everything_has_a_rule",
-        "access/test_every_request.py::test_every_client_call",
-        "access/test_limited.py::test_redis_commands_cannot_reach_another_bucket",
+        "core/access/test_every_request.py::test_everything_has_a_rule",
+        "core/access/test_every_request.py::test_every_client_call",
+        "core/access/test_limited.py::test_redis_commands_cannot_reach_another_bucket",
     ],
-    "Roles do not bind members": ["access/test_credentials.py::test_member_san_keeps_clients_from_joining"],
+    "Roles do not bind members": ["core/access/test_credentials.py::test_member_san_keeps_clients_from_joining"],
     "Roles do not limit resources": [],  # A warning, with no protection to test.
-    "A limited credential may use only": ["access/test_limited.py::test_the_session_of_another_credential_is_not_used"],
+    "A limited credential may use only": [
+        "core/access/test_limited.py::test_the_session_of_another_credential_is_not_used"
+    ],
     # The peer port
-    "With `--member-san`": ["access/test_credentials.py::test_member_san_keeps_clients_from_joining"],
+    "With `--member-san`": ["core/access/test_credentials.py::test_member_san_keeps_clients_from_joining"],
     "With a [cluster key]": [
-        "access/test_cluster_key.py::test_a_client_key_cannot_join",
-        "access/test_cluster_key.py::test_a_client_key_gives_data_access_but_no_admin_rights",
-        "access/test_cluster_key.py::test_keys_rotate_under_load_and_the_old_key_is_disconnected",
+        "core/access/test_cluster_key.py::test_a_client_key_cannot_join",
+        "core/access/test_cluster_key.py::test_a_client_key_gives_data_access_but_no_admin_rights",
+        "core/access/test_cluster_key.py::test_keys_rotate_under_load_and_the_old_key_is_disconnected",
     ],
     "With your own certificates, members prove their names": [
-        "node/test_tls.py::test_member_without_valid_certificate_is_refused",
-        "node/test_tls.py::test_expired_certificate_is_refused",
+        "runtime/node/test_tls.py::test_member_without_valid_certificate_is_refused",
+        "runtime/node/test_tls.py::test_expired_certificate_is_refused",
     ],
     "Any holder of a certificate": [
-        "node/test_tls.py::test_joining_requires_a_trusted_certificate",
+        "runtime/node/test_tls.py::test_joining_requires_a_trusted_certificate",
         "server/test_revoked_certificates.py::test_revoked_certificate_is_rejected_in_both_directions",
     ],
     "With `--peer-secret-file`": [
-        "peers/test_auth.py::test_peer_without_the_secret_is_refused",
-        "peers/test_auth.py::test_replayed_handshake_is_refused",
+        "core/peers/test_auth.py::test_peer_without_the_secret_is_refused",
+        "core/peers/test_auth.py::test_replayed_handshake_is_refused",
     ],
     "With `--allow-members`": [
-        "peers/test_auth.py::test_peer_not_on_the_allowlist_is_refused",
+        "core/peers/test_auth.py::test_peer_not_on_the_allowlist_is_refused",
         "server/test_agent_ports.py::test_peer_port_description_lists_its_credentials",
     ],
-    "Without TLS, any host": ["node/test_joining.py::test_node_joins_through_one_member"],
+    "Without TLS, any host": ["runtime/node/test_joining.py::test_node_joins_through_one_member"],
     "Cluster messages from non-members": [
-        "node/test_corrupt_messages.py::test_messages_from_a_non_member_are_ignored",
-        "wire/test_frames.py::test_payload_limit_is_raised_after_the_handshake",
+        "runtime/node/test_corrupt_messages.py::test_messages_from_a_non_member_are_ignored",
+        "core/wire/test_frames.py::test_payload_limit_is_raised_after_the_handshake",
     ],
     "Remote clients": [
-        "rpc/test_connect.py::test_client_with_the_token_has_the_full_node_api",
-        "rpc/test_connect.py::test_members_with_a_peer_secret_require_a_client_token",
-        "rpc/test_connect.py::test_non_member_certificate_is_enough_without_other_restrictions",
-        "rpc/test_connect.py::test_remote_clients_have_their_own_connection_limit",
+        "runtime/rpc/test_connect.py::test_client_with_the_token_has_the_full_node_api",
+        "runtime/rpc/test_connect.py::test_members_with_a_peer_secret_require_a_client_token",
+        "runtime/rpc/test_connect.py::test_non_member_certificate_is_enough_without_other_restrictions",
+        "runtime/rpc/test_connect.py::test_remote_clients_have_their_own_connection_limit",
     ],
     "Connections from non-members": [
-        "node/transport/test_connections.py::test_oldest_unauthenticated_connection_is_evicted",
-        "peers/test_unauthenticated.py::test_restarted_member_connects_during_a_flood",
+        "runtime/node/transport/test_connections.py::test_oldest_unauthenticated_connection_is_evicted",
+        "core/peers/test_unauthenticated.py::test_restarted_member_connects_during_a_flood",
     ],
     # The data directory
-    "Any user who can write": ["rpc/test_shared_directory.py::test_socket_has_the_mode_of_the_shared_directory"],
+    "Any user who can write": [
+        "runtime/shared/test_shared_directory.py::test_socket_has_the_mode_of_the_shared_directory"
+    ],
     "Files that root creates": [
-        "rpc/test_users.py::test_files_created_by_root_belong_to_the_service_user",
-        "rpc/test_users.py::test_members_of_the_group_connect_and_take_over",
-        "rpc/test_users.py::test_a_directory_that_is_not_shared_stays_private",
+        "runtime/shared/test_users.py::test_files_created_by_root_belong_to_the_service_user",
+        "runtime/shared/test_users.py::test_members_of_the_group_connect_and_take_over",
+        "runtime/shared/test_users.py::test_a_directory_that_is_not_shared_stays_private",
     ],
     "A node that is not shared": [
-        "rpc/test_shared_directory.py::test_inspection_socket_requires_a_private_directory",
+        "runtime/shared/test_shared_directory.py::test_inspection_socket_requires_a_private_directory",
         "cli/commands/test_status.py::test_data_dir_option_reaches_embedded_node",
     ],
-    "On Windows": ["windows/windows_check.py::test_local_sockets_need_write_access_on_both_sides"],
+    "On Windows": ["system/windows/windows_check.py::test_local_sockets_need_write_access_on_both_sides"],
     # The Redis port
     "If a password is set": ["server/test_authentication.py::test_commands_before_auth_get_noauth"],
     "A client with the password": ["server/test_authentication.py::test_redis_py_authenticates"],

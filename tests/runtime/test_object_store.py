@@ -1,4 +1,4 @@
-"""Retries of requests to object storage, on virtual time. tests/node/s3_check.py uses a real server."""
+"""Retries of requests to object storage, on virtual time. tests/runtime/backups/s3_check.py uses a real server."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ from huton._server.redis.server import serve_resp
 from huton.cli.client.http_client import HttpClient
 from huton.config import Address
 from huton.errors import RequestError
-from tests.node.cluster import LocalCluster, local_cluster
+from tests.runtime.node.cluster import LocalCluster, local_cluster
 from tests.support.waiting import DEADLINE_S, until
 
 __all__ = ["Servers", "in_thread", "open_servers", "read_until", "wait_until_only_client"]

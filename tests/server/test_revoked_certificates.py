@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from huton._runtime.node.tls_reload import read_revocations
 from huton.config import Tls, load_tls
 from huton.errors import ConfigError
-from tests.base.test_tls import handshake
+from tests.util.security.test_tls import handshake
 
 AUTHORITY = trustme.CA()
 DAY = timedelta(days=1)

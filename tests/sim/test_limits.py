@@ -36,9 +36,10 @@ NOT_LOWERED: Final = {
     "ENTRY_BYTES_MAX",
     # The cache of compiled scripts belongs to the process, and does not affect results.
     "CACHE_TOKENS_MAX",
-    # Limits that change replies, which the models do not predict. tests/kv/redis/test_calls.py checks the refusals.
+    # Limits that change replies, which the models do not predict. tests/core/kv/redis/test_calls.py checks the
+    # refusals.
     *("CLIENT_RESULT_BYTES_MAX", "SCAN_BYTES_MAX"),
-    # tests/kv/test_receipts.py checks this limit on undoing a pop.
+    # tests/core/kv/test_receipts.py checks this limit on undoing a pop.
     "SEARCHED_ELEMENTS_MAX",
     # A few long elements exceed these limits.
     *("INLINE_BYTES_MAX", "RELEASE_RECORDS_MAX"),
@@ -49,7 +50,7 @@ NOT_LOWERED: Final = {
     *("BANNED_MAX", "DECISIONS_MAX", "EXPIRED_LEASES_MAX", "MEMBERS_KEPT_MAX", "SAMPLES_MAX"),
     # Only the shutdown of a real node reads this limit.
     "RECORDS_MAX",
-    # Only a real node that is nearly full reads this limit. tests/kv/test_pushes.py lowers it.
+    # Only a real node that is nearly full reads this limit. tests/core/kv/test_pushes.py lowers it.
     "TRIAL_WORK_MAX",
     # Runs reach this limit without lowering it.
     "SHORT_RESULT_BYTES_MAX",
@@ -61,7 +62,7 @@ NOT_LOWERED: Final = {
     "SAMPLE_BYTES_MAX",
     # This limit only shortens the list of a queue's limits.
     "LIMITS_MAX",
-    # Only real processes read the state directly. tests/rpc/test_mapped_reader.py exceeds this limit.
+    # Only real processes read the state directly. tests/runtime/rpc/test_mapped_reader.py exceeds this limit.
     "DIRECT_RECORDS_MAX",
 }
 

@@ -9,10 +9,11 @@ from __future__ import annotations
 import pytest
 
 DEFERRED = (
-    "cli/", "cluster/", "deploying/", "direct_reads/", "examples/", "libraries/", "lifecycle/", "node/", "released/",
-    "server/", "sim/", "support/", "tasks/", "testing/", "workers/",
-    "api/test_arguments.py", "backend/transactions/test_turns.py", "bridge/test_interrupts.py",
-    "bridge/test_processes.py", "repository/test_docs.py::test_the_examples_of_a_page",
+    "api/bridge/test_interrupts.py", "api/bridge/test_processes.py", "api/test_arguments.py", "cli/",
+    "compatibility/libraries/", "compatibility/released/", "examples/", "guarantees/direct_reads/",
+    "guarantees/restore_on_start/", "repository/test_docs.py::test_the_examples_of_a_page",
+    "runtime/backend/transactions/test_turns.py", "runtime/node/", "server/", "sim/", "support/", "system/cluster/",
+    "system/deployment/", "system/macos/", "system/web_servers/", "tasks/", "testing/",
 )  # fmt: skip
 """The slow tests that cost the most for the bugs that they catch first. The quick tests there still run in the gate."""
 
@@ -23,22 +24,22 @@ def _pages(*pages: str) -> list[str]:
 
 FEATURES = {
     "`open` the same directory": [
-        "rpc/test_shared.py",
-        "workers/test_workers.py::test_no_acknowledged_write_is_lost_or_duplicated_after_kills[uvicorn]",
+        "runtime/shared/test_shared.py",
+        "system/web_servers/test_workers.py::test_no_acknowledged_write_is_lost_or_duplicated_after_kills[uvicorn]",
     ],
-    "grow into a cluster": ["cluster/test_fleet.py::test_a_single_node_grows_into_a_fleet"],
-    "`connect`": ["rpc/test_connect.py"],
-    "threads, asyncio and trio": ["bridge/test_sync.py", "bridge/test_aio.py", "api/test_trio_api.py"],
-    "buckets": ["routes/", *_pages("guide/data")],
-    "collections": ["api/test_collections.py"],
-    "caches": ["api/test_memoize.py"],
+    "grow into a cluster": ["system/cluster/test_fleet.py::test_a_single_node_grows_into_a_fleet"],
+    "`connect`": ["runtime/rpc/test_connect.py"],
+    "threads, asyncio and trio": ["api/bridge/test_sync.py", "api/bridge/test_aio.py", "api/test_trio_api.py"],
+    "buckets": ["guarantees/bucket_model/", "guarantees/promises/", *_pages("guide/data")],
+    "collections": ["api/collections/test_collections.py"],
+    "caches": ["api/memoize/test_memoize.py"],
     "Django": ["contrib/django/test_cache.py"],
     "transactions": ["api/test_transactions.py"],
-    "locks": ["api/test_locks.py", "cluster/test_lock_holders.py"],
+    "locks": ["api/test_locks.py", "system/cluster/test_lock_holders.py"],
     "watches": ["api/test_watch.py"],
     "work queue": ["api/queues/"],
     "Background tasks and durable workflows": [
-        "routes/promises/test_tasks.py",
+        "guarantees/promises/test_tasks.py",
         "tasks/test_guarantees.py",
         "tasks/test_workflows.py",
         *_pages("start/tasks"),
@@ -48,11 +49,18 @@ FEATURES = {
     "broker for Celery, RQ, Dramatiq and Huey": ["server/redis/test_broker.py"],  # And the session `queues`.
     "Sentinel": ["server/redis/test_sentinel.py::test_clients_learn_of_the_other_agents_and_of_their_loss"],
     "copies your data from Redis": ["cli/commands/test_redis_copy.py"],
-    "one key and one configuration": ["cluster/test_access.py", *_pages("start/cluster")],
-    "Autopilot": ["cluster/test_fleet.py::test_a_paused_member_is_removed_and_joins_again"],
-    "continuous backup": ["node/backups/", "lifecycle/test_lifecycle.py::test_history_keeps_each_promise"],
-    "rolling upgrades": ["cluster/test_upgrade.py", "released/test_log.py", "released/test_released.py"],
-    "roles": ["access/"],
+    "one key and one configuration": ["system/cluster/test_access.py", *_pages("start/cluster")],
+    "Autopilot": ["system/cluster/test_fleet.py::test_a_paused_member_is_removed_and_joins_again"],
+    "continuous backup": [
+        "runtime/backups/",
+        "guarantees/restore_on_start/test_lifecycle.py::test_history_keeps_each_promise",
+    ],
+    "rolling upgrades": [
+        "system/cluster/test_upgrade.py",
+        "compatibility/released/test_log.py",
+        "compatibility/released/test_released.py",
+    ],
+    "roles": ["core/access/"],
     "metrics": ["server/http/test_metrics.py"],
 }
 """For each link in the README's list of features, the tests that check that feature in the gate."""
@@ -61,8 +69,8 @@ KEPT = (
     "repository/test_docs.py::test_the_examples_of_a_page_work[README.md]",
     "cli/demo/test_tour.py::test_tour_completes_and_cleans_up",
     "cli/test_every_command.py",
-    "cluster/test_durability.py",
-    "cluster/test_kill_nine.py",
+    "system/cluster/test_durability.py",
+    "system/cluster/test_kill_nine.py",
     "examples/test_raft_cluster.py",
     "sim/app/",
     "sim/mutation/test_mutants.py",

@@ -1,4 +1,4 @@
-"""Object storage in a dictionary. tests/node/s3_check.py uses a real server."""
+"""Object storage in a dictionary. tests/runtime/backups/s3_check.py uses a real server."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 import trio
 
-from tests.node.cluster import local_cluster
+from tests.runtime.node.cluster import local_cluster
 from tests.support import waiting
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.waiting import WaitTimeout, until, wait_until

@@ -16,7 +16,7 @@ from huton._runtime.node.system import system_env
 from huton._util import fork_safety
 from huton._util.system.forks import process_local_int
 from huton.errors import WrongProcess
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 from tests.support.forking import FORKS, forked_child
 from tests.support.waiting import DEADLINE_S
 

@@ -1,4 +1,4 @@
-"""URLs of object storage. tests/node/s3_check.py uses a real server."""
+"""URLs of object storage. tests/runtime/backups/s3_check.py uses a real server."""
 
 from __future__ import annotations
 

@@ -115,9 +115,9 @@ def lowest_versions(session: nox.Session, *arguments: str) -> None:
 
 def newest_versions(session: nox.Session, *arguments: str) -> None:
     parallel_pytest(session, *arguments)
-    session.run("pytest", "tests/hosts/hosts_check.py", "--numprocesses=3", "--dist=loadgroup")
-    session.run("python", "-m", "tests.conformance.library_scripts", "--seeds", "4")
-    session.run("python", "-m", "tests.libraries", "--quick", session.create_tmp())
+    session.run("pytest", "tests/system/hosts/hosts_check.py", "--numprocesses=3", "--dist=loadgroup")
+    session.run("python", "-m", "tests.compatibility.redis.library_scripts", "--seeds", "4")
+    session.run("python", "-m", "tests.compatibility.libraries", "--quick", session.create_tmp())
 
 
 def actionlint(session: nox.Session) -> None:
@@ -138,7 +138,7 @@ def distributions(session: nox.Session) -> None:
             file.unlink()
     session.run("python", "-m", "build", "--quiet", "--installer", "uv")
     install_pure_wheel(session)
-    folders = ("tests/typing", "tests/testing/project", "examples")
+    folders = ("tests/api/typing", "tests/testing/project", "examples")
     programs = [str(path.resolve()) for folder in folders for path in Path(folder).glob("*.py")]
     with session.chdir(session.create_tmp()):
         session.run("mypy", "--strict", "--config-file=", *programs)
@@ -157,7 +157,14 @@ def installs(session: nox.Session) -> None:
 
 def last_release_suite(session: nox.Session, *arguments: str) -> None:
     install_pure_wheel(session)
-    session.run("python", "-m", "tests.released.suite", f"--numprocesses={3 * JOBS}", "--dist=worksteal", *arguments)
+    session.run(
+        "python",
+        "-m",
+        "tests.compatibility.released.suite",
+        f"--numprocesses={3 * JOBS}",
+        "--dist=worksteal",
+        *arguments,
+    )
 
 
 def copy_into(directory: Path, *paths: str) -> None:
@@ -252,4 +259,4 @@ def traces_and_tests(session: nox.Session, *arguments: str) -> None:
 
 
 def read_cost(session: nox.Session, keys: str) -> None:
-    session.run("pytest", "tests/kv/test_read_cost.py", env={"KEYS": keys})
+    session.run("pytest", "tests/core/kv/test_read_cost.py", env={"KEYS": keys})

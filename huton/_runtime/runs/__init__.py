@@ -6,5 +6,6 @@ descendants, and ``admin`` has the requests of operators.
 
 The queue enforces limits and rates (``huton.core.kv.queues.limiter``). Each limited run is a *holder*, whose job is
 blocked until it has its slots. The transactions that enqueue, start and finish the run carry a ``Put``, a ``Start`` and
-a ``Release``, and read nothing about the limit. ``python -m tests.queues.limits cost`` measures the cost of a limit.
+a ``Release``, and read nothing about the limit. ``python -m tests.system.task_queues.limits cost`` measures the
+cost of a limit.
 """

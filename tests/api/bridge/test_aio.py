@@ -16,7 +16,7 @@ import trio
 import huton
 from huton.aio import Bucket, Node, open_node
 from huton.core.kv.backup import BackupReader
-from tests.node.cluster import free_address, single_node_config
+from tests.runtime.node.cluster import free_address, single_node_config
 from tests.support.waiting import DEADLINE_S, asleep_at_least
 
 pytestmark = pytest.mark.real_time

@@ -27,7 +27,7 @@ from huton.cli import main
 from tests.support.closed_directories import write_and_close
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
-from tests.workers.server import node_processes
+from tests.system.web_servers.server import node_processes
 
 pytestmark = [pytest.mark.real_time, pytest.mark.skipif(sys.platform == "win32", reason="always starts a node")]
 

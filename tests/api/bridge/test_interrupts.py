@@ -19,8 +19,8 @@ import trio
 
 import huton
 from huton._runtime.node.local_node import LocalNode
-from tests.bridge.interrupts import Injection, Interrupt, interrupt
-from tests.node.cluster import single_node_config
+from tests.api.bridge.interrupts import Injection, Interrupt, interrupt
+from tests.runtime.node.cluster import single_node_config
 from tests.support.waiting import until, wait_until
 
 SLOW = pytest.mark.slow

@@ -14,7 +14,7 @@ import pytest
 import huton.aio
 import huton.sync
 from huton.config import Config
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real_time

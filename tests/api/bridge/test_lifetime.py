@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 import huton
-from tests.node.cluster import free_address
-from tests.rpc.test_shared import make_config
+from tests.runtime.node.cluster import free_address
+from tests.runtime.shared.test_shared import make_config
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real_time

@@ -18,8 +18,8 @@ from huton._api.bridge.asyncio import call
 from huton._runtime.backend.submit import submit
 from huton.core.kv.commands import Release
 from huton.core.kv.results import ChangeResult
-from tests.bridge.interrupts import Injection, Interrupt, interrupt
-from tests.node.cluster import single_node_config
+from tests.api.bridge.interrupts import Injection, Interrupt, interrupt
+from tests.runtime.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S, asleep_at_least, wait_until
 
 pytestmark = pytest.mark.real_time

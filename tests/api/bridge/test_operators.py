@@ -13,7 +13,7 @@ import pytest
 import huton
 import huton.aio
 import huton.sync
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 
 pytestmark = pytest.mark.real_time
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.node.cluster import free_address
+from tests.runtime.node.cluster import free_address
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time

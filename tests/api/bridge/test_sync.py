@@ -15,8 +15,8 @@ import huton
 from huton._api.bridge.trio_thread import LoopCall, TrioLoop
 from huton.core.kv.backup import BackupReader
 from huton.sync import Node, open_node
-from tests.bridge.opening import endless_opening
-from tests.node.cluster import free_address, single_node_config
+from tests.api.bridge.opening import endless_opening
+from tests.runtime.node.cluster import free_address, single_node_config
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time

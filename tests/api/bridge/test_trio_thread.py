@@ -15,7 +15,7 @@ import trio
 import huton
 from huton._api.bridge.trio_thread import LoopCall, TrioLoop, enter_block
 from huton.sync import open_node
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time

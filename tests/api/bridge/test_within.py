@@ -1,4 +1,7 @@
-"""``Bucket.within``, and the plain reads that it replaces. ``tests/routes`` compares the results of both forms."""
+"""``Bucket.within``, and the plain reads that it replaces.
+
+``tests/guarantees/bucket_model`` compares the results of both forms.
+"""
 
 import logging
 import pickle

@@ -26,7 +26,7 @@ from huton.core.kv.queries import PreviewQuery, Query
 from huton.core.kv.redis.calls import Call
 from huton.core.kv.redis.command_table import CALLS_SINCE
 from huton.errors import CommandFailed, Conflict, InvalidRequest, NotUpgraded, WrongType
-from tests.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 
 Step = tuple[Any, ...]
 """The name of a method, and its arguments."""

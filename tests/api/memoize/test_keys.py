@@ -259,10 +259,14 @@ def test_functions_of_different_scripts_have_different_keys(monkeypatch: pytest.
     assert keys[0] == keys[1] != keys[2]
 
 
-def test_unambiguous_calls_keep_the_keys_of_version_0_3() -> None:
+def test_unambiguous_calls_keep_the_keys_of_version_0_3(monkeypatch: pytest.MonkeyPatch) -> None:
     def nested(value, limit=10):
         pass
 
+    # A key includes the module of each class, and these keys were recorded in a module of this name.
+    monkeypatch.setitem(sys.modules, recorded := "tests.api.test_memoize_keys", sys.modules[__name__])
+    for each in (Data, Attrs, Struct, Named, Level, function, nested):
+        monkeypatch.setattr(each, "__module__", recorded)
     value = [Data(1), Attrs({"a": 1, "b": {2}}), Struct(Path("p")), Named(Level.ONE), datetime(2027, 1, 1, tzinfo=UTC)]
     assert [key_of(called, value)[-16:] for called in (function, nested)] == [b"b943320e5dd7308d", b"9d8ff8b2d57a401f"]
 

@@ -21,7 +21,7 @@ import huton
 import huton.aio
 import huton.sync
 from huton.testing import SyncCluster, simulate
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 from tests.support.forking import forked_child
 from tests.support.full_store import SMALL_QUOTA, fill
 from tests.support.waiting import DEADLINE_S

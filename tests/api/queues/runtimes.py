@@ -16,7 +16,7 @@ from functools import partial
 import trio
 
 import huton
-from tests.backend.fake_backend import run_now
+from tests.runtime.backend.fake_backend import run_now
 from tests.support.waiting import DEADLINE_S, asleep_at_least, sleep_at_least, until, wait_until
 
 

@@ -16,7 +16,7 @@ import huton
 from huton.core.kv.queues.fields import QUEUES_SINCE
 from huton.errors import InvalidRequest, LeaseLost, NotUpgraded, WrongProcess
 from tests.api.queues.runtimes import RUNTIMES
-from tests.node.cluster import local_cluster
+from tests.runtime.node.cluster import local_cluster
 from tests.support.forking import forked_child
 from tests.support.waiting import DEADLINE_S, sleep_at_least, until, wait_until
 

@@ -17,7 +17,7 @@ from huton.cli.client.http_client import HttpClient
 from huton.core.kv.queues import reads
 from huton.core.kv.queues.commands import JobSettings, PutJobs, TakeJobs
 from huton.errors import NoLeader
-from tests.access.harness import connect, http, open_secured, secret
+from tests.core.access.harness import connect, http, open_secured, secret
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.support.jobs import add_dead_jobs, apply

@@ -12,8 +12,8 @@ from huton._lmdb.storage import LmdbStorage
 from huton.cli import main
 from huton.core.raft.types import Configuration, Member
 from huton.core.storage.interface import ClusterInfo, Identity
-from tests.node.cluster import free_address
-from tests.storage.harness import entry, open_lmdb_storage, persist, persist_term
+from tests.core.storage.harness import entry, open_lmdb_storage, persist, persist_term
+from tests.runtime.node.cluster import free_address
 
 pytestmark = pytest.mark.real_time
 

@@ -13,7 +13,7 @@ from huton._runtime.runs.admin import limits
 from huton._runtime.runs.records import keys_of
 from huton.tasks import Tasks
 from tests.cli.commands.test_tasks import MARKUP, invoke
-from tests.node.cluster import free_address
+from tests.runtime.node.cluster import free_address
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.support.waiting import DEADLINE_S
 

@@ -20,7 +20,7 @@ from huton._server.http import diagnostics
 from huton.cli.commands.tasks import tasks as command
 from huton.core.kv.queues.commands import JobSettings, PutJobs, TakeJobs
 from huton.tasks import TaskCancelled, TaskFailed, Tasks
-from tests.access.harness import http, open_secured, secret
+from tests.core.access.harness import http, open_secured, secret
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.support.jobs import add_run, apply

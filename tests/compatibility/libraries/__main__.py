@@ -14,8 +14,8 @@ from typing import Final
 import attrs
 import click
 
-from tests.libraries.environments import Environment, Missing, prepare
-from tests.libraries.expectations import (
+from tests.compatibility.libraries.environments import Environment, Missing, prepare
+from tests.compatibility.libraries.expectations import (
     PROGRAMS,
     Expectation,
     ProgramResult,
@@ -23,7 +23,7 @@ from tests.libraries.expectations import (
     load_expectations,
     read_steps,
 )
-from tests.libraries.table import PAGE, with_table
+from tests.compatibility.libraries.table import PAGE, with_table
 from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -149,4 +149,4 @@ def run_with_leader_kills(
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m tests.libraries")
+    main(prog_name="python -m tests.compatibility.libraries")

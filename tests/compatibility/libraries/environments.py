@@ -11,7 +11,7 @@ from typing import Final
 
 import attrs
 
-from tests.libraries.expectations import HERE, Expectation
+from tests.compatibility.libraries.expectations import HERE, Expectation
 
 SHARING: Final = HERE / "sharing"
 """The directory with the helper code that the programs share."""

@@ -1,9 +1,9 @@
 """Run the tests of redis-py or RQ, or Django's Redis cache tests, against an agent.
 
-python -m tests.libraries.suites redis|rq|django DIRECTORY [arguments for their runner]
+python -m tests.compatibility.libraries.suites redis|rq|django DIRECTORY [arguments for their runner]
 
-The source of the installed version is downloaded from PyPI into DIRECTORY. ``tests/conformance/expected.toml`` lists
-the tests of redis-py and RQ that may fail; all of Django's must pass.
+The source of the installed version is downloaded from PyPI into DIRECTORY. ``tests/compatibility/redis/expected.toml``
+lists the tests of redis-py and RQ that may fail; all of Django's must pass.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from xml.etree import ElementTree as ET
 
 import click
 
-from tests.conformance.outcomes import EXPECTED, classify, describe, exit_code
-from tests.conformance.servers import MEMORY_DIRECTORY
+from tests.compatibility.redis.outcomes import EXPECTED, classify, describe, exit_code
+from tests.compatibility.redis.servers import MEMORY_DIRECTORY
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.archives import extract
 

@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from tests.libraries.expectations import Expectation, ProgramResult
+from tests.compatibility.libraries.expectations import Expectation, ProgramResult
 
-PAGE: Final = Path(__file__).parent.parent.parent / "docs/guide/redis.md"
+PAGE: Final = Path(__file__).parents[3] / "docs/guide/redis.md"
 BEGIN: Final = "<!-- written by `nox -s redis -- libraries` -->\n\n"
 END: Final = "\n<!-- until here -->\n"
 HEAD: Final = "| library | version | result | unsupported calls and their errors | alternative |\n"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.libraries.suites import SUITE_PATH
+from tests.compatibility.libraries.suites import SUITE_PATH
 
 PROGRAM = """
 import socket, sys

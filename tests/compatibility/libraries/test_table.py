@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.libraries.expectations import PROGRAMS, Expectation, differences, load_expectations, read_steps
-from tests.libraries.table import BEGIN, END, PAGE, row_of, versions_in, with_table
+from tests.compatibility.libraries.expectations import PROGRAMS, Expectation, differences, load_expectations, read_steps
+from tests.compatibility.libraries.table import BEGIN, END, PAGE, row_of, versions_in, with_table
 
 EXPECTATION = Expectation("a.py", "A", ["a"], "partly", {"lists": "has no lists"}, "strings")
 AS_EXPECTED = "version\ta\t1.2\nnoise\nworks\tstrings\t\nrefused\tlists\tError: huton has no lists\n"

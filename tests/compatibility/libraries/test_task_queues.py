@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.libraries.__main__ import run
-from tests.libraries.environments import SHARING, Environment
-from tests.libraries.expectations import differences, load_expectations
+from tests.compatibility.libraries.__main__ import run
+from tests.compatibility.libraries.environments import SHARING, Environment
+from tests.compatibility.libraries.expectations import differences, load_expectations
 from tests.support.agents import make_agents, stop_on_exit
 
 

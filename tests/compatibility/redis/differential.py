@@ -19,7 +19,7 @@ import click
 from huton.config import Address
 from huton.sim.workloads.datatypes.generator import KEYS, UNIX_TIME_NS, CommandGenerator
 from huton.sim.workloads.datatypes.invalid import REFUSED_COMMANDS
-from tests.conformance.servers import open_agent, open_redis
+from tests.compatibility.redis.servers import open_agent, open_redis
 from tests.support.waiting import DEADLINE_S
 
 Words = tuple[bytes, ...]
@@ -311,4 +311,4 @@ def main(first: int, seeds: int, commands: int) -> None:
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m tests.conformance.differential")
+    main(prog_name="python -m tests.compatibility.redis.differential")

@@ -17,10 +17,10 @@ from typing import Any, Final
 
 import click
 
-from tests.conformance.differential import READ_ALL, Connection, Reply, Words, execute, normalize
-from tests.conformance.installed_scripts import find_scripts
-from tests.conformance.script_scenarios import SCENARIOS, Run, Scenario, Step
-from tests.conformance.servers import open_agent, open_redis
+from tests.compatibility.redis.differential import READ_ALL, Connection, Reply, Words, execute, normalize
+from tests.compatibility.redis.installed_scripts import find_scripts
+from tests.compatibility.redis.script_scenarios import SCENARIOS, Run, Scenario, Step
+from tests.compatibility.redis.servers import open_agent, open_redis
 from tests.support.waiting import wait_until
 
 PACKAGES: Final = ("celery", "kombu", "redis", "rq", "dramatiq", "huey", "channels_redis", "redis_lock", "limits")
@@ -191,4 +191,4 @@ def main(first: int, seeds: int, names: Sequence[str]) -> None:
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m tests.conformance.library_scripts")
+    main(prog_name="python -m tests.compatibility.redis.library_scripts")

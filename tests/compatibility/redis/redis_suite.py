@@ -1,6 +1,6 @@
 """Run Redis' own Tcl tests against an agent, and count the results.
 
-python -m tests.conformance.redis_suite REDIS_SOURCE [UNIT ...]
+python -m tests.compatibility.redis.redis_suite REDIS_SOURCE [UNIT ...]
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from typing import Final
 import click
 
 from huton.config import Address
-from tests.conformance.outcomes import EXPECTED, classify, describe, exit_code
-from tests.conformance.servers import open_agent
+from tests.compatibility.redis.outcomes import EXPECTED, classify, describe, exit_code
+from tests.compatibility.redis.servers import open_agent
 from tests.support.agents import free_addresses
 
 HERE: Final = Path(__file__).parent
@@ -111,4 +111,4 @@ def run_unit(directory: Path, unit: str, agent: Address, only: str | None) -> Co
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m tests.conformance.redis_suite")
+    main(prog_name="python -m tests.compatibility.redis.redis_suite")

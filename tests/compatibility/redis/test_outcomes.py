@@ -6,7 +6,7 @@ import pytest
 
 from huton._server.redis.commands.connection import unknown_subcommand
 from huton._server.redis.commands.unsupported import unsupported_hint
-from tests.conformance.outcomes import classify
+from tests.compatibility.redis.outcomes import classify
 
 
 @pytest.mark.parametrize(

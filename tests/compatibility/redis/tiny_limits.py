@@ -17,8 +17,8 @@ import click
 
 from huton.core.kv.scripts.store import digest
 from huton.sim.workloads.datatypes.generator import CommandGenerator
-from tests.conformance.differential import GROUPS, SCANS, Connection, Reply, Words, draw_batch, normalize
-from tests.conformance.servers import open_agent, open_redis
+from tests.compatibility.redis.differential import GROUPS, SCANS, Connection, Reply, Words, draw_batch, normalize
+from tests.compatibility.redis.servers import open_agent, open_redis
 
 REFUSALS: Final = {
     "work": b"too many elements at once",
@@ -140,7 +140,7 @@ def main(first: int, seeds: int, batches: int) -> None:
     failed, outcomes = 0, Counter(dict.fromkeys(["ran", *REFUSALS], 0))
     with (
         open_redis() as redis_address,
-        open_agent("tests.conformance.tiny_agent") as huton_address,
+        open_agent("tests.compatibility.redis.tiny_agent") as huton_address,
         closing(Connection(redis_address)) as redis,
         closing(Connection(huton_address)) as huton,
     ):
@@ -156,4 +156,4 @@ def main(first: int, seeds: int, batches: int) -> None:
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m tests.conformance.tiny_limits")
+    main(prog_name="python -m tests.compatibility.redis.tiny_limits")

@@ -1,6 +1,6 @@
 """Record what a release stores under a prefix through restarts and a rollback. This needs SeaweedFS and obstore.
 
-    python -m tests.released.record_prefix COMMIT tests/released/prefixes/VERSION.tgz
+    python -m tests.compatibility.released.record_prefix COMMIT tests/compatibility/released/prefixes/VERSION.tgz
 
 The sample contains:
 

@@ -1,6 +1,6 @@
 """Run the last release's documented examples and tests of the public API against the installed huton.
 
-Usage: python -m tests.released.suite [PYTEST OPTIONS]
+Usage: python -m tests.compatibility.released.suite [PYTEST OPTIONS]
 
 Our own tests change together with the code, so they can miss a change of behavior. These tests come from the git
 history, unchanged except for private names. ``suite.toml`` selects them, and gives the reason for each exclusion.

@@ -24,7 +24,7 @@ import redis
 import huton.sync
 from huton.core.raft.types import DATA_VERSION
 from huton.errors import LockTaken
-from tests.node.cluster import free_address
+from tests.runtime.node.cluster import free_address
 from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S, wait_until
 

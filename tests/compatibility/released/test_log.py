@@ -22,8 +22,8 @@ from huton.core.kv.redis.command_table import TABLE
 from huton.core.kv.scripts import redis_api
 from huton.core.lua.library.builtin import Builtin
 from huton.core.replica.sessions.encoding import decode_commands
-from tests.released.log.inventory import constants, lua_functions
-from tests.released.log.replay import Member, first_difference, read_index, read_section
+from tests.compatibility.released.log.inventory import constants, lua_functions
+from tests.compatibility.released.log.replay import Member, first_difference, read_index, read_section
 from tests.support.files import find_files
 from tests.support.releases import RELEASED
 
@@ -220,5 +220,5 @@ def test_changing_a_limit_or_cost_fails_the_replay(log: Log, section: str, const
     """The smallest change shows in both directions. A log can only show that a data version was raised."""
     arguments = [log.path, section, constants()[current], current.partition(".")[2]]
     for change in SMALLEST_CHANGES.get(constant, (1,) if constant.endswith("_SINCE") else (-1, 1)):
-        command = [sys.executable, "-m", "tests.released.log.mutate", *arguments, str(change)]
-        assert subprocess.check_output(command, cwd=Path(__file__).parents[2]), f"{change:+} went unnoticed"
+        command = [sys.executable, "-m", "tests.compatibility.released.log.mutate", *arguments, str(change)]
+        assert subprocess.check_output(command, cwd=Path(__file__).parents[3]), f"{change:+} went unnoticed"

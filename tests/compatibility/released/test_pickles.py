@@ -95,7 +95,7 @@ def test_the_samples_work_and_name_no_private_module_when_pickled_again(samples:
     here = Path(__file__).parent
     with tarfile.open(here / samples / "pickles.tgz") as archive:
         archive.extractall(tmp_path, filter="data")
-    command = sys.executable, "-m", "tests.released.pickle_samples", here / samples / "pickles.json"
+    command = sys.executable, "-m", "tests.compatibility.released.pickle_samples", here / samples / "pickles.json"
     env = os.environ | {"PYTHONPATH": str(here.parents[1])}
 
     subprocess.run([*command, *map(str, free_addresses(1))], cwd=tmp_path, env=env, check=True)

@@ -44,8 +44,8 @@ from huton.core.replica import ClientWrite
 from huton.core.replica.sessions.client import ClientSession
 from huton.core.replica.write_types import SessionOver
 from huton.errors import FormatTooNew, SessionExpired
-from tests.node.cluster import LocalCluster, free_address, single_node_config, wait_caught_up
-from tests.released.wall_clock import DAY_S, set_wall_clock
+from tests.compatibility.released.wall_clock import DAY_S, set_wall_clock
+from tests.runtime.node.cluster import LocalCluster, free_address, single_node_config, wait_caught_up
 from tests.support.archives import extract
 from tests.support.files import find_files
 from tests.support.releases import RELEASED

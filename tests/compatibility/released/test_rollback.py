@@ -11,11 +11,11 @@ import pytest
 import huton.sync
 from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
 from huton._util.version import DATA_VERSION
-from tests.cluster.load import Writer
-from tests.cluster.test_upgrade import check_logs, data_version, replace, start
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.releases import LAST_OLDER_FORMAT, LAST_RELEASE, RELEASED, released_python
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.system.cluster.load import Writer
+from tests.system.cluster.test_upgrade import check_logs, data_version, replace, start
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 

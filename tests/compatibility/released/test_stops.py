@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.lifecycle.services import RESTORE, check_close_in_outage, check_drain, running_host
+from tests.guarantees.restore_on_start.services import RESTORE, check_close_in_outage, check_drain, running_host
 from tests.support.releases import released_python
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.skipif(sys.platform != "linux", reason="uses /proc")]

@@ -25,9 +25,9 @@ import pytest
 
 import huton.sync
 from huton.tasks import Context, TaskCancelled, TaskFailed, Tasks
-from tests.node.cluster import free_address
-from tests.released.test_features import Client
-from tests.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
+from tests.compatibility.released.test_features import Client
+from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
+from tests.runtime.node.cluster import free_address
 from tests.support.archives import extract
 from tests.support.releases import released_python
 from tests.support.waiting import DEADLINE_S, wait_until

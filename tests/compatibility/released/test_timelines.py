@@ -32,10 +32,10 @@ import pytest
 
 import huton
 from huton.tasks import AsyncContext, Context, Tasks
-from tests.node.cluster import free_address
-from tests.released.test_features import Client
-from tests.released.test_tasks import opened
-from tests.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
+from tests.compatibility.released.test_features import Client
+from tests.compatibility.released.test_tasks import opened
+from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
+from tests.runtime.node.cluster import free_address
 from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S
 

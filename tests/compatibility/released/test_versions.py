@@ -24,8 +24,8 @@ import redis
 
 from huton.sync import open as open_node
 from huton.tasks import AsyncContext, Context, Tasks
-from tests.node.cluster import free_address
-from tests.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
+from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
+from tests.runtime.node.cluster import free_address
 from tests.support.archives import extract
 from tests.support.command import huton
 from tests.support.waiting import DEADLINE_S, wait_until

@@ -13,7 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.libraries.suites import fetch
+from tests.compatibility.libraries.suites import fetch
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.long_timeouts import long_timeout_variables
 

@@ -17,7 +17,7 @@ from huton._api.open import open_node
 from huton._runtime.node import credentials_file
 from huton.core.access.credentials import parse_credentials
 from huton.errors import ConfigError, NoLeader, PermissionDenied
-from tests.access.harness import (
+from tests.core.access.harness import (
     OTHER,
     OWN,
     USERS,
@@ -30,8 +30,8 @@ from tests.access.harness import (
     wait_closed,
     write_credentials,
 )
-from tests.node.cluster import free_address, single_node_config
-from tests.node.test_tls import make_tls
+from tests.runtime.node.cluster import free_address, single_node_config
+from tests.runtime.node.test_tls import make_tls
 from tests.server.harness import read_until
 from tests.support.waiting import DEADLINE_S, until
 
@@ -73,7 +73,7 @@ def test_invalid_files_are_explained_without_secrets(text: str, message: str) ->
 
 def test_the_documented_file_is_valid() -> None:
     """The example in the security guide grants what it says."""
-    page = (Path(__file__).parents[2] / "docs/operate/security.md").read_bytes()
+    page = (Path(__file__).parents[3] / "docs/operate/security.md").read_bytes()
 
     credentials = parse_credentials(page.split(b"```toml")[1].split(b"```")[0])
 

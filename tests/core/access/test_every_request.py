@@ -26,7 +26,7 @@ from huton.core.kv.commands import COMMAND_SINCE
 from huton.core.kv.conditions import Condition
 from huton.core.kv.queries import Query
 from huton.errors import AdminRequestRefused, CompareFailed, ConfigError, InvalidRequest, PermissionDenied
-from tests.access.harness import OTHER, OWN, ROLES, USERS, connect, http, open_secured, resp, secret
+from tests.core.access.harness import OTHER, OWN, ROLES, USERS, connect, http, open_secured, resp, secret
 from tests.server.harness import Servers
 from tests.support.waiting import DEADLINE_S
 

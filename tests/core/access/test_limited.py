@@ -27,7 +27,7 @@ from huton.core.replica.sessions.table import CLIENT_SESSION_ID_BASE, SESSION_OW
 from huton.core.wire.frames import FrameReader
 from huton.core.wire.rpc import BeginSession, EndSession, WriteRequest, decode_client_frame
 from huton.errors import NotCertified, NotShared, NotUpgraded, PermissionDenied
-from tests.access.harness import OTHER, OWN, connect, http, http_request, log_in, open_secured, resp, secret
+from tests.core.access.harness import OTHER, OWN, connect, http, http_request, log_in, open_secured, resp, secret
 from tests.server.harness import in_thread, read_until
 from tests.support.waiting import DEADLINE_S
 

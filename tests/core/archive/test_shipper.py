@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from huton.sim.limits import LimitOptions
-from tests.trials.shippers import ShipperTrial
+from tests.guarantees.boundaries.shippers import ShipperTrial
 
 
 def test_a_follower_that_saw_pending_segments_loses_its_lag_without_another_write() -> None:

@@ -28,7 +28,7 @@ from huton.core.kv.commands import (
 from huton.core.kv.conditions import StayedAbsent
 from huton.core.kv.results import DeleteResult, RevisionResult
 from huton.errors import CommandFailed
-from tests.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 
 TTL = 1_000
 

@@ -19,7 +19,7 @@ from huton.core.raft.types import DATA_VERSION
 from huton.core.statemachine import ApplyContext, StateReader
 from huton.core.storage.overlay import Overlay
 from huton.errors import CorruptRecord, FormatTooNew
-from tests.storage.dict_state import DictState
+from tests.core.storage.dict_state import DictState
 
 CLUSTER = b"cluster 00000001"
 SECOND = 1_000_000_000

@@ -27,7 +27,7 @@ from huton.core.kv.trees.bulk import open_collection
 from huton.core.kv.trees.scored import ScoredTree
 from huton.core.raft.types import DATA_VERSION
 from huton.errors import CorruptRecord, FormatTooNew
-from tests.kv.call_harness import BUCKET, CallHarness
+from tests.core.kv.call_harness import BUCKET, CallHarness
 
 SECOND = 10**9
 READS = (

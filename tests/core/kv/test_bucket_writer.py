@@ -10,7 +10,7 @@ from huton.core.kv.bucket_writer import BucketWriter
 from huton.core.raft.types import DATA_VERSION
 from huton.core.statemachine import COMMAND_CHANGES_BYTES_MAX, ApplyContext, ChangeBuffer
 from huton.core.storage.overlay import Overlay
-from tests.storage.dict_state import DictState
+from tests.core.storage.dict_state import DictState
 from tests.support.changes import all_changes
 
 ITEMS = st.dictionaries(st.sampled_from([b"a", b"b", b"c"]), st.binary(max_size=3), min_size=1)

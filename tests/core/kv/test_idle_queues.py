@@ -6,7 +6,7 @@ from huton.core.kv.queues.audit import audit_queues
 from huton.core.kv.queues.commands import DeleteJobs, PutJobs, TakeJobs
 from huton.core.kv.queues.reads import queue_counts, scan_queue_names
 from huton.core.kv.queues.state import IDLE_NS
-from tests.kv.call_harness import CallHarness
+from tests.core.kv.call_harness import CallHarness
 
 
 def use_once(harness, numbers):

@@ -15,7 +15,7 @@ from huton.core.kv.queues.state import LEASE_EXPIRED, WORKER_BLOCKED
 from huton.sim.limits import LimitOptions
 from huton.sim.workloads.queues.model import QueuesModel
 from huton.sim.workloads.queues.stored import stored_queues
-from tests.kv.call_harness import CallHarness
+from tests.core.kv.call_harness import CallHarness
 
 Q = b"q"
 LEASE_NS = 10

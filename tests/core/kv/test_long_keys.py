@@ -10,7 +10,7 @@ from huton.core.kv.record_families import audit_state
 from huton.core.kv.redis.arguments import parse_scan_options
 from huton.core.statemachine import ChangeBuffer
 from huton.errors import CommandFailed
-from tests.kv.call_harness import CallHarness, make_call
+from tests.core.kv.call_harness import CallHarness, make_call
 
 KEY = b"k" * 8192
 

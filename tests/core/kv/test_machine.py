@@ -53,7 +53,7 @@ from huton.core.raft.types import DATA_VERSION
 from huton.core.statemachine import ApplyContext
 from huton.core.storage.overlay import Overlay
 from huton.errors import CommandFailed, CompareFailed, InvalidRequest, NotAnInteger
-from tests.storage.dict_state import DictState
+from tests.core.storage.dict_state import DictState
 from tests.support.changes import all_changes
 
 MS = 1_000_000

@@ -11,7 +11,7 @@ from huton.core.kv.scratch import ScratchState
 from huton.core.kv.scripts.operation import ScriptCall
 from huton.core.raft.types import DATA_VERSION
 from huton.core.statemachine import ApplyContext
-from tests.kv.call_harness import CallHarness
+from tests.core.kv.call_harness import CallHarness
 
 
 def calls(text):

@@ -12,7 +12,7 @@ from huton.core.kv import queries
 from huton.core.kv.conditions import AtRevision
 from huton.core.kv.queries import Query, ReadContext, encode_query, evaluate_query
 from huton.errors import InvalidRequest
-from tests.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 
 INF = float("inf")
 KEPT, BRIEF = [b"kept", b"1", 1, 1, 1, INF], [b"brief", b"2", 2, 2, 1, 5.0]

@@ -59,8 +59,8 @@ from huton.core.kv.queues.reads import QueueCounts
 from huton.core.kv.queues.state import LEASE_EXPIRED, QUEUE_NAMESPACE, READY, read_queue
 from huton.core.kv.trees import tree
 from huton.errors import CommandFailed, CorruptRecord, PermissionDenied
-from tests.kv.call_harness import CallHarness
-from tests.kv.test_backup_collections import blocks_of, read, restore
+from tests.core.kv.call_harness import CallHarness
+from tests.core.kv.test_backup_collections import blocks_of, read, restore
 
 Q = b"mail"
 SECOND = 10**9

@@ -27,9 +27,9 @@ from huton.core.kv.values.keys import MarkAbsent
 from huton.core.replica.revisions import revision_record
 from huton.core.storage.overlay import Overlay
 from huton.errors import CorruptRecord
-from tests.kv.call_harness import BUCKET, CallHarness
-from tests.kv.test_backup_collections import blocks_of, read, restore
-from tests.storage.dict_state import DictState
+from tests.core.kv.call_harness import BUCKET, CallHarness
+from tests.core.kv.test_backup_collections import blocks_of, read, restore
+from tests.core.storage.dict_state import DictState
 
 SECOND = 10**9
 MEMBERS = [b"%02d" % number * (1 if number % 5 else 100) for number in range(10)]
@@ -113,7 +113,7 @@ def check_usable(world: CallHarness) -> None:
 
 def test_table_has_no_holes(records: Records) -> None:
     """The table, the documented formats and the sample state of these tests have the same prefixes."""
-    page = (Path(__file__).parents[2] / "docs/internals/formats.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/internals/formats.md").read_text()
     documented = re.findall(r"^\| `(.)`", page.partition("### State records")[2].partition("\n#")[0], re.MULTILINE)
     declared = sorted(b"".join(family.prefixes for family in RECORD_FAMILIES).decode())
 

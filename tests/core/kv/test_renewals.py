@@ -22,7 +22,7 @@ from huton.core.kv.renewals import RenewalForecast
 from huton.core.kv.results import decode_result
 from huton.core.kv.scratch import ScratchState
 from huton.core.statemachine import ApplyContext
-from tests.storage.dict_state import DictState
+from tests.core.storage.dict_state import DictState
 
 S = 10**9
 LOCK, PERMIT, JOB = Renew(b"l", b"t", 1), RenewPermit(b"s", b"t", 1), SettleJobs(b"q", (Settlement(1, 1, "renew"),))

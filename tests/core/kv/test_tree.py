@@ -20,7 +20,7 @@ from huton.core.kv.trees.tree import Tree
 from huton.core.kv.work import WorkMeter
 from huton.core.raft.types import DATA_VERSION
 from huton.core.statemachine import ApplyContext
-from tests.kv.call_harness import BUCKET, CallHarness
+from tests.core.kv.call_harness import BUCKET, CallHarness
 
 Entries = list[tuple[bytes, bytes]]
 

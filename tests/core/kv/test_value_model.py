@@ -17,7 +17,7 @@ from huton.sim.workloads.datatypes.actions import GROUPS, Actor
 from huton.sim.workloads.datatypes.generator import BUCKETS, SYNTAX, CommandGenerator, command_names
 from huton.sim.workloads.datatypes.observer import ModelObserver
 from huton.sim.workloads.datatypes.store import MODELS
-from tests.kv.call_harness import CallHarness
+from tests.core.kv.call_harness import CallHarness
 
 DEEP_TREES = LimitOptions(tree_page_entries=3, tree_removed_at_once=2, sweep_keys=3, scan_whole_elements=1)
 

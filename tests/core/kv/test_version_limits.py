@@ -1,4 +1,7 @@
-"""The limits rise with data version 10. ``tests/released/test_log.py`` checks the exact limits of version 9."""
+"""The limits rise with data version 10.
+
+``tests/compatibility/released/test_log.py`` checks the exact limits of version 9.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +14,9 @@ from huton.core.kv.receipts import PopWithReceipt
 from huton.core.kv.values.pops import Popped, PutBack
 from huton.core.wire.rpc import RPC_VERSION, check_reply_size
 from huton.errors import CommandFailed, InvalidRequest
-from tests.backend.fake_backend import FakeBackend, run_now
-from tests.kv.call_harness import BUCKET, CallHarness, make_call
-from tests.kv.scripts.harness import Scripts, operation
+from tests.core.kv.call_harness import BUCKET, CallHarness, make_call
+from tests.core.kv.scripts.harness import Scripts, operation
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 
 LARGE = {
     "10,000 keys": Delete(BUCKET, (b"k",) * 10_001),

@@ -12,7 +12,7 @@ from huton.core.kv.values.keys import Get
 from huton.core.kv.values.strings import Overwrite
 from huton.core.kv.work import TOO_MUCH_WORK
 from huton.errors import CommandFailed, InvalidRequest
-from tests.kv.call_harness import BUCKET, CallHarness, make_call
+from tests.core.kv.call_harness import BUCKET, CallHarness, make_call
 
 pytestmark = pytest.mark.usefixtures("low_limits")
 

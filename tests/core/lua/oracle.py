@@ -1,4 +1,4 @@
-"""Compare the interpreter with real Lua 5.1 and with Redis 7.2. ``python -m tests.lua.oracle`` does a long run."""
+"""Compare the interpreter with real Lua 5.1 and with Redis 7.2. ``python -m tests.core.lua.oracle`` does a long run."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ import redis
 from huton.core.kv.redis.replies import FailureReply, error_text
 from huton.core.lua import LuaError, LuaSyntaxError, Runtime, compile_chunk, standard_globals
 from huton.errors import CommandFailed
-from tests.conformance.servers import open_redis
-from tests.kv.scripts.harness import Scripts
-from tests.lua.programs import Generator, cmsgpack_program, mutate, struct_program
+from tests.compatibility.redis.servers import open_redis
+from tests.core.kv.scripts.harness import Scripts
+from tests.core.lua.programs import Generator, cmsgpack_program, mutate, struct_program
 
 DRIVER = """
 while true do

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.lua.oracle import lua_differences
+from tests.core.lua.oracle import lua_differences
 
 pytestmark = pytest.mark.skipif(shutil.which("lua5.1") is None, reason="needs lua5.1")
 

@@ -13,7 +13,7 @@ from huton.core.wire.frames import Frame, FrameKind, FrameReader, encode_frame
 from huton.core.wire.handshake import Challenge, Hello, Refusal, SignedHandshake, decode_handshake, encode_handshake
 from huton.errors import FrameError, NotCertified
 from huton.sim.tcp.streams import SimSocket
-from tests.peers.world import CLUSTER, SECOND, PeerWorld
+from tests.core.peers.world import CLUSTER, SECOND, PeerWorld
 
 OPTION = "--peer-secret-file"
 

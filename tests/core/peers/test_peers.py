@@ -10,7 +10,7 @@ from huton.core.raft.types import Index, Member, NodeId, Term
 from huton.core.wire.forwarding import PeerMessage
 from huton.core.wire.handshake import PROTOCOL_VERSION_MAX
 from huton.errors import DuplicateMember, OutdatedCopy, WrongCluster
-from tests.peers.world import CLUSTER, SECOND, FakeDisk, FakeNode, PeerWorld
+from tests.core.peers.world import CLUSTER, SECOND, FakeDisk, FakeNode, PeerWorld
 
 SEEDS = range(1, 11)
 

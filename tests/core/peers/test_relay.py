@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from huton.core.raft.messages import AppendEntriesReply
-from tests.peers.world import CLUSTER, SECOND, FakeNode, PeerWorld
+from tests.core.peers.world import CLUSTER, SECOND, FakeNode, PeerWorld
 
 APART = frozenset("ab")
 

@@ -10,7 +10,7 @@ from huton.core.raft.types import DATA_VERSION, NodeId
 from huton.core.wire.frames import FrameKind, encode_frame
 from huton.core.wire.handshake import Hello, encode_handshake
 from huton.sim.tcp.streams import SimSocket
-from tests.peers.world import CLUSTER, PeerWorld
+from tests.core.peers.world import CLUSTER, PeerWorld
 
 MORE = 40
 """The number of connections beyond the limit."""

@@ -8,7 +8,7 @@ from huton.core.peers import PeerReport
 from huton.core.raft.types import NodeId
 from huton.core.wire.frames import FrameKind, encode_frame
 from huton.core.wire.handshake import Hello, encode_handshake
-from tests.peers.world import SECOND, PeerWorld
+from tests.core.peers.world import SECOND, PeerWorld
 
 FORGED = Hello(
     cluster_id=None,

@@ -66,7 +66,7 @@ from huton.core.raft.types import (
     Snapshot,
     Term,
 )
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     ALL,
     BOOTED_AT,
     ELECTION_NS,

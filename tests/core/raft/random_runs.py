@@ -14,8 +14,8 @@ from typing import cast
 from huton.core.raft.effects import Persist, PersistSnapshot
 from huton.core.raft.events import DiskSpaceChanged, PeerUnreachable
 from huton.core.raft.types import EntryKind, NodeId, Role
-from tests.raft.harness import ELECTION_NS, Settings
-from tests.raft.minicluster import Cluster, Server
+from tests.core.raft.harness import ELECTION_NS, Settings
+from tests.core.raft.minicluster import Cluster, Server
 
 __all__ = ["TIGHT_LIMITS", "digest", "heal", "random_run"]
 

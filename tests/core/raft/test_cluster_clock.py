@@ -10,8 +10,8 @@ from huton.core.raft.events import Receive, Timeout
 from huton.core.raft.messages import RequestVoteReply
 from huton.core.raft.types import HardState, RaftConfig, Role
 from huton.core.replica.clock_record import changed_record, restore_clock
-from tests.raft import harness
-from tests.raft.harness import ELECTION_NS, N1, N2, N3, NOW, complete_persists, of_type
+from tests.core.raft import harness
+from tests.core.raft.harness import ELECTION_NS, N1, N2, N3, NOW, complete_persists, of_type
 
 HOUR = 3600 * 10**9
 

@@ -10,7 +10,7 @@ from huton.core.raft.events import Receive
 from huton.core.raft.messages import AppendEntries, PreVoteReply, RequestVoteReply
 from huton.core.raft.types import HardState, RaftConfig, Role
 from huton.errors import SafetyViolation
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     ELECTION_NS,
     N1,
     N2,

@@ -10,7 +10,7 @@ from huton.core.raft.configurations import decode_configuration
 from huton.core.raft.effects import Persist
 from huton.core.raft.events import Receive, Timeout
 from huton.core.raft.types import EntryKind, Index, NodeId
-from tests.raft.harness import HEARTBEAT_NS, N2, N3, NOW, make_leader, of_type, success_reply
+from tests.core.raft.harness import HEARTBEAT_NS, N2, N3, NOW, make_leader, of_type, success_reply
 
 ABSENT_NS = 600 * 10**9
 

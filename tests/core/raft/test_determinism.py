@@ -12,12 +12,12 @@ import pytest
 
 import huton.core.raft
 from huton.core.raft.events import Timeout
-from tests.raft.harness import BOOTED_AT, ELECTION_NS, NOW, make_raft
-from tests.raft.random_runs import digest
+from tests.core.raft.harness import BOOTED_AT, ELECTION_NS, NOW, make_raft
+from tests.core.raft.random_runs import digest
 from tests.support.files import find_files
 
 RAFT_DIR = Path(huton.core.raft.__file__).parent
-REPO_ROOT = Path(__file__).parents[2]
+REPO_ROOT = Path(__file__).parents[3]
 ALLOWED_IMPORTS = {"__future__", "attr", "attrs", "bisect", "collections", "enum", "huton", "typing"}
 """The modules that the core may import. None of them provides time, randomness or I/O."""
 
@@ -48,7 +48,7 @@ def test_effects_do_not_depend_on_hash_order() -> None:
     """PYTHONHASHSEED changes the iteration order of string sets, which must not affect any effect."""
     digests = {
         subprocess.run(
-            [sys.executable, "-m", "tests.raft.random_runs", "11"],
+            [sys.executable, "-m", "tests.core.raft.random_runs", "11"],
             cwd=REPO_ROOT,
             env={**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join([str(REPO_ROOT), *sys.path])},
             capture_output=True,

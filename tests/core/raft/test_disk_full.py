@@ -13,7 +13,7 @@ from huton.core.raft.types import INTERNAL_REQUEST_ID, Entry, EntryKind, Index, 
 from huton.core.replica.comparison.scan import SCAN_ENTRY
 from huton.core.replica.disk_queue import DiskQueue, free_space_after
 from huton.core.storage.interface import FreeSpace
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     ELECTION_NS,
     N1,
     N2,
@@ -34,8 +34,8 @@ from tests.raft.harness import (
     sent,
     win_election,
 )
-from tests.raft.minicluster import Cluster
-from tests.raft.test_membership import done, make_cluster, reason, roles, run_heartbeats
+from tests.core.raft.minicluster import Cluster
+from tests.core.raft.test_membership import done, make_cluster, reason, roles, run_heartbeats
 
 DISK_FULL = DiskSpaceChanged(has_space=False)
 DISK_HAS_SPACE = DiskSpaceChanged(has_space=True)

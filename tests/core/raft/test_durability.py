@@ -23,7 +23,7 @@ from huton.core.raft.effects import (
 from huton.core.raft.events import LogRead, Persisted, PersistFailed, Timeout
 from huton.core.raft.messages import AppendEntriesReply, PreVote, PreVoteReply, RequestVote, RequestVoteReply
 from huton.core.raft.types import HardState, RequestId, Role, Term
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     BOOTED_AT,
     ELECTION_NS,
     N1,

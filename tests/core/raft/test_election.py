@@ -14,7 +14,7 @@ from huton.core.raft.effects import Persist, RoleChanged
 from huton.core.raft.events import PeerRestarted, PeerUnreachable, Persisted, Receive, Timeout
 from huton.core.raft.messages import AppendEntries, PreVote, PreVoteReply, RequestVote, RequestVoteReply
 from huton.core.raft.types import HardState, NodeId, Role, Term
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     BOOTED_AT,
     ELECTION_NS,
     HEARTBEAT_NS,
@@ -46,7 +46,7 @@ from tests.raft.harness import (
     success_reply,
     vote,
 )
-from tests.raft.minicluster import Cluster
+from tests.core.raft.minicluster import Cluster
 
 # ------------------------------------------------------------ campaigning on a slow disk
 

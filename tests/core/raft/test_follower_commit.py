@@ -11,7 +11,7 @@ from huton.core.raft.effects import Apply, Effect, ReadReady
 from huton.core.raft.events import DiskSpaceChanged, PersistDeferred, Propose, Receive, Timeout
 from huton.core.raft.messages import Stored
 from huton.core.raft.types import Entry, EntryKind, Index, NodeId, RequestId, Role, Term
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     ELECTION_NS,
     N2,
     N3,

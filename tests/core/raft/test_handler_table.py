@@ -32,7 +32,7 @@ from huton.core.raft.events import (
 from huton.core.raft.messages import Stored, TimeoutNow
 from huton.core.raft.types import Index, RequestId, Role, Term
 from huton.errors import SafetyViolation
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     N1,
     N2,
     N3,

@@ -8,7 +8,7 @@ from huton.core.raft import Raft
 from huton.core.raft.events import PeerUnreachable, Receive, Timeout
 from huton.core.raft.messages import PreVoteReply, RequestVote, TimeoutNow
 from huton.core.raft.types import DATA_VERSION, HardState, RaftConfig, Role
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     ELECTION_NS,
     HEARTBEAT_NS,
     N1,

@@ -10,7 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from huton.core.raft.log import RaftLog
 from huton.core.raft.types import Entry, EntryKind, HardState, Index, RecoveredState, Snapshot, Term, TermRun
-from tests.raft.harness import configuration_of, entries_of, entry_of, runs_of
+from tests.core.raft.harness import configuration_of, entries_of, entry_of, runs_of
 
 HUGE = 1 << 40
 

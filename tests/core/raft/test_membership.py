@@ -7,8 +7,8 @@ import pytest
 from huton.core.raft.effects import ChangeFinished, FailureReason, RequestRejected
 from huton.core.raft.events import PeerUnreachable
 from huton.core.raft.types import HardState, MemberRole, NodeId, RequestId, Role, Term
-from tests.raft.harness import HEARTBEAT_NS, N1, N2, N3, N4, N5, member_of
-from tests.raft.minicluster import Cluster
+from tests.core.raft.harness import HEARTBEAT_NS, N1, N2, N3, N4, N5, member_of
+from tests.core.raft.minicluster import Cluster
 
 DATA_VERSION_WITH_CHANGES = 3
 """The first data version that supports membership changes."""

@@ -17,7 +17,7 @@ from huton.core.raft.events import Receive, Timeout
 from huton.core.raft.messages import AppendEntries, AppendEntriesReply, Message, RequestVote, RequestVoteReply
 from huton.core.raft.types import EntryKind, HardState, NodeId, Role, Term
 from huton.errors import SafetyViolation
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     BOOTED_AT,
     ELECTION_NS,
     HEARTBEAT_NS,
@@ -51,7 +51,7 @@ from tests.raft.harness import (
     vote,
     win_election,
 )
-from tests.raft.minicluster import Cluster, InFlightMessage
+from tests.core.raft.minicluster import Cluster, InFlightMessage
 
 
 def make_pre_candidate_in_term_1() -> Raft:

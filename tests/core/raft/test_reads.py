@@ -12,7 +12,7 @@ from huton.core.raft.events import Persisted, Timeout
 from huton.core.raft.messages import AppendEntriesReply
 from huton.core.raft.reads import READS_MAX
 from huton.core.raft.types import Index, NodeId, RequestId, Role
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     ELECTION_NS,
     HEARTBEAT_NS,
     N1,
@@ -39,7 +39,7 @@ from tests.raft.harness import (
     success_reply,
     vote,
 )
-from tests.raft.minicluster import Cluster
+from tests.core.raft.minicluster import Cluster
 
 
 def ready(effects: list[Effect]) -> list[tuple[int, int]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from huton.core.raft.effects import DropSnapshot, PersistSnapshot
 from huton.core.raft.events import SnapshotReceived
 from huton.core.raft.types import Term
-from tests.raft.harness import N2, NOW, entries_of, make_follower, of_type, snapshot_of
+from tests.core.raft.harness import N2, NOW, entries_of, make_follower, of_type, snapshot_of
 
 TERMS = (1, 1, 1, 1)
 

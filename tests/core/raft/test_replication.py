@@ -33,7 +33,7 @@ from huton.core.raft.log import DELIVERED_BYTES_MAX
 from huton.core.raft.messages import AppendEntries, AppendEntriesReply
 from huton.core.raft.replication import proposal_capacity_bytes
 from huton.core.raft.types import Entry, EntryKind, Index, NodeId, RequestId, Role, Term
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     ELECTION_NS,
     HEARTBEAT_NS,
     N1,
@@ -57,7 +57,7 @@ from tests.raft.harness import (
     sent,
     vote,
 )
-from tests.raft.minicluster import Cluster, InFlightMessage
+from tests.core.raft.minicluster import Cluster, InFlightMessage
 
 # ------------------------------------------------------------------- pipelining
 

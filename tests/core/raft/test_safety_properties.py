@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from huton.core.raft.effects import Committed, ProposalUndecided, ReadReady, RequestRejected
 from huton.core.raft.types import Role
-from tests.raft.random_runs import heal, random_run
+from tests.core.raft.random_runs import heal, random_run
 
 SEEDS = st.integers(0, 2**32 - 1)
 SIZES = st.sampled_from([1, 2, 3, 3, 4, 5])

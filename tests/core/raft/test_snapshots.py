@@ -10,7 +10,7 @@ from huton.core.raft import Raft
 from huton.core.raft.effects import Effect, SendSnapshot
 from huton.core.raft.events import Checkpointed, PeerRestarted, PeerUnreachable, SnapshotSent, Timeout
 from huton.core.raft.types import HardState, RaftConfig, Term
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     ELECTION_NS,
     HEARTBEAT_NS,
     N1,

@@ -13,8 +13,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_stat
 
 from huton.core.raft.quorum import majority
 from huton.core.raft.types import MemberRole, NodeId, Role
-from tests.raft.harness import N1, N2, N3, N4, member_of
-from tests.raft.minicluster import Cluster
+from tests.core.raft.harness import N1, N2, N3, N4, member_of
+from tests.core.raft.minicluster import Cluster
 
 SERVERS = st.sampled_from((N1, N2, N3, N4))
 ROLES = st.sampled_from((MemberRole.JOINING, MemberRole.LEARNER, MemberRole.VOTER))

@@ -15,7 +15,7 @@ from huton.core.raft.events import Event, Propose, Receive, SnapshotReceived, Ti
 from huton.core.raft.messages import TimeoutNow
 from huton.core.raft.types import Entry, EntryKind, Index, RequestId, Term
 from huton.core.raft.validation import COUNT_BITS, NUMBER_BITS, is_implausible_jump
-from tests.raft.harness import (
+from tests.core.raft.harness import (
     ELECTION_NS,
     N2,
     N3,

@@ -37,7 +37,7 @@ from huton.core.replica import (
 )
 from huton.core.statemachine import ApplyContext, StateWriter
 from huton.core.wire.forwarding import PeerMessage
-from tests.storage.dict_state import DictState
+from tests.core.storage.dict_state import DictState
 
 MS = 1_000_000
 

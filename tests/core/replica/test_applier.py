@@ -12,8 +12,8 @@ from huton.core.raft.types import Entry, EntryKind, Index, NodeId, RaftConfig, R
 from huton.core.replica import CheckpointPersisted, ReplicaConfig, Submit
 from huton.core.replica.applier import AppliedState
 from huton.core.replica.sessions.encoding import NO_SESSION, encode_batch
-from tests.replica.cluster import Cluster, RecordingMachine, recovered_state_of
-from tests.storage.dict_state import DictState
+from tests.core.replica.cluster import Cluster, RecordingMachine, recovered_state_of
+from tests.core.storage.dict_state import DictState
 
 
 def test_checkpoint_size_is_limited_by_free_disk_space() -> None:

@@ -23,7 +23,7 @@ from huton.core.replica.sessions.table import SessionTable
 from huton.core.storage.memory import MemoryState
 from huton.core.storage.overlay import Overlay
 from huton.errors import CorruptRecord
-from tests.replica.cluster import recovered_state_of
+from tests.core.replica.cluster import recovered_state_of
 from tests.support.changes import all_changes
 
 BUCKETS, KEYS = st.sampled_from([b"a", b"a", b"a", b"b"]), st.sampled_from([b"1", b"2", b"3"])

@@ -13,7 +13,7 @@ from huton.core.replica.rolling_hash import RollingHash
 from huton.core.storage.memory import MemoryState
 from huton.core.storage.overlay import Overlay
 from huton.core.wire.comparison import COMPARISON_SINCE, StateReport
-from tests.replica.cluster import MS, Cluster, recovered_state_of
+from tests.core.replica.cluster import MS, Cluster, recovered_state_of
 
 PAIR = recovered_state_of(("a", "b"), DATA_VERSION).snapshot.configuration
 

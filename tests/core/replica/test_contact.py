@@ -8,7 +8,7 @@ from huton.core.raft.events import PeerUnreachable
 from huton.core.raft.messages import AppendEntries
 from huton.core.raft.types import NodeId
 from huton.core.replica import Receive
-from tests.replica.cluster import MS, Cluster
+from tests.core.replica.cluster import MS, Cluster
 
 
 def in_contact(cluster: Cluster) -> set[NodeId]:

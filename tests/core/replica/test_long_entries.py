@@ -23,7 +23,7 @@ from huton.core.replica.timeout_extension import LARGE_ENTRY_BYTES
 from huton.core.statemachine import ApplyContext, StateWriter
 from huton.core.wire.forwarding import LongWork
 from huton.errors import OutcomeUnknown
-from tests.replica.cluster import MS, Cluster
+from tests.core.replica.cluster import MS, Cluster
 
 LONG = encode_command(Set(b"b", b"long", b"v"))
 INCREMENT = encode_command(Increment(b"b", b"n", 1))
@@ -43,7 +43,7 @@ class SlowMachine:
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    monkeypatch.setattr("tests.replica.cluster.RecordingMachine", SlowMachine)
+    monkeypatch.setattr("tests.core.replica.cluster.RecordingMachine", SlowMachine)
     monkeypatch.setattr(slices, "DIRECT_S", 0)
     monkeypatch.setattr(slices, "SLICE_S", 0)
     cluster = Cluster(3, versions=(10, 10), requests_bytes_max=len(LONG) + 100)

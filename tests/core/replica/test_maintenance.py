@@ -17,7 +17,7 @@ from huton.core.raft.types import NodeId, RaftConfig, RequestId
 from huton.core.replica import Answer, Checkpoint, CheckpointPersisted, Event, Replica, ReplicaConfig, Submit
 from huton.core.replica.sessions.encoding import decode_commands
 from huton.core.storage.memory import MemoryState
-from tests.replica.cluster import MS, recovered_state_of
+from tests.core.replica.cluster import MS, recovered_state_of
 
 SECOND = 1000 * MS
 BUCKET = b"b"

@@ -9,8 +9,8 @@ from huton.core.raft.events import Timeout
 from huton.core.raft.messages import AppendEntries, PreVote, PreVoteReply
 from huton.core.raft.types import Configuration, Index, MemberRole, NodeId, RaftConfig, Term
 from huton.core.replica import PeerReachable, Receive, Replica, ReplicaConfig, Send
-from tests.replica.cluster import MS, Cluster, RecordingMachine, recovered_state_of
-from tests.storage.dict_state import DictState
+from tests.core.replica.cluster import MS, Cluster, RecordingMachine, recovered_state_of
+from tests.core.storage.dict_state import DictState
 
 
 @pytest.mark.parametrize("part", [MemberRole.VOTER, MemberRole.LEARNER])

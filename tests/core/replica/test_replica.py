@@ -27,8 +27,8 @@ from huton.core.replica import (
 from huton.core.statemachine import RESERVED_PREFIX
 from huton.core.wire.forwarding import ForwardReads, ForwardWrites, OutcomeStatus, WriteAnswers, WriteOutcome
 from huton.errors import CommandFailed, NoLeader, OutcomeUnknown, Overloaded
-from tests.replica.cluster import Cluster
-from tests.storage.dict_state import DictState
+from tests.core.replica.cluster import Cluster
+from tests.core.storage.dict_state import DictState
 
 ENVELOPE_BYTES = 25
 """The bytes that the session envelope adds to a command."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.replica.cluster import Cluster
+from tests.core.replica.cluster import Cluster
 
 
 @pytest.mark.parametrize("version", [10, 11])

@@ -11,8 +11,8 @@ from huton.core.raft.messages import AppendEntries
 from huton.core.raft.types import RequestId
 from huton.core.replica import Submit
 from huton.sim.model.member import END_OF_BATCH
-from tests.node.cluster import local_cluster
-from tests.replica.cluster import Cluster
+from tests.core.replica.cluster import Cluster
+from tests.runtime.node.cluster import local_cluster
 
 
 def cluster_with_forwarded_writes():

@@ -6,7 +6,7 @@ from huton.core.raft.events import PeerUnreachable
 from huton.core.replica import subscriber_count
 from huton.core.replica.subscribers import Subscriber
 from huton.core.wire.subscriber_count import CensusKind, CensusQuery
-from tests.replica.cluster import Cluster
+from tests.core.replica.cluster import Cluster
 
 
 def subscribed_cluster(version=10):

@@ -11,7 +11,7 @@ from huton.core.replica.comparison.controller import REPEAT_INTERVALS
 from huton.core.replica.driver_interface import AutopilotConfig
 from huton.core.wire.autopilot import Phase, PhaseReport
 from huton.core.wire.comparison import StateReport
-from tests.replica.cluster import MS, Cluster
+from tests.core.replica.cluster import MS, Cluster
 
 INTERVAL_MS = 100
 

@@ -21,7 +21,7 @@ from huton.core.replica.watchers import (
 from huton.core.statemachine import CHANGE_OVERHEAD_BYTES, ApplyContext, StateWriter
 from huton.core.storage.overlay import Overlay
 from huton.errors import CommandFailed
-from tests.storage.dict_state import DictState
+from tests.core.storage.dict_state import DictState
 
 PROGRESS_INTERVAL_NS = 5_000_000_000
 

@@ -15,7 +15,7 @@ from huton.core.raft.types import Configuration, EntryKind, HardState, Index, No
 from huton.core.statemachine import StateReader
 from huton.core.storage.interface import ClusterInfo, Storage
 from huton.errors import CorruptRecord, SafetyViolation, WrongIdentity
-from tests.storage.harness import (
+from tests.core.storage.harness import (
     CLUSTER_INFO,
     IDENTITY,
     Disk,

@@ -225,7 +225,7 @@ def test_records_match_the_documented_bytes() -> None:
     checksum = crc32(CLUSTER + b"e" + (7).to_bytes(8, "big") + head).to_bytes(4, "big")
     record = layout.encode_entry(SALT, key, entry)
     assert record == head + checksum + b"data"
-    assert record.hex() in (Path(__file__).parents[2] / "docs/internals/formats.md").read_text().replace(" ", "")
+    assert record.hex() in (Path(__file__).parents[3] / "docs/internals/formats.md").read_text().replace(" ", "")
 
     checksum = crc32(CLUSTER + b"\1" + b"skey" + b"value").to_bytes(4, "big")
     assert layout.encode_value(VALUE_SEED, b"key", b"value") == b"\1" + checksum + b"value"

@@ -21,8 +21,8 @@ from huton.core.statemachine import STATE_KEY_BYTES_MAX
 from huton.core.storage import long_keys
 from huton.core.storage.records import PAYLOAD_OFFSET
 from huton.errors import CorruptRecord
-from tests.storage.dict_state import scan_dict
-from tests.storage.harness import snapshot_at
+from tests.core.storage.dict_state import scan_dict
+from tests.core.storage.harness import snapshot_at
 
 SALT = 7
 ENDINGS = [b"", b"\0", b"\0\0", b"a", b"k", b"\xff", b"\xff\xff", b"\xff" * 449, b"a" * 900]

@@ -10,7 +10,7 @@ import pytest
 from huton.core.raft.types import HardState, Index, Term
 from huton.core.storage.memory import MemoryStorage
 from huton.errors import CorruptRecord
-from tests.storage.harness import CLUSTER_INFO, IDENTITY, entry, persist, persist_term, read_all, snapshot_at
+from tests.core.storage.harness import CLUSTER_INFO, IDENTITY, entry, persist, persist_term, read_all, snapshot_at
 
 
 @pytest.fixture

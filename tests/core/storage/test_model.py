@@ -20,7 +20,7 @@ from huton.core.raft.configurations import decode_configuration, encode_configur
 from huton.core.raft.effects import Persist
 from huton.core.raft.types import DATA_VERSION, Entry, EntryKind, HardState, Index, NodeId, Term
 from huton.core.storage.interface import Storage
-from tests.storage.harness import CLUSTER_INFO, LmdbDisk, MemoryDisk, entry, persist, read_all, snapshot_at
+from tests.core.storage.harness import CLUSTER_INFO, LmdbDisk, MemoryDisk, entry, persist, read_all, snapshot_at
 
 Changes = list[tuple[bytes, "bytes | None"]]
 

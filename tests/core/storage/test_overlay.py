@@ -12,7 +12,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invaria
 
 from huton.core.storage.interface import PinnedState
 from huton.core.storage.overlay import CHUNK_READS, ENTRY_OVERHEAD_BYTES, Overlay, OverlayTransaction
-from tests.storage.dict_state import DictState, scan_dict
+from tests.core.storage.dict_state import DictState, scan_dict
 
 KEYS = st.binary(min_size=1, max_size=2).map(lambda key: bytes(1 + byte % 5 for byte in key))
 VALUES = st.binary(max_size=3)

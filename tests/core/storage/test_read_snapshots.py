@@ -9,7 +9,16 @@ import pytest
 
 from huton._lmdb.storage import LmdbStorage
 from huton.core.storage.interface import PinnedState, Storage
-from tests.storage.harness import CLUSTER_INFO, Disk, LmdbDisk, MemoryDisk, entry, persist, persist_term, snapshot_at
+from tests.core.storage.harness import (
+    CLUSTER_INFO,
+    Disk,
+    LmdbDisk,
+    MemoryDisk,
+    entry,
+    persist,
+    persist_term,
+    snapshot_at,
+)
 
 
 @pytest.fixture(params=["memory", "lmdb"])

@@ -1,10 +1,10 @@
-"""Search with new trials of every kind: ``python -m tests.trials SEED [--scale N]``."""
+"""Search with new trials of every kind: ``python -m tests.guarantees.boundaries SEED [--scale N]``."""
 
 import argparse
 
 import hypothesis
 
-from tests.trials.table import TRIALS, make_property
+from tests.guarantees.boundaries.table import TRIALS, make_property
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("seed", type=int)

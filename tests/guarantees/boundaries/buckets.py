@@ -38,7 +38,7 @@ from huton.sim.workloads.app.client import (
 from huton.sim.workloads.app.commands import CONDITIONS, OPERATIONS, execute
 from huton.sim.workloads.app.history import Failed, outcome_of
 from huton.sim.workloads.app.model import BUCKETS, KEYS, BucketModel, StoreModel, TransactionModel, read_store
-from tests.trials.base import Trial
+from tests.guarantees.boundaries.base import Trial
 
 R = TypeVar("R")
 

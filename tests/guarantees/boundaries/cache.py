@@ -12,7 +12,7 @@ from huton.sim.checks.reference_cache import OVERHEAD_BYTES
 from huton.sim.checks.size_limits import CacheObserver
 from huton.sim.option_types import MS
 from huton.sim.workloads.cache import CACHE_BUCKET
-from tests.trials.base import SWEEP, Trial
+from tests.guarantees.boundaries.base import SWEEP, Trial
 
 
 class CacheTrial(Trial):

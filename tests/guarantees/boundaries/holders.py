@@ -13,7 +13,7 @@ from huton.core.replica.change_history import ChangeHistory
 from huton.core.replica.watchers import Watchers
 from huton.errors import NoLeader
 from huton.sim.option_types import MS, SECOND
-from tests.trials.base import Trial
+from tests.guarantees.boundaries.base import Trial
 
 RETRY_NS: Final = 100 * MS
 REQUESTS_MAX: Final = 100

@@ -27,7 +27,7 @@ from huton.errors import CommandFailed
 from huton.sim.checks.locks import LockModel
 from huton.sim.checks.reference_limiters import SemaphoreModel, TokenBucketModel
 from huton.sim.option_types import MS, SECOND
-from tests.trials.base import Trial
+from tests.guarantees.boundaries.base import Trial
 
 NAME: Final = turn_lock_name((b"bucket", b""))
 TOKENS: Final = (b"ada", b"bob", b"eve", b"ian", b"joe")

@@ -7,7 +7,7 @@ from itertools import product
 from typing import Final
 
 from huton.core.kv.redis.patterns import compile_pattern
-from tests.trials.base import Trial
+from tests.guarantees.boundaries.base import Trial
 
 _CHARACTERS: Final = b"abc-\\"
 _TEXTS: Final = tuple([bytes(text) for length in range(3) for text in product(_CHARACTERS, repeat=length)])

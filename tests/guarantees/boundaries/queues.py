@@ -18,8 +18,8 @@ from huton.errors import CommandFailed
 from huton.sim.option_types import MS
 from huton.sim.workloads.queues.model import LOST_WORKER, JobModel, QueuesModel
 from huton.sim.workloads.queues.stored import differences, stored_queues
-from tests.trials.backups import restore
-from tests.trials.base import Trial
+from tests.guarantees.boundaries.backups import restore
+from tests.guarantees.boundaries.base import Trial
 
 NAMES: Final = (*[b"mail"] * 6, b"mail/bulk", b"video")
 

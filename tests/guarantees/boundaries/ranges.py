@@ -17,7 +17,7 @@ from huton.core.storage.memory import MemoryState
 from huton.errors import CommandFailed, InvalidRequest
 from huton.sim.option_types import MS
 from huton.sim.workloads.datatypes.generator import UNIX_TIME_NS
-from tests.trials.base import Trial
+from tests.guarantees.boundaries.base import Trial
 
 Range = tuple[int | None, int | None]
 """The lowest and the highest valid number. None stands for an end that is not tried."""

@@ -19,7 +19,7 @@ from huton.sim.workloads.script_cases import (
     _command,
     _eval,
 )
-from tests.trials.base import Trial
+from tests.guarantees.boundaries.base import Trial
 
 TEXTS: Final = tuple(b"return %d" % number for number in range(5))
 NEWER_STEPS: Final = tuple(

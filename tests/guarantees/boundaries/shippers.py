@@ -34,7 +34,7 @@ from huton.core.raft.types import (
 from huton.sim.option_types import MS
 from huton.sim.workloads.archive import HISTORY
 from huton.sim.workloads.archive_store import SILENT, WALL_OFFSET_NS
-from tests.trials.base import Trial
+from tests.guarantees.boundaries.base import Trial
 
 T = TypeVar("T")
 

@@ -12,21 +12,21 @@ from huton.sim.checks.reference_cache import BrokenRule
 from huton.sim.limits import LimitOptions, lowered_limits
 from huton.sim.option_types import MS
 from huton.sim.workloads.datatypes.store import Mismatch
-from tests.trials.audits import damage_records
-from tests.trials.backups import damage_backup
-from tests.trials.base import Trial
-from tests.trials.buckets import BucketTrial
-from tests.trials.cache import CacheTrial
-from tests.trials.holders import HolderTrial
-from tests.trials.locks import LockTrial, RateLimitTrial, SemaphoreTrial
-from tests.trials.patterns import PatternTrial
-from tests.trials.queues import QueueTrial
-from tests.trials.ranges import RangeTrial
-from tests.trials.scripts import ScriptTrial
-from tests.trials.shippers import ShipperTrial
-from tests.trials.value_types import CollectionTrial
-from tests.trials.watches import WatchTrial
-from tests.trials.workers import WorkerTrial
+from tests.guarantees.boundaries.audits import damage_records
+from tests.guarantees.boundaries.backups import damage_backup
+from tests.guarantees.boundaries.base import Trial
+from tests.guarantees.boundaries.buckets import BucketTrial
+from tests.guarantees.boundaries.cache import CacheTrial
+from tests.guarantees.boundaries.holders import HolderTrial
+from tests.guarantees.boundaries.locks import LockTrial, RateLimitTrial, SemaphoreTrial
+from tests.guarantees.boundaries.patterns import PatternTrial
+from tests.guarantees.boundaries.queues import QueueTrial
+from tests.guarantees.boundaries.ranges import RangeTrial
+from tests.guarantees.boundaries.scripts import ScriptTrial
+from tests.guarantees.boundaries.shippers import ShipperTrial
+from tests.guarantees.boundaries.value_types import CollectionTrial
+from tests.guarantees.boundaries.watches import WatchTrial
+from tests.guarantees.boundaries.workers import WorkerTrial
 
 TRIALS: Final[Mapping[type[Trial], int]] = {
     BucketTrial: 60,

@@ -11,7 +11,7 @@ from typing import Any
 import hypothesis
 import pytest
 
-from tests.trials.table import TRIALS, make_property
+from tests.guarantees.boundaries.table import TRIALS, make_property
 
 pytestmark = pytest.mark.slow
 

@@ -25,7 +25,7 @@ from huton.sim.workloads.datatypes.generator import BUCKETS, KEYS, SYNTAX, UNIX_
 from huton.sim.workloads.datatypes.observer import ModelObserver, read_value
 from huton.sim.workloads.datatypes.store import LAST_ID, NEVER, STATE, Store, Value
 from huton.sim.workloads.datatypes.streams import entry_ids
-from tests.trials.base import MACHINE, SWEEP, Trial
+from tests.guarantees.boundaries.base import MACHINE, SWEEP, Trial
 
 BUCKET: Final = BUCKETS[0]
 PUSHES: Final = (b"LPUSH", b"RPUSH", b"SADD", b"ZADD", b"XADD", b"SUNIONSTORE")

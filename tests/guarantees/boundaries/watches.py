@@ -17,7 +17,7 @@ from huton.core.replica.change_history import ChangeHistory
 from huton.core.replica.watchers import Watchers
 from huton.errors import NoLeader
 from huton.sim.option_types import SECOND
-from tests.trials.base import Trial
+from tests.guarantees.boundaries.base import Trial
 
 BUCKET: Final = b"watched"
 PREFIX: Final = b"w"

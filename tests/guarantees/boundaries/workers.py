@@ -27,7 +27,7 @@ from huton.core.kv.queues.reads import ready_at
 from huton.errors import InvalidRequest, LeaseLost, NoLeader, OutcomeUnknown
 from huton.sim.option_types import MS, SECOND
 from huton.sim.workloads.queues.model import LOST_WORKER
-from tests.trials.base import Trial
+from tests.guarantees.boundaries.base import Trial
 
 ISOLATED_NS: Final = 300 * SECOND
 POLL_NS: Final = 500 * MS

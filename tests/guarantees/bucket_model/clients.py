@@ -20,7 +20,7 @@ import redis
 from anyio.from_thread import BlockingPortal
 
 import huton
-from tests.routes.model import Call, Entry, normalize, round_ttl
+from tests.guarantees.bucket_model.model import Call, Entry, normalize, round_ttl
 
 NO_RESULT = object()
 """The result of a call that succeeded, on a route that does not report what the Python API returns."""

@@ -1,6 +1,7 @@
 """Every route to a bucket gives the results, errors and watch events of a dict.
 
-Each write takes one route, and each read takes them all. ``search_check.py`` is the long form.
+Each write takes one route, and each read takes them all. ``tests/guarantees/promises/search_check.py`` is the long
+form.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ import huton.sync
 from huton._lmdb.mapped.closed import CLOSED_FILE
 from huton._runtime.shared.directory import OWNER_FILE, SharedDirectory
 from huton.cli.agent_process import free_addresses
-from tests.routes.clients import (
+from tests.guarantees.bucket_model.clients import (
     NO_RESULT,
     AsyncClient,
     HttpClient,
@@ -44,7 +45,7 @@ from tests.routes.clients import (
     ViewReads,
     without_min_revision,
 )
-from tests.routes.model import DAY_S, ERRORS, Call, Model, normalize, outcome
+from tests.guarantees.bucket_model.model import DAY_S, ERRORS, Call, Model, normalize, outcome
 from tests.support.closed_directories import write_and_close
 from tests.support.waiting import DEADLINE_S, wait_until
 

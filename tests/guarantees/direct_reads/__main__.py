@@ -1,6 +1,6 @@
-"""Check direct reads for linearizability with real processes: ``python -m tests.direct_reads --help``.
+"""Check direct reads for linearizability with real processes: ``python -m tests.guarantees.direct_reads --help``.
 
-The check runs directed scenarios (tests/direct_reads/scenarios.py) and then random rounds. With --broken, it removes
+The check runs directed scenarios (``scenarios.py``) and then random rounds. With --broken, it removes
 one safeguard at a time from a copy of huton, and expects the scenario for that safeguard to find a violation.
 """
 
@@ -20,12 +20,12 @@ from pathlib import Path
 import msgspec
 
 from huton.sim.mutation.mutants import Mutant, MutantEdit, mutated_package
-from tests.direct_reads.oracle import VIOLATION_EXIT_CODE
-from tests.direct_reads.rounds import run_rounds
-from tests.direct_reads.scenarios import SCENARIOS
-from tests.direct_reads.stage import Stage
+from tests.guarantees.direct_reads.oracle import VIOLATION_EXIT_CODE
+from tests.guarantees.direct_reads.rounds import run_rounds
+from tests.guarantees.direct_reads.scenarios import SCENARIOS
+from tests.guarantees.direct_reads.stage import Stage
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SAFEGUARDS = Path(__file__).with_name("safeguards.toml")
 
 ROUNDS = "rounds"
@@ -54,7 +54,7 @@ def break_safeguard(mutant: Mutant, scenario: str, options: list[str]) -> bool:
     """Run *scenario* on a copy of huton without one safeguard, and return whether it found a violation."""
     started_at = time.monotonic()
     with mutated_package(mutant) as directory:
-        command = [sys.executable, "-P", "-m", "tests.direct_reads", scenario, *options]
+        command = [sys.executable, "-P", "-m", "tests.guarantees.direct_reads", scenario, *options]
         environment = {**os.environ, "PYTHONPATH": f"{directory}{os.pathsep}{ROOT}"}
         result = subprocess.run(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True)
     is_caught = result.returncode == VIOLATION_EXIT_CODE
@@ -64,7 +64,9 @@ def break_safeguard(mutant: Mutant, scenario: str, options: list[str]) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.direct_reads", description=__doc__.partition("\n\n")[2])
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.guarantees.direct_reads", description=__doc__.partition("\n\n")[2]
+    )
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"run only these scenarios, or '{ROUNDS}'")
     parser.add_argument("--rounds", type=int, default=10, help="the number of random rounds")
     parser.add_argument("--writes", type=int, default=150, help="the length of each phase of a round")

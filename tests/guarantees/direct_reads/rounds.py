@@ -21,9 +21,9 @@ import attrs
 
 import huton
 from huton.sim.consistency.history import Operation
-from tests.direct_reads import processes
-from tests.direct_reads.oracle import VIOLATION_EXIT_CODE, check_linearizable
-from tests.node.cluster import free_address
+from tests.guarantees.direct_reads import processes
+from tests.guarantees.direct_reads.oracle import VIOLATION_EXIT_CODE, check_linearizable
+from tests.runtime.node.cluster import free_address
 from tests.support.waiting import wait_until
 
 

@@ -19,8 +19,8 @@ from huton._lmdb.mapped.layout import (
     encode_header,
 )
 from huton._lmdb.mapped.publisher import SLACK_BYTES, VALUE_BYTES_MAX
-from tests.direct_reads.actors import Actor
-from tests.direct_reads.stage import GRACE_S, KEY, Stage
+from tests.guarantees.direct_reads.actors import Actor
+from tests.guarantees.direct_reads.stage import GRACE_S, KEY, Stage
 from tests.support.waiting import sleep_at_least, wait_until
 
 SCENARIOS: dict[str, Callable[[Stage], None]] = {}

@@ -11,9 +11,9 @@ import attrs
 
 import huton
 from huton.sim.consistency.history import Operation
-from tests.direct_reads.actors import Actor, Call
-from tests.direct_reads.oracle import check_linearizable, check_never_going_back
-from tests.node.cluster import free_address
+from tests.guarantees.direct_reads.actors import Actor, Call
+from tests.guarantees.direct_reads.oracle import check_linearizable, check_never_going_back
+from tests.runtime.node.cluster import free_address
 from tests.support.waiting import DEADLINE_S
 
 KEY = b"key"

@@ -23,7 +23,7 @@ from huton._runtime.rpc.client_protocol import PendingCalls
 from huton._runtime.shared.directory import OWNER_FILE
 from huton._util.declined import DECLINED
 from huton.core.kv.queries import CountQuery
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time

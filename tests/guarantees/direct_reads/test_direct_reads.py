@@ -1,4 +1,4 @@
-"""The short form of the check in ``tests/direct_reads/__main__.py``."""
+"""The short form of the check in ``tests/guarantees/direct_reads/__main__.py``."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ import sys
 import pytest
 
 from huton.sim.mutation.mutants import mutated_sources
-from tests.direct_reads.__main__ import ROOT, ROUNDS, read_safeguards
-from tests.direct_reads.scenarios import SCENARIOS
+from tests.guarantees.direct_reads.__main__ import ROOT, ROUNDS, read_safeguards
+from tests.guarantees.direct_reads.scenarios import SCENARIOS
 
 
 @pytest.mark.slow
 @pytest.mark.real_time
 def test_scenarios_and_one_random_round_find_no_violation() -> None:
-    command = [sys.executable, "-m", "tests.direct_reads", "--rounds=1", "--writes=20"]
+    command = [sys.executable, "-m", "tests.guarantees.direct_reads", "--rounds=1", "--writes=20"]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
 
     assert result.returncode == 0, result.stdout + result.stderr

@@ -1,6 +1,6 @@
 """A program that is stopped while it holds a lock, runs a job and pops an element. It then writes in ``finally``.
 
-Usage: python -m tests.modes.stopping_program MODE RUNTIME STOP TARGET NAME
+Usage: python -m tests.guarantees.mode_parity.stopping_program MODE RUNTIME STOP TARGET NAME
 
 TARGET is a directory, or an address for the mode "connect". NAME names the bucket, the lock and the queue. The program
 prints the element that it has received, if any, and then the type of the exception that has stopped it.

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 import huton
-from tests.modes.cases import PATIENT, address
+from tests.guarantees.mode_parity.cases import PATIENT, address
 from tests.support.long_timeouts import LEASE_S, raise_waits
 from tests.support.waiting import DEADLINE_S
 

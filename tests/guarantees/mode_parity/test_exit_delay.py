@@ -7,7 +7,7 @@ import trio
 
 import huton
 from huton._runtime.backend.leases.lock_tasks import RELEASE_TIMEOUT_S
-from tests.routes.promises.real_nodes import CLIENT, RealCluster
+from tests.guarantees.promises.real_nodes import CLIENT, RealCluster
 
 pytestmark = pytest.mark.slow
 

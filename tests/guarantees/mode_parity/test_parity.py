@@ -20,8 +20,8 @@ from huton._runtime.shared.config import decode_settings, encode_settings
 from huton._util.security.keys import CLUSTER_KEY, encode_key
 from huton._util.settings_table import SETTINGS
 from huton.config import Settings, Tls, load_tls, make_directory_config
-from tests.modes import cases
-from tests.modes.cases import EXCEPTION_CASES, PATIENT, REPLY, RUN_CASES, SETTING_CASES, Call, Injected
+from tests.guarantees.mode_parity import cases
+from tests.guarantees.mode_parity.cases import EXCEPTION_CASES, PATIENT, REPLY, RUN_CASES, SETTING_CASES, Call, Injected
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
@@ -67,8 +67,10 @@ def gated(name, case):
 def test_each_setting_and_exception_has_a_case():
     exceptions = {each for name in errors.__all__ if isinstance(each := getattr(errors, name), type)}
 
-    assert set(SETTING_CASES) == {*SETTINGS, *Settings.__annotations__} - {"data_dir"}, "see tests/modes/cases.py"
-    assert set(EXCEPTION_CASES) == exceptions, "see tests/modes/cases.py"
+    assert set(SETTING_CASES) == {*SETTINGS, *Settings.__annotations__} - {"data_dir"}, (
+        "see tests/guarantees/mode_parity/cases.py"
+    )
+    assert set(EXCEPTION_CASES) == exceptions, "see tests/guarantees/mode_parity/cases.py"
 
 
 # ---------------------------------------------------------------------- settings

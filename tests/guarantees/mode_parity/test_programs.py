@@ -18,11 +18,11 @@ import huton
 from huton._runtime.backend.remote.leave import release_directory
 from huton._runtime.shared.directory import LOG_FILE, SOCKET_FILE, SharedDirectory
 from huton.config import load_tls, make_directory_config
-from tests.modes.cases import PATIENT, address, lose_backups
-from tests.modes.test_parity import other_program
-from tests.rpc.test_shared import owner_pid
+from tests.guarantees.mode_parity.cases import PATIENT, address, lose_backups
+from tests.guarantees.mode_parity.test_parity import other_program
+from tests.runtime.shared.test_shared import owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, until, wait_until
-from tests.workers.server import node_processes
+from tests.system.web_servers.server import node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 

@@ -10,7 +10,7 @@ from contextlib import nullcontext
 import pytest
 
 import huton
-from tests.modes.cases import PATIENT, address
+from tests.guarantees.mode_parity.cases import PATIENT, address
 from tests.support.releases import ROOT
 from tests.support.waiting import DEADLINE_S
 
@@ -60,7 +60,16 @@ def test_a_stopped_program_loses_nothing(stop, runtime, mode, server, tmp_path):
         node.queue(name, tries=1).put(b"job")
         node.bucket(name).as_deque("deque").append(b"element")
 
-    command = [sys.executable, "-m", "tests.modes.stopping_program", mode, runtime, stop, str(target), name]
+    command = [
+        sys.executable,
+        "-m",
+        "tests.guarantees.mode_parity.stopping_program",
+        mode,
+        runtime,
+        stop,
+        str(target),
+        name,
+    ]
     program = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=3 * DEADLINE_S)
 
     assert program.returncode == 0, program.stderr

@@ -1,6 +1,6 @@
 """Compare the reads of a second process with a dict, while the node is stopped at each stage of a checkpoint.
 
-    python -m tests.routes.promises.checkpoints SEED ROUNDS
+    python -m tests.guarantees.promises.checkpoints SEED ROUNDS
 
 This is a program because it forks, which needs a process without threads.
 """
@@ -15,9 +15,9 @@ from pathlib import Path
 from random import Random
 
 import huton
-from tests.direct_reads.stage import Stage
-from tests.routes.clients import LocalReads, ThreadClient
-from tests.routes.model import Call, Model, normalize, outcome
+from tests.guarantees.bucket_model.clients import LocalReads, ThreadClient
+from tests.guarantees.bucket_model.model import Call, Model, normalize, outcome
+from tests.guarantees.direct_reads.stage import Stage
 
 KEYS = [b"a", b"ab", b"b", b"c" * 600]
 SCAN = Call("scan", (b"",))

@@ -38,8 +38,8 @@ from huton.testing.call_recorder import record_calls
 from huton.testing.faults import make_schedule
 from huton.testing.runtime.cooperative_thread import current
 from huton.testing.runtime.stdlib_patches import patch_stdlib
-from tests.routes.promises.real_nodes import CLIENT, CutNetwork, RealCluster
-from tests.routes.promises.threads import InThreads
+from tests.guarantees.promises.real_nodes import CLIENT, CutNetwork, RealCluster
+from tests.guarantees.promises.threads import InThreads
 
 CONFLICT, UNKNOWN, LOST_LEASE, CANCEL, FAILOVER = CROSSINGS = (
     "conflict",

@@ -22,7 +22,7 @@ import trio.testing
 import huton
 from huton._runtime.node import system
 from huton.config import Address
-from tests.lifecycle.world import Clock, Network, Threads
+from tests.guarantees.restore_on_start.world import Clock, Network, Threads
 
 PEER, REDIS, HTTP = range(3)
 """The last digit of a member's ports."""

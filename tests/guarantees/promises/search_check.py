@@ -4,7 +4,8 @@ from random import Random
 
 import pytest
 
-from tests.routes.promises import (  # noqa: F401
+from tests.guarantees.bucket_model.test_routes import MODES, search
+from tests.guarantees.promises import (  # noqa: F401
     crossings,
     test_checkpoints,
     test_data,
@@ -15,7 +16,6 @@ from tests.routes.promises import (  # noqa: F401
     test_tasks,
     test_workflows,
 )
-from tests.routes.test_routes import MODES, search
 
 
 @pytest.fixture

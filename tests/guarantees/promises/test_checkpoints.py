@@ -10,7 +10,7 @@ import pytest
 @pytest.mark.slow
 @pytest.mark.real_time
 def test_another_process_reads_during_checkpoints(seed=1, rounds=12):
-    command = [sys.executable, "-m", "tests.routes.promises.checkpoints", str(seed), str(rounds)]
+    command = [sys.executable, "-m", "tests.guarantees.promises.checkpoints", str(seed), str(rounds)]
     result = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True)
 
     assert result.returncode == 0, f"{command}\n{result.stderr}"

@@ -13,7 +13,7 @@ import anyio
 import huton
 from huton.core.replica import subscribers
 from huton.testing import Operation, check_linearizable
-from tests.routes.promises.crossings import CANCEL, CONFLICT, LOST_LEASE, MARK, crossed, until
+from tests.guarantees.promises.crossings import CANCEL, CONFLICT, LOST_LEASE, MARK, crossed, until
 
 
 def some_items(trial):

@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 import huton
-from tests.routes.promises.crossings import CONFLICT, MARK, UNKNOWN, crossed, take_lock, until
+from tests.guarantees.promises.crossings import CONFLICT, MARK, UNKNOWN, crossed, take_lock, until
 
 
 class Holders:

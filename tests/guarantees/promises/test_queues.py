@@ -13,7 +13,7 @@ from itertools import pairwise
 import anyio
 
 import huton
-from tests.routes.promises.crossings import CONFLICT, LOST_LEASE, MARK, crossed, until
+from tests.guarantees.promises.crossings import CONFLICT, LOST_LEASE, MARK, crossed, until
 
 
 async def drain(queue):

@@ -10,8 +10,8 @@ import anyio
 import h11
 
 import huton
-from tests.routes.promises.crossings import CONFLICT, LOST_LEASE, MARK, crossed, take_lock, until
-from tests.routes.promises.real_nodes import HTTP, REDIS
+from tests.guarantees.promises.crossings import CONFLICT, LOST_LEASE, MARK, crossed, take_lock, until
+from tests.guarantees.promises.real_nodes import HTTP, REDIS
 
 ERRORS = {
     b"-NOLEADER": huton.NoLeader,

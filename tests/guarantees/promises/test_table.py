@@ -8,7 +8,7 @@ from unittest import mock
 import anyio
 import pytest
 
-from tests.routes.promises.crossings import CROSSINGS, TABLE, Example, run
+from tests.guarantees.promises.crossings import CROSSINGS, TABLE, Example, run
 from tests.support.files import find_files
 
 ROOT = Path(__file__).parents[3]
@@ -17,7 +17,7 @@ ROWS = {name: row for name, row in TABLE.items() if name != "elsewhere"}
 
 def test_each_row_has_a_test_and_each_test_a_row():
     paths = [path for path in find_files(Path(__file__).parent, "test_*.py") if path.name != Path(__file__).name]
-    modules = [import_module(f"tests.routes.promises.{path.stem}") for path in paths]
+    modules = [import_module(f"tests.guarantees.promises.{path.stem}") for path in paths]
 
     assert set(ROWS) == {name for module in modules for name in vars(module) if name.startswith("test_")}
 

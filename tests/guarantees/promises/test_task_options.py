@@ -12,8 +12,8 @@ import anyio
 import pytest
 
 from huton.tasks import Fail, Retry, TaskFailed
-from tests.routes.promises.crossings import CONFLICT, LOST_LEASE, MARK, crossed, until
-from tests.routes.promises.workers import NAME, book, new_tasks, note_takeover, work_until
+from tests.guarantees.promises.crossings import CONFLICT, LOST_LEASE, MARK, crossed, until
+from tests.guarantees.promises.workers import NAME, book, new_tasks, note_takeover, work_until
 
 
 @crossed

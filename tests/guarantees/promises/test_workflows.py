@@ -9,8 +9,8 @@ import anyio
 import pytest
 
 from huton.tasks import EventTimeout, StepFailed
-from tests.routes.promises.crossings import CONFLICT, MARK, crossed, until
-from tests.routes.promises.workers import NAME, book, new_tasks, note_takeover, work_until
+from tests.guarantees.promises.crossings import CONFLICT, MARK, crossed, until
+from tests.guarantees.promises.workers import NAME, book, new_tasks, note_takeover, work_until
 
 
 async def now():

@@ -10,7 +10,7 @@ import anyio
 
 import huton.sync
 from huton.tasks import Tasks
-from tests.routes.promises.crossings import DIRECTORY, MARK
+from tests.guarantees.promises.crossings import DIRECTORY, MARK
 
 NAME = MARK.decode()
 

@@ -9,8 +9,8 @@ import sys
 import time
 from contextlib import redirect_stdout
 
-from tests.lifecycle.model import check_history, draw_history
-from tests.lifecycle.world import current_machine
+from tests.guarantees.restore_on_start.model import check_history, draw_history
+from tests.guarantees.restore_on_start.world import current_machine
 
 
 def find_failure(setup, steps):
@@ -73,7 +73,10 @@ def main():
                 steps = shrink(setup, steps, promise)
                 details = find_failure(setup, steps)[1]
             broken.append(promise)
-            print(f"{details}\n  {setup}\n  python -m tests.lifecycle --seeds {seed} --steps '{steps}'", flush=True)
+            print(
+                f"{details}\n  {setup}\n  python -m tests.guarantees.restore_on_start --seeds {seed} --steps '{steps}'",
+                flush=True,
+            )
     print(f"{len(broken)} of {count} histories failed")
     return bool(broken)
 

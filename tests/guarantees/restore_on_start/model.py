@@ -17,11 +17,11 @@ import trio
 
 import huton
 from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
-from tests.lifecycle.world import Machine, World
+from tests.guarantees.restore_on_start.world import Machine, World
 from tests.support.archives import extract
 from tests.support.files import find_files
 
-SAMPLES = {path.stem: path for path in find_files(Path(__file__).parents[1], "released/prefixes/*.tgz")}
+SAMPLES = {path.stem: path for path in find_files(Path(__file__).parents[2], "compatibility/released/prefixes/*.tgz")}
 
 WITHOUT_TIMELINES = ("0.4.0", "0.5.0")
 

@@ -1,4 +1,6 @@
-"""An ASGI application with a worker, which never closes its node. ``tests/node/s3_check.py`` replaces it repeatedly.
+"""An ASGI application with a worker, which never closes its node.
+
+``tests/runtime/backups/s3_check.py`` replaces it repeatedly.
 
 As a program, this is its container: it runs uvicorn, sends it the signal whose number it reads, and kills what remains.
 """

@@ -9,7 +9,7 @@ import trio
 
 import huton
 from huton.core.archive import plan
-from tests.lifecycle.model import Setup
+from tests.guarantees.restore_on_start.model import Setup
 
 pytestmark = pytest.mark.slow
 

@@ -13,9 +13,9 @@ from random import Random
 import pytest
 
 import huton
-from tests.rpc.test_shared import owner_pid
+from tests.runtime.shared.test_shared import owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
-from tests.workers.server import wait_for_node_exit
+from tests.system.web_servers.server import wait_for_node_exit
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 

@@ -1,4 +1,7 @@
-"""Fixed histories of a deployment with restore on start. ``python -m tests.lifecycle`` searches for others."""
+"""Fixed histories of a deployment with restore on start.
+
+``python -m tests.guarantees.restore_on_start`` searches for others.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ import trio
 import huton
 from huton.core.archive import plan
 from huton.core.archive.prefix import ClusterArchive
-from tests.lifecycle.model import (
+from tests.guarantees.restore_on_start.model import (
     KEEP,
     SAMPLES,
     WITHOUT_TIMELINES,
@@ -21,7 +24,7 @@ from tests.lifecycle.model import (
     draw_history,
     read_state,
 )
-from tests.lifecycle.world import Machine
+from tests.guarantees.restore_on_start.world import Machine
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,8 @@ import huton
 from huton._lmdb.storage import LmdbStorage
 from huton._runtime.object_store import ObjectStore
 from huton.core.archive.lineage import list_backups
-from tests.lifecycle.model import KEEP, Setup, read_state
-from tests.lifecycle.world import Machine
+from tests.guarantees.restore_on_start.model import KEEP, Setup, read_state
+from tests.guarantees.restore_on_start.world import Machine
 
 pytestmark = pytest.mark.slow
 

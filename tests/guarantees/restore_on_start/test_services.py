@@ -13,7 +13,7 @@ from huton._runtime.shared.deployments import RESTART_GRACE_S
 from huton._runtime.shared.directory import STOPPING_FILE, SharedDirectory
 from huton.cli.agent_process import free_addresses
 from huton.config import make_directory_config
-from tests.lifecycle.services import RESTORE, check_close_in_outage, check_drain, running_host
+from tests.guarantees.restore_on_start.services import RESTORE, check_close_in_outage, check_drain, running_host
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.skipif(sys.platform != "linux", reason="uses /proc")]

@@ -24,7 +24,7 @@ from huton._util.declined import DECLINED
 from huton.core.kv import keyspace, limits
 from tests.support.closed_directories import write_and_close
 from tests.support.waiting import DEADLINE_S, wait_until
-from tests.workers.server import kill, node_processes, wait_for_node_exit
+from tests.system.web_servers.server import kill, node_processes, wait_for_node_exit
 
 pytestmark = [pytest.mark.real_time, pytest.mark.skipif(sys.platform == "win32", reason="always starts a node")]
 

@@ -18,7 +18,7 @@ from huton.core.replica.change_history import ChangeHistory
 from huton.core.replica.watchers import Watcher, Watchers
 from huton.core.statemachine import ApplyContext, ChangeRecord, StateReader
 from huton.core.storage.overlay import Overlay
-from tests.storage.dict_state import DictState
+from tests.core.storage.dict_state import DictState
 
 __all__ = ["FakeBackend", "run_now"]
 

@@ -18,8 +18,8 @@ from huton.core.kv.queries import CallQuery
 from huton.core.kv.results import CallResult
 from huton.core.kv.trees.collection import LIST
 from huton.errors import WrongType
-from tests.kv.call_harness import BUCKET, make_call
-from tests.node.cluster import LocalCluster, local_cluster
+from tests.core.kv.call_harness import BUCKET, make_call
+from tests.runtime.node.cluster import LocalCluster, local_cluster
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

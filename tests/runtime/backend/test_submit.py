@@ -26,7 +26,7 @@ from huton.core.kv.commands import (
 from huton.core.kv.keyspace import get_value
 from huton.core.replica import CommandSource, Overtaken
 from huton.errors import CompareFailed, InvalidRequest, NoLeader, NotUpgraded, RemoteError
-from tests.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 
 ONE: Final = {b"a": b"1"}
 TWO: Final = {b"a": b"1", b"b": b"2"}

@@ -33,9 +33,9 @@ from huton._runtime.backups.target import StoredBackups
 from huton._util.object_url import parse_object_url
 from huton.cli.client.http_client import HttpClient
 from huton.core.archive.lineage import list_backups
-from tests.modes.cases import PATIENT, address
-from tests.modes.test_parity import other_program
-from tests.rpc.test_shared import owner_pid
+from tests.guarantees.mode_parity.cases import PATIENT, address
+from tests.guarantees.mode_parity.test_parity import other_program
+from tests.runtime.shared.test_shared import owner_pid
 from tests.support.agents import free_addresses
 from tests.support.command import huton as run_command
 from tests.support.s3 import BUCKET, KEY_ID, SECRET, FaultyProxy, open_bucket, run_s3_server
@@ -379,7 +379,7 @@ def test_web_application_loses_nothing_after_sigterm_and_only_its_tail_after_sig
     s3: Prefix, replacements: int
 ) -> None:
     port = int(str(free_addresses(1)[0]).rpartition(":")[2])
-    command = [sys.executable, Path(__file__).parents[1] / "lifecycle" / "shop.py", str(port)]
+    command = [sys.executable, Path(__file__).parents[2] / "guarantees/restore_on_start/shop.py", str(port)]
     settings = {**s3.automatic, "backup_log_interval": 1, "request_timeout": DEADLINE_S}
     # The acknowledged orders with their times, of which the first ``safe`` must survive.
     orders: list[tuple[str, float]] = []

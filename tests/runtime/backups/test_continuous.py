@@ -27,7 +27,7 @@ from huton.cli.commands.backup import backup
 from huton.cli.commands.restore import _parse_seconds, restore
 from huton.core.archive import replay
 from huton.core.archive.shipper import ShippingRules
-from tests.node.cluster import local_cluster
+from tests.runtime.node.cluster import local_cluster
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.memory_store import URL, MemoryStore, use_memory_store
 from tests.support.releases import UPGRADE_SOURCES, installed

@@ -19,7 +19,7 @@ from huton._util.system import files
 from huton.config import Config
 from huton.core.kv.backup import backup_blocks
 from huton.errors import CorruptRecord
-from tests.storage.dict_state import DictState
+from tests.core.storage.dict_state import DictState
 from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # an autouse fixture
 from tests.support.waiting import DEADLINE_S, until
 

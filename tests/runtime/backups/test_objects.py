@@ -1,4 +1,7 @@
-"""Real nodes that follow each other on one prefix, which is a dictionary. tests/node/s3_check.py uses a real server."""
+"""Real nodes that follow each other on one prefix, which is a dictionary.
+
+tests/runtime/backups/s3_check.py uses a real server.
+"""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ import trio
 import huton._runtime.backend.backup_stream
 from huton import Closed, Node, NoLeader, OutcomeUnknown, ViewExpired, open_node
 from huton.core.kv.backup import BackupReader
-from tests.node.cluster import local_cluster, local_contents, single_node_config, wait_caught_up, write
+from tests.runtime.node.cluster import local_cluster, local_contents, single_node_config, wait_caught_up, write
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

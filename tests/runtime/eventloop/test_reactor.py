@@ -26,7 +26,7 @@ from huton._runtime.eventloop.thread_guard import Closed
 from huton._runtime.node.system import system_env
 from huton.config import Config
 from huton.errors import NoLeader, Overloaded, RequestError
-from tests.node.cluster import local_cluster
+from tests.runtime.node.cluster import local_cluster
 from tests.server.harness import open_servers, read_until
 from tests.support.waiting import until
 

@@ -14,7 +14,7 @@ import trio
 
 from huton import Closed, Node, WrongThread, open_node
 from huton._api.bucket import Bucket
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

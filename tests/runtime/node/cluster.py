@@ -9,7 +9,7 @@
 
 The nodes run in the caller's trio run and stop when the block ends. Election timeouts are short, so a failover takes
 about 0.5 s. A cluster with several members runs on a ``SteadyClock``, so that a busy machine does not cause elections.
-Other nodes that ``open_node`` starts during the block share that clock. Import it as ``tests.node.cluster``.
+Other nodes that ``open_node`` starts during the block share that clock. Import it as ``tests.runtime.node.cluster``.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from huton._runtime.node.bootstrap import _escape_unprintable
 from huton._runtime.node.system import system_env
 from huton.config import Config
 from huton.errors import NameTaken, NoLeader, WrongCluster
-from tests.node.cluster import free_address, local_cluster
+from tests.runtime.node.cluster import free_address, local_cluster
 from tests.support.steady_clock import SteadyClock
 from tests.support.waiting import DEADLINE_S, until
 

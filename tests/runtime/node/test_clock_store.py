@@ -16,7 +16,7 @@ from huton.core.kv.commands import Acquire
 from huton.core.kv.coordination.semaphores import AcquirePermit
 from huton.core.kv.queues.commands import TakeJobs
 from huton.core.kv.results import LockResult, TakeResult
-from tests.node.cluster import local_cluster, single_node_config
+from tests.runtime.node.cluster import local_cluster, single_node_config
 from tests.support.waiting import DEADLINE_S, asleep_at_least
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]

@@ -18,7 +18,7 @@ from huton._util.system import files
 from huton.cli import main
 from huton.config import make_directory_config
 from huton.errors import AdminRequestRefused, NotUpgraded, OutcomeUnknown
-from tests.node.cluster import local_cluster, single_node_config
+from tests.runtime.node.cluster import local_cluster, single_node_config
 from tests.support.closed_directories import write_and_close
 from tests.support.waiting import DEADLINE_S, until
 

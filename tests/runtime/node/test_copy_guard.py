@@ -16,7 +16,7 @@ from huton._util.system import files
 from huton.core.peers import AddressBook
 from huton.core.wire.handshake import decode_addresses, encode_addresses
 from huton.errors import SafetyViolation
-from tests.node.cluster import LocalCluster, local_cluster
+from tests.runtime.node.cluster import LocalCluster, local_cluster
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

@@ -62,8 +62,8 @@ from huton.core.wire.messages import decode_message, encode_message
 from huton.core.wire.snapshots import SnapshotOffer, decode_snapshot_message, encode_snapshot_message
 from huton.errors import FrameError
 from huton.sim.model.corrupt_messages import find_int_fields
-from tests.node.cluster import LocalCluster, local_cluster
-from tests.storage.harness import open_lmdb_storage
+from tests.core.storage.harness import open_lmdb_storage
+from tests.runtime.node.cluster import LocalCluster, local_cluster
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -163,7 +163,7 @@ def with_extreme_numbers(payload: bytes) -> Iterator[bytes]:
 
 
 def is_decodable(kind: FrameKind, payload: bytes) -> bool:
-    """Return whether a node keeps reading after this frame. ``tests/wire/test_codec.py`` covers the others."""
+    """Return whether a node keeps reading after this frame. ``tests/core/wire/test_codec.py`` covers the others."""
     try:
         DECODERS[kind](payload)
     except FrameError:

@@ -18,7 +18,7 @@ from huton._lmdb.mapped.layout import CHANGES_FILE
 from huton._runtime.node.local_node import LocalNode
 from huton._util.declined import DECLINED
 from huton.errors import InvalidRequest, NameTaken
-from tests.node.cluster import free_address, local_cluster, single_node_config
+from tests.runtime.node.cluster import free_address, local_cluster, single_node_config
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

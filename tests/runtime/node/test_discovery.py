@@ -19,7 +19,7 @@ from huton._api.node import make_server_context
 from huton._server.http.routes import _public_obstacle
 from huton.config import make_directory_config
 from huton.core.raft.effects import Removed
-from tests.node.cluster import LocalCluster, free_address, local_cluster
+from tests.runtime.node.cluster import LocalCluster, free_address, local_cluster
 from tests.server.harness import read_until
 from tests.support.fake_dns import NAME, FakeDns
 from tests.support.waiting import DEADLINE_S, until

@@ -10,7 +10,7 @@ import pytest
 import huton
 from huton import aio, sync
 from huton.config import Config
-from tests.node.cluster import free_address
+from tests.runtime.node.cluster import free_address
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]

@@ -20,7 +20,7 @@ from huton.core.raft import leader_transfer
 from huton.core.raft.types import MemberRole, NodeId
 from huton.core.storage.interface import ClusterInfo
 from huton.errors import AdminRequestRefused, ConfigError, InvalidRequest, MemberRemoved, NameTaken
-from tests.node.cluster import LocalCluster, free_address, local_cluster
+from tests.runtime.node.cluster import LocalCluster, free_address, local_cluster
 from tests.support.waiting import DEADLINE_S, asleep_at_least, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

@@ -13,7 +13,7 @@ from huton._api.open import open_node
 from huton._runtime.node import readiness
 from huton.core.peers import clone_detection
 from huton.errors import DuplicateMember, OutdatedCopy
-from tests.node.cluster import free_address, local_cluster
+from tests.runtime.node.cluster import free_address, local_cluster
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

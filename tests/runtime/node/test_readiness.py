@@ -18,7 +18,7 @@ from huton import Config, open_node
 from huton._api.open import _wait_ready
 from huton._runtime.node.readiness import LOG_INTERVAL_NS, ReadinessLogger
 from huton.core.bootstrap import discovery
-from tests.node.cluster import free_address, single_node_config
+from tests.runtime.node.cluster import free_address, single_node_config
 from tests.support.waiting import until, wait_until
 
 pytestmark = pytest.mark.real_time

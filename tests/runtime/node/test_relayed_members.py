@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from huton.core.replica.requests import router
-from tests.node.cluster import local_cluster
+from tests.runtime.node.cluster import local_cluster
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -13,7 +13,7 @@ from huton._runtime.node.request_waiters import (
     ReadBatcher,
 )
 from huton.core.raft.types import RequestId
-from tests.node.cluster import local_cluster
+from tests.runtime.node.cluster import local_cluster
 from tests.support.waiting import until
 
 

@@ -34,8 +34,8 @@ from huton.core.wire.snapshots import (
     decode_snapshot_message,
     encode_snapshot_message,
 )
-from tests.node.cluster import LocalCluster, local_cluster, local_contents, wait_caught_up, write
-from tests.storage.harness import entry, open_lmdb_storage, persist, persist_term
+from tests.core.storage.harness import entry, open_lmdb_storage, persist, persist_term
+from tests.runtime.node.cluster import LocalCluster, local_cluster, local_contents, wait_caught_up, write
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

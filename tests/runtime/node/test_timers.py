@@ -13,7 +13,7 @@ from huton._runtime.node.system import system_clock
 from huton._runtime.node.timers import COALESCE_NS, STALL_GRACE_NS, STALL_THRESHOLD_NS, ReplicaTimers
 from huton.core.raft.types import Role
 from huton.core.storage.interface import FreeSpace
-from tests.storage.harness import entry, persist
+from tests.core.storage.harness import entry, persist
 
 NOTHING = SimpleNamespace(deadline=lambda: None)
 

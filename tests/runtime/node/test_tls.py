@@ -19,7 +19,7 @@ from huton._api.open import open_node
 from huton._runtime.node.transport.connections import tls_failure_reason
 from huton.config import Config, Tls, load_tls
 from huton.errors import ConfigError
-from tests.node.cluster import LocalCluster, free_address, local_cluster
+from tests.runtime.node.cluster import LocalCluster, free_address, local_cluster
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

@@ -19,8 +19,8 @@ from huton.core.kv.redis.command_table import TABLE
 from huton.core.kv.scripts.versions import script_version
 from huton.errors import ConfigError, NotUpgraded
 from huton.tasks import Tasks
-from tests.node.cluster import free_address, local_cluster, single_node_config
-from tests.released.wall_clock import DAY_S, set_wall_clock
+from tests.compatibility.released.wall_clock import DAY_S, set_wall_clock
+from tests.runtime.node.cluster import free_address, local_cluster, single_node_config
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

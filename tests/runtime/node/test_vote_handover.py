@@ -17,7 +17,7 @@ from huton._lmdb.storage import LmdbStorage
 from huton.cli import main
 from huton.cli.client.local_node import LocalNodeClient
 from huton.errors import MemberRemoved
-from tests.node.cluster import LocalCluster, free_address, local_cluster
+from tests.runtime.node.cluster import LocalCluster, free_address, local_cluster
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from huton._api.open import open_node
-from tests.node.cluster import local_cluster, single_node_config
+from tests.runtime.node.cluster import local_cluster, single_node_config
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

@@ -35,7 +35,7 @@ from huton.core.wire.rpc import (
     decode_client_frame,
     encode_client_frame,
 )
-from tests.node.test_tls import make_tls
+from tests.runtime.node.test_tls import make_tls
 from tests.support.agents import free_addresses
 from tests.support.steady_clock import SteadyClock
 from tests.support.waiting import DEADLINE_S, wait_until

@@ -1,4 +1,7 @@
-"""The publisher of changes and its reader, in one process. ``tests/direct_reads`` runs them in separate processes."""
+"""The publisher of changes and its reader, in one process.
+
+``tests/guarantees/direct_reads`` runs them in separate processes.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ from huton.core.kv.keyspace import BUCKET_COUNT, bucket_key, numbered_prefix, pa
 from huton.core.kv.queries import DIRECT_RECORDS_MAX, EntriesQuery, PageQuery, ReadContext, ScanQuery
 from huton.core.raft.types import DATA_VERSION, Index, Snapshot, Term
 from huton.core.storage.overlay import Overlay
-from tests.storage.harness import CLUSTER_INFO
+from tests.core.storage.harness import CLUSTER_INFO
 
 PREFIX = numbered_prefix(1)
 SNAPSHOT = Snapshot(Index(1), Term(1), 0, CLUSTER_INFO.configuration)

@@ -6,8 +6,8 @@ from contextlib import suppress
 import pytest
 
 import huton
-from tests.rpc.test_handover import open_directory
-from tests.rpc.test_thread_writes import LosesReplies, open_link
+from tests.runtime.rpc.test_thread_writes import LosesReplies, open_link
+from tests.runtime.shared.test_handover import open_directory
 from tests.support.agents import free_addresses
 from tests.support.waiting import DEADLINE_S
 

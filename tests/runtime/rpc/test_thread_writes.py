@@ -26,11 +26,11 @@ from huton._runtime.rpc.thread_writes import DirectLink
 from huton.core.kv.commands import Set, encode_command
 from huton.core.replica.sessions.encoding import encode_close_client_session
 from huton.core.wire.rpc import ClientKeepAlive, encode_client_frame
-from tests.bridge.interrupts import Injection, Interrupt, interrupt
-from tests.bridge.test_single_command import make_every_call
-from tests.node.test_tls import make_tls
-from tests.rpc.test_handover import open_directory
-from tests.rpc.test_shared import owner_pid
+from tests.api.bridge.interrupts import Injection, Interrupt, interrupt
+from tests.api.bridge.test_single_command import make_every_call
+from tests.runtime.node.test_tls import make_tls
+from tests.runtime.shared.test_handover import open_directory
+from tests.runtime.shared.test_shared import owner_pid
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]

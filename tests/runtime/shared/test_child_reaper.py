@@ -56,7 +56,7 @@ assert own.wait() == 7
 @pytest.mark.parametrize("launcher", ["program", "worker"])
 def test_ended_processes_are_reaped(launcher: str, tmp_path: Path) -> None:
     """The first process and its standby are reaped, and the program still gets its own child's exit status."""
-    command = [sys.executable, "-c", PROGRAM, launcher, str(Path(__file__).parents[2])]
+    command = [sys.executable, "-c", PROGRAM, launcher, str(Path(__file__).parents[3])]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=240, check=False)
 
     assert result.returncode == 0, result.stderr

@@ -19,9 +19,9 @@ import pytest
 import huton
 from huton._runtime.shared import directory as shared_directory
 from huton._runtime.shared.directory import HANDOVER_FILE, LOG_FILE, SharedDirectory
-from tests.rpc.test_shared import owner_pid
+from tests.runtime.shared.test_shared import owner_pid
 from tests.support.waiting import DEADLINE_S, wait_until
-from tests.workers.server import node_processes
+from tests.system.web_servers.server import node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 

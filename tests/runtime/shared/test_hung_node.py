@@ -22,10 +22,10 @@ from huton._runtime.shared.directory import LOG_FILE
 from huton._server.shared.watchdog import HANG_TIMEOUT_S, INTERVAL_S, RECOVERY_S, Silence, _find_storage_waits
 from huton._util.system.process_usage import Activity, read_activity
 from huton.config import make_directory_config
-from tests.rpc.test_handover import open_directory
-from tests.rpc.test_shared import owner_pid
+from tests.runtime.shared.test_handover import open_directory
+from tests.runtime.shared.test_shared import owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
-from tests.workers.server import node_processes
+from tests.system.web_servers.server import node_processes
 
 SILENCE_S = 6
 """Replaces ``HANG_TIMEOUT_S``. A stall of ``--stalls`` does not reach it."""

@@ -18,7 +18,7 @@ import pytest
 
 import huton
 from huton._runtime.shared.directory import OWNER_FILE, SOCKET_FILE
-from tests.rpc.contract import check_node
+from tests.runtime.rpc.contract import check_node
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time

@@ -21,7 +21,7 @@ from huton._server.common.reply_budget import ReplyBudget, get_reply_budget
 from huton._server.redis import client_io as resp_client
 from huton._util.log_limiter import RateLimitedLog
 from huton.config import Address
-from tests.node.cluster import single_node_config
+from tests.runtime.node.cluster import single_node_config
 from tests.server.harness import Servers, open_servers, read_until, wait_until_only_client
 from tests.support.waiting import asleep_at_least, until
 

@@ -10,7 +10,7 @@ import pytest
 
 from huton.core.kv.backup import BackupReader
 from huton.errors import NoLeader, RequestError
-from tests.node.cluster import write
+from tests.runtime.node.cluster import write
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.support.waiting import until
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.access.harness import OTHER, OWN, http, open_secured, resp, secret
+from tests.core.access.harness import OTHER, OWN, http, open_secured, resp, secret
 from tests.server.harness import Servers, in_thread, open_servers
 from tests.server.http.chromium import Chromium
 from tests.server.http.test_browse import TEXT, click, needs_chromium, screenshot

@@ -10,7 +10,7 @@ import pytest
 
 from huton._server.http.routes import ROUTES
 from huton.config import Address
-from tests.node.cluster import free_address
+from tests.runtime.node.cluster import free_address
 from tests.server.harness import Servers, in_thread, open_servers
 from tests.support.waiting import DEADLINE_S, wait_until
 

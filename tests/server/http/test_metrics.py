@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from huton._runtime.backend.monitoring.status_builder import BUCKETS_MAX
-from tests.node.cluster import wait_caught_up
+from tests.runtime.node.cluster import wait_caught_up
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.support.jobs import add_dead_jobs, add_run
 

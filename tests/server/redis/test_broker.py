@@ -10,7 +10,7 @@ from huton._server.redis import deliveries
 from huton._server.redis.commands import pops
 from huton.core.kv import receipts
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
-from tests.node.cluster import free_address
+from tests.runtime.node.cluster import free_address
 from tests.server.harness import read_until
 from tests.server.redis.commands.test_pops import EXCHANGES, open_clients
 from tests.support.waiting import until

@@ -22,7 +22,7 @@ from huton._server.redis.resp import Reply
 from huton._server.redis.server_state import ServerState
 from huton._server.redis.session import RedisSession
 from huton.core.kv.keyspace import list_buckets, scan
-from tests.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 from tests.server.redis.test_resp import packed
 
 

@@ -11,7 +11,7 @@ import redis
 import huton.sync
 from huton._server.redis.deliveries import Deliveries
 from huton.core.kv import receipts
-from tests.node.cluster import free_address
+from tests.runtime.node.cluster import free_address
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]

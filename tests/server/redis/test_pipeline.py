@@ -28,10 +28,10 @@ from huton.core.raft.types import DATA_VERSION, NodeId, RaftConfig, RequestId, R
 from huton.core.replica import Answer, CommandSource, Event, LocalReadReady, Replica, ReplicaConfig, Submit, SubmitReads
 from huton.core.statemachine import StateReader
 from huton.errors import Overloaded, RequestError
-from tests.replica.cluster import recovered_state_of
+from tests.core.replica.cluster import recovered_state_of
+from tests.core.storage.dict_state import DictState
 from tests.server.redis.model import Model, pipelines
 from tests.server.redis.test_resp import packed
-from tests.storage.dict_state import DictState
 
 
 @attrs.frozen

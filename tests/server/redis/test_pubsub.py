@@ -10,7 +10,7 @@ import trio
 from huton._server.redis import session
 from huton._server.redis.commands import pubsub
 from huton.core.replica import subscriber_count, subscribers
-from tests.access.harness import log_in, open_secured, resp
+from tests.core.access.harness import log_in, open_secured, resp
 from tests.server.harness import make_server_context, open_servers, read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

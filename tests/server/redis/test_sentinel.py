@@ -23,7 +23,7 @@ from huton.config import parse_address
 from huton.core.kv import receipts
 from huton.core.replica.contact import ContactTracker
 from huton.errors import NoLeader
-from tests.node.cluster import free_address
+from tests.runtime.node.cluster import free_address
 from tests.server.harness import Servers, in_thread, open_servers, read_until
 from tests.support.waiting import DEADLINE_S, sleep_at_least, until, wait_until
 

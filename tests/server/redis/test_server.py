@@ -30,7 +30,7 @@ from huton._server.redis.command_table import listed_commands
 from huton._server.redis.server_state import LOADING_NS, ServerState
 from huton.core.kv.limits import LIMITS
 from huton.errors import NoLeader
-from tests.backend.fake_backend import FakeBackend
+from tests.runtime.backend.fake_backend import FakeBackend
 from tests.server.harness import Servers, in_thread, open_servers, read_until, wait_until_only_client
 from tests.server.redis.model import LONG_KEY, Model, pipelines
 from tests.support.waiting import DEADLINE_S, asleep_at_least, until

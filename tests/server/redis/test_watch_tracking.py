@@ -14,7 +14,7 @@ from huton._runtime.eventloop.coroutines import CallbackFuture
 from huton._server.redis.watch_tracking import KeyWatches
 from huton.core.kv.commands import COMMAND_SINCE, MARKS_SINCE, Delete, MarkAbsent, Set, TransactionCommand
 from huton.core.raft.types import DATA_VERSION
-from tests.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.support.waiting import until
 

@@ -35,7 +35,7 @@ OTHER_METHODS: Final = {
     "memoize": "needs trio; it is built on get, set and locks",
     **dict.fromkeys(("as_dict", "as_set", "as_deque", "as_ranking"), "tests/testing/test_collections.py"),
     "set_size_limit": "huton/sim/workloads/cache.py",
-    "within": "tests/routes",
+    "within": "tests/guarantees/bucket_model",
 }
 """The public methods of buckets that the reference model lacks, with the workload that covers them or the reason."""
 
@@ -81,7 +81,7 @@ def test_every_field_of_the_modelled_commands_is_drawn() -> None:
 def test_every_redis_command_on_data_is_simulated_or_listed() -> None:
     """A new Redis command needs an entry in ``REDIS_COMMANDS``, unless it is in the command table.
 
-    tests/kv/test_value_model.py checks the commands in that table.
+    tests/core/kv/test_value_model.py checks the commands in that table.
     """
     on_data = [name for name, spec in listed_commands().items() if {"write", "readonly"} & set(spec.flags)]
     missing = [name.decode() for name in on_data if name not in REDIS_COMMANDS and name not in TABLE]

@@ -8,7 +8,7 @@ from huton.core.kv.machine import KeyValueMachine
 from huton.core.statemachine import ApplyContext
 from huton.core.storage.overlay import Overlay
 from huton.sim.reference_replay import ReferenceReplay
-from tests.storage.dict_state import DictState
+from tests.core.storage.dict_state import DictState
 
 BUCKET = b"sim"
 

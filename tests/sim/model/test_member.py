@@ -19,8 +19,8 @@ from huton.sim.options import SECOND, ClockOptions, DiskOptions, WorkloadOptions
 from huton.sim.schedule import Schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World
+from tests.core.storage.harness import snapshot_at
 from tests.sim.worlds import calm_schedule, with_faults
-from tests.storage.harness import snapshot_at
 
 MS = 1_000_000
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from huton.sim.tcp.streams import CONNECT_TIMEOUT_NS, USER_TIMEOUT_NS, WINDOW_BYTES, SimSocket
-from tests.peers.world import SECOND, PeerWorld
+from tests.core.peers.world import SECOND, PeerWorld
 
 
 class RecordingSocket:

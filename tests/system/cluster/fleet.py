@@ -3,7 +3,7 @@
 Each machine is an agent, or a program with an embedded or a shared node. It has a new directory, name and address. The
 deployment waits only until each new machine is ready. Programs and one ``connect`` client write throughout.
 
-usage: python -m tests.cluster.fleet [--rounds N] [--peak N] [--grow] [--pin] [--upgrade]
+usage: python -m tests.system.cluster.fleet [--rounds N] [--peak N] [--grow] [--pin] [--upgrade]
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from click.testing import CliRunner
 import huton.sync
 from huton._runtime.shared.directory import SharedDirectory
 from huton.cli.commands.keygen import keygen
-from tests.node.cluster import free_address
+from tests.runtime.node.cluster import free_address
 from tests.support.fake_dns import NAME, FakeDns
 from tests.support.releases import LAST_RELEASE, released_python
 from tests.support.waiting import DEADLINE_S, wait_until

@@ -1,6 +1,6 @@
 """Run an agent that supports one more data format version, to simulate the next release.
 
-python tests/cluster/next_version.py agent ...
+python tests/system/cluster/next_version.py agent ...
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Each case runs on a new cluster, through a follower: first at a tenth of its size, then at its full size. This needs
 Linux's /proc.
 
-usage: python -m tests.cluster.sizes [--size N] [CASE ...]
+usage: python -m tests.system.cluster.sizes [--size N] [CASE ...]
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Check with strace that three agents sync a write to disk before they acknowledge it.
 
-kill -9 does not test durability, because written data stays in the page cache. ``tests/cluster/syscalls.py`` checks the
+kill -9 does not test durability, because written data stays in the page cache. ``syscalls.py`` checks the
 traced system calls instead.
 """
 
@@ -19,9 +19,9 @@ from typing import Final
 import pytest
 import redis
 
-from tests.cluster.syscalls import TRACED, find_durability_violations, read_calls
 from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.system.cluster.syscalls import TRACED, find_durability_violations, read_calls
 
 pytestmark = pytest.mark.real_time
 

@@ -14,10 +14,10 @@ import redis
 import huton.sync
 from huton._runtime.shared.directory import SharedDirectory
 from huton.core.replica.autopilot import controller
-from tests.cluster import fleet
-from tests.node.cluster import free_address
+from tests.runtime.node.cluster import free_address
 from tests.support.fake_dns import NAME, FakeDns
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.system.cluster import fleet
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -11,10 +11,10 @@ import pytest
 
 from huton.cli.demo.tour import find_leader
 from huton.errors import HutonError
-from tests.soak.report import Report
-from tests.soak.soak import Options, under_load
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.system.soak.report import Report
+from tests.system.soak.soak import Options, under_load
 
 pytestmark = pytest.mark.real_time
 

@@ -17,11 +17,11 @@ from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, op
 from huton.core.kv.keyspace import scan
 from huton.core.kv.record_families import audit_state
 from huton.core.storage.long_keys import ENTRY_HEAD
-from tests.cluster.test_recover import MAP_SIZE_BYTES, open_storage
-from tests.node.cluster import local_cluster, local_contents, single_node_config
+from tests.runtime.node.cluster import local_cluster, local_contents, single_node_config
 from tests.server.harness import in_thread, open_servers
 from tests.support.command import huton as run_huton
 from tests.support.waiting import DEADLINE_S, until
+from tests.system.cluster.test_recover import MAP_SIZE_BYTES, open_storage
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
 

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from huton.errors import CompareFailed, NoLeader, NotAnInteger, OutcomeUnknown
-from tests.node.cluster import LocalCluster, local_cluster, local_contents, wait_caught_up, write
+from tests.runtime.node.cluster import LocalCluster, local_cluster, local_contents, wait_caught_up, write
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

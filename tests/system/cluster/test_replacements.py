@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from huton.errors import AdminRequestRefused
-from tests.cluster.load import Writer
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.system.cluster.load import Writer
 
 pytestmark = pytest.mark.real_time
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.syscalls import Syscall, durable_at, find_durability_violations, read_calls
+from tests.system.cluster.syscalls import Syscall, durable_at, find_durability_violations, read_calls
 
 LOGS = {name: f"/data/{name}/log/data.mdb" for name in "abc"}
 SYNCHRONOUS = {f"11<{log}>" for log in LOGS.values()}

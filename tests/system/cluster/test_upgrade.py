@@ -24,10 +24,10 @@ from huton.core.raft import configurations
 from huton.core.raft.leader_transfer import LEADER_TRANSFER_SINCE
 from huton.core.raft.types import DATA_VERSION
 from huton.errors import HutonError, NotUpgraded
-from tests.cluster.load import Writer
 from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.releases import RELEASED, installed, releases
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.system.cluster.load import Writer
 
 pytestmark = pytest.mark.real_time
 

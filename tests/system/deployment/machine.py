@@ -1,6 +1,6 @@
 """Run ``huton`` on an emulated host that has its own loopback address and name resolution.
 
-    python -m tests.deploying.machine 127.3.4.1 hosts.json agent ...
+    python -m tests.system.deployment.machine 127.3.4.1 hosts.json agent ...
 
 The first argument replaces the addresses 0.0.0.0 and 127.0.0.1. Every lookup rereads *hosts.json*, and a name that is
 not listed yet fails to resolve, as in DNS. Only loopback addresses resolve.

@@ -23,7 +23,7 @@ from huton.config import Address, load_client_tls
 from huton.errors import HutonError
 from tests.support.waiting import DEADLINE_S, wait_until
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 KEY = encode_key(CLUSTER_KEY, bytes(32))
 
 
@@ -110,7 +110,7 @@ class Machines:
         tls = {"tls": self._client_tls(), "token": "token of the tests"} if secure else {}
         with log.open("ab") as output:
             process = subprocess.Popen(
-                [sys.executable, "-m", "tests.deploying.machine", address, str(self._hosts), *arguments],
+                [sys.executable, "-m", "tests.system.deployment.machine", address, str(self._hosts), *arguments],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,

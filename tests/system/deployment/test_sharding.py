@@ -27,7 +27,7 @@ KEYS = [f"key{number}" for number in range(60)]
 @pytest.mark.parametrize("members", ["a", pytest.param("abc", marks=pytest.mark.long)])
 def test_the_recipe_loses_no_key_and_isolates_a_lost_shard(tmp_path: Path, members: str) -> None:
     """The scenario has a process of its own, because Django's settings are global."""
-    subprocess.run([sys.executable, "-m", "tests.deploying.test_sharding", tmp_path, members], check=True)
+    subprocess.run([sys.executable, "-m", "tests.system.deployment.test_sharding", tmp_path, members], check=True)
 
 
 def eventually(call: Callable[..., Any], *arguments: object) -> Any:

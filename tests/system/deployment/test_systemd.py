@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.deploying.machines import Machine, Machines, machines
 from tests.repository.test_docs import blocks_of
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.system.deployment.machines import Machine, Machines, machines
 
 SERVERS = ("web1", "web2", "web3")
 

@@ -24,7 +24,7 @@ from tests.support.waiting import DEADLINE_S, wait_until
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
 HERE = Path(__file__).parent
-ROOT = HERE.parents[1]
+ROOT = HERE.parents[2]
 VISITS = 4
 
 UWSGI = "pyuwsgi --http-socket {bind} --module app --master --processes 2 --enable-threads --need-app --die-on-term"
@@ -210,7 +210,7 @@ def test_pyinstaller(site, bundle):
 @pytest.mark.timeout(10 * DEADLINE_S)
 def test_a_bundle_loads_the_pickles_of_0_6(site, bundle):
     names = ("shared node", "client msgpack bucket", "aio client queue", "trio shared dict", "memoizer")
-    with tarfile.open(ROOT / "tests/released/format-11/pickles.tgz") as archive:
+    with tarfile.open(ROOT / "tests/compatibility/released/format-11/pickles.tgz") as archive:
         for name in names:
             archive.extract(f"{name}.pickle", site, filter="data")
 

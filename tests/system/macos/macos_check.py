@@ -14,14 +14,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_without_linux import LIKE_MACOS
 from tests.support.files import find_files
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S
+from tests.system.macos.test_without_linux import LIKE_MACOS
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 WORKER = """
 import multiprocessing, os, subprocess, sys
@@ -113,6 +113,7 @@ def test_the_workflows_tests_need_no_proc(run_like_macos: Callable[..., str], tm
     modules = [path for path in find_files(ROOT, "tests/**/test_*.py") if reads_proc.search(path.read_text())]
     options = f"--basetemp={tmp_path / 'inner'}", "-pno:cacheprovider"
     # The namespace has only one user, so root cannot give a file away.
-    selection = "-m", "not slow and not long", "-k", "not (real_time and not api) and not created_by_root"
+    waiting = "real_time and (not api or bridge and not asyncio_api)"
+    selection = "-m", "not slow and not long", "-k", f"not ({waiting}) and not created_by_root"
 
     run_like_macos("-m", "pytest", "-q", *options, *selection, *modules, cwd=ROOT)

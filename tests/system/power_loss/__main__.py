@@ -14,9 +14,9 @@ import tempfile
 from pathlib import Path
 from random import Random
 
-from tests.cluster.syscalls import read_calls
-from tests.power_loss.disk import STRACE, Disk
-from tests.power_loss.scenarios import SCENARIOS
+from tests.system.cluster.syscalls import read_calls
+from tests.system.power_loss.disk import STRACE, Disk
+from tests.system.power_loss.scenarios import SCENARIOS
 
 PROGRAM = "import logging, pickle, sys; logging.disable(); pickle.load(sys.stdin.buffer).run()"
 
@@ -65,7 +65,7 @@ def cut_power(name: str, seed: int, images: int, directory: Path, ignored: str) 
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.power_loss", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.system.power_loss", description=__doc__)
     parser.add_argument("--scenario", action="append", choices=SCENARIOS, help="default: all")
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--images", type=int, default=100, help="the minimum number for each scenario")

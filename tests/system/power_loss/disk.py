@@ -14,7 +14,7 @@ from random import Random
 
 import attrs
 
-from tests.cluster.syscalls import SYNCS, Syscall
+from tests.system.cluster.syscalls import SYNCS, Syscall
 
 SECTOR_BYTES = 512
 

@@ -20,9 +20,9 @@ from huton._runtime.node.system import system_env
 from huton.cli import main
 from huton.config import Config
 from huton.core.kv.keyspace import scan
-from tests.power_loss.disk import ACKNOWLEDGEMENT
 from tests.support.agents import free_addresses
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.system.power_loss.disk import ACKNOWLEDGEMENT
 
 KEYS = [b"k%d" % number for number in range(30)] + [b"long" * 150 + b"%d" % number for number in range(4)]
 SIZES = [10] * 9 + [700] * 5 + [9_000] * 3 + [70_000]

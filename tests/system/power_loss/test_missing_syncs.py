@@ -26,7 +26,7 @@ from tests.support.releases import ROOT
 )
 def test_a_missing_sync_is_found(scenario, pattern, tmp_path, monkeypatch):
     monkeypatch.setenv("FAILURES_DIRECTORY", str(tmp_path))
-    command = [sys.executable, "-m", "tests.power_loss", "--scenario", scenario, "--ignore-syncs", pattern]
+    command = [sys.executable, "-m", "tests.system.power_loss", "--scenario", scenario, "--ignore-syncs", pattern]
 
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
 

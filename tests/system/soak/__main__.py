@@ -10,8 +10,8 @@ from pathlib import Path
 
 import click
 
-from tests.soak.report import Report
-from tests.soak.soak import Options, soak
+from tests.system.soak.report import Report
+from tests.system.soak.soak import Options, soak
 
 
 @click.command()
@@ -36,4 +36,4 @@ def main(minutes: float, seed: int | None, rate: float, clients: int) -> None:
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m tests.soak")
+    main(prog_name="python -m tests.system.soak")

@@ -12,11 +12,11 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from huton.sim.consistency.history import Operation, OperationKind
-from tests.soak.cluster import Cluster, Member
-from tests.soak.connections import ClientConnection, HttpConnection, RedisConnection, Refused, UnknownOutcome
-from tests.soak.histories import Increment
-from tests.soak.keys import Key, KeyPool, Kind, NoKey
-from tests.soak.report import Report
+from tests.system.soak.cluster import Cluster, Member
+from tests.system.soak.connections import ClientConnection, HttpConnection, RedisConnection, Refused, UnknownOutcome
+from tests.system.soak.histories import Increment
+from tests.system.soak.keys import Key, KeyPool, Kind, NoKey
+from tests.system.soak.report import Report
 
 __all__ = ["Client", "HttpClient", "RedisClient", "deflate", "inflate"]
 

@@ -18,9 +18,9 @@ from huton.cli.agent_process import AgentProcess
 from huton.cli.demo.tour import status_or_empty
 from huton.config import Address
 from huton.errors import HutonError
-from tests.soak.peer_proxy import Links, Pair
-from tests.soak.report import Report
 from tests.support.waiting import wait_until
+from tests.system.soak.peer_proxy import Links, Pair
+from tests.system.soak.report import Report
 
 __all__ = ["Cluster", "Member", "serving"]
 

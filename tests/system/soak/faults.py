@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from tests.soak.cluster import Cluster, Member
-from tests.soak.peer_proxy import Pair
-from tests.soak.report import Report
 from tests.support.waiting import DEADLINE_S, sleep_at_least
+from tests.system.soak.cluster import Cluster, Member
+from tests.system.soak.peer_proxy import Pair
+from tests.system.soak.report import Report
 
 __all__ = ["FaultInjector"]
 

@@ -20,8 +20,8 @@ import lmdb
 from huton.bench.soak import MIB, memory_mib
 from huton.config import Config
 from huton.errors import HutonError
-from tests.soak.cluster import Cluster
-from tests.soak.report import Report
+from tests.system.soak.cluster import Cluster
+from tests.system.soak.report import Report
 
 __all__ = ["GrowthMonitor", "Sample", "Verdict", "check_growth"]
 

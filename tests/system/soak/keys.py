@@ -17,8 +17,8 @@ from typing import Final, Literal
 import attrs
 
 from huton.sim.consistency.history import Operation
-from tests.soak.histories import Increment, Window, check_window, unsettled
-from tests.soak.report import Report
+from tests.system.soak.histories import Increment, Window, check_window, unsettled
+from tests.system.soak.report import Report
 
 __all__ = ["Key", "KeyPool", "Kind", "NoKey"]
 

@@ -16,15 +16,15 @@ import attrs
 import huton
 from huton.cli.agent_process import stop_on_exit
 from huton.core.raft import core
-from tests.soak.clients import Client, HttpClient, RedisClient, deflate, operation
-from tests.soak.cluster import Cluster, Member
-from tests.soak.connections import RedisConnection, Refused, UnknownOutcome
-from tests.soak.faults import FaultInjector
-from tests.soak.growth import GrowthMonitor, check_growth
-from tests.soak.keys import Key, KeyPool
-from tests.soak.report import Report
-from tests.soak.watchdog import StallDetector, Watchdog
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
+from tests.system.soak.clients import Client, HttpClient, RedisClient, deflate, operation
+from tests.system.soak.cluster import Cluster, Member
+from tests.system.soak.connections import RedisConnection, Refused, UnknownOutcome
+from tests.system.soak.faults import FaultInjector
+from tests.system.soak.growth import GrowthMonitor, check_growth
+from tests.system.soak.keys import Key, KeyPool
+from tests.system.soak.report import Report
+from tests.system.soak.watchdog import StallDetector, Watchdog
 
 __all__ = ["Options", "soak", "under_load"]
 

@@ -14,13 +14,13 @@ from huton.core.raft.types import NodeId
 from huton.core.wire.frames import FrameKind, encode_frame
 from huton.core.wire.handshake import Hello, encode_handshake
 from huton.sim.consistency.history import Operation
-from tests.soak.cluster import serving
-from tests.soak.growth import Sample, check_growth
-from tests.soak.histories import Increment, Window, check_window, unsettled
-from tests.soak.peer_proxy import Links
-from tests.soak.report import Report
-from tests.soak.watchdog import StallDetector
 from tests.support.waiting import DEADLINE_S
+from tests.system.soak.cluster import serving
+from tests.system.soak.growth import Sample, check_growth
+from tests.system.soak.histories import Increment, Window, check_window, unsettled
+from tests.system.soak.peer_proxy import Links
+from tests.system.soak.report import Report
+from tests.system.soak.watchdog import StallDetector
 
 # ------------------------------------------------------------------ availability
 
@@ -169,7 +169,7 @@ def test_unknown_increments_fill_the_gaps_of_a_counter() -> None:
 @pytest.fixture
 def links(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Links, Address, socket.socket]]:
     """Yield a proxy for member b, the proxy's address, and b's listening socket."""
-    monkeypatch.setattr("tests.soak.peer_proxy.HELLO_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("tests.system.soak.peer_proxy.HELLO_TIMEOUT_S", DEADLINE_S)
     with closing(Links()) as links, socket.create_server(("127.0.0.1", 0)) as member:
         with socket.create_server(("127.0.0.1", 0)) as probe:
             proxy_address = Address("127.0.0.1", probe.getsockname()[1])

@@ -10,11 +10,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.soak import clients, keys
-from tests.soak.clients import RedisClient
-from tests.soak.keys import KeyPool
-from tests.soak.report import Report
 from tests.support.waiting import wait_until
+from tests.system.soak import clients, keys
+from tests.system.soak.clients import RedisClient
+from tests.system.soak.keys import KeyPool
+from tests.system.soak.report import Report
 
 pytestmark = pytest.mark.real_time
 

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.soak.cluster import Cluster, Member
-from tests.soak.report import Report
-from tests.soak.soak import Options, soak
-from tests.soak.watchdog import StallDetector, Watchdog
 from tests.support.agents import stop_on_exit
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.system.soak.cluster import Cluster, Member
+from tests.system.soak.report import Report
+from tests.system.soak.soak import Options, soak
+from tests.system.soak.watchdog import StallDetector, Watchdog
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc, and all of 127.0.0.0/8"),

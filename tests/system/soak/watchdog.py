@@ -9,8 +9,8 @@ from typing import Final, Protocol
 
 import attrs
 
-from tests.soak.cluster import Cluster
-from tests.soak.report import Report
+from tests.system.soak.cluster import Cluster
+from tests.system.soak.report import Report
 
 __all__ = ["StallDetector", "Watchdog"]
 

@@ -13,10 +13,10 @@ from typing import Final
 
 import click
 
-from tests.queues.applications import LIBRARIES, Application
-from tests.queues.brokers import Broker, Fault, HutonBroker, open_huton, open_sentinel
-from tests.queues.speed import TABLE_HEAD, compare, open_setups
 from tests.support.waiting import sleep_at_least, wait_until
+from tests.system.task_queues.applications import LIBRARIES, Application
+from tests.system.task_queues.brokers import Broker, Fault, HutonBroker, open_huton, open_sentinel
+from tests.system.task_queues.speed import TABLE_HEAD, compare, open_setups
 
 FAULT_S: Final = 5.0
 """How long each fault lasts at least, in seconds."""
@@ -156,4 +156,4 @@ def _directory(keep: Path | None) -> Iterator[Path]:
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m tests.queues")
+    main(prog_name="python -m tests.system.task_queues")

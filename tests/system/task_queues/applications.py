@@ -22,7 +22,7 @@ import attrs
 
 __all__ = ["LIBRARIES", "Application", "JobCounts", "code_blocks"]
 
-DOCS: Final = Path(__file__).parents[2] / "docs"
+DOCS: Final = Path(__file__).parents[3] / "docs"
 PRODUCER: Final = Path(__file__).with_name("producer.py")
 
 LIBRARIES: Final = ("celery", "rq", "dramatiq", "huey", "pydocket")

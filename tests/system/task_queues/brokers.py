@@ -18,9 +18,9 @@ import redis
 from huton.cli.demo.tour import status_or_empty
 from huton.config import Address
 from huton.errors import HutonError
-from tests.soak.peer_proxy import Links
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
+from tests.system.soak.peer_proxy import Links
 
 __all__ = ["Broker", "Failure", "Fault", "HutonBroker", "open_huton", "open_sentinel", "start_sentinel"]
 

@@ -2,7 +2,7 @@
 
 Where a library would build a backlog with one request for each job, the check writes that backlog directly.
 
-usage: python -m tests.queues.bulk [--items N] [LIBRARY ...]
+usage: python -m tests.system.task_queues.bulk [--items N] [LIBRARY ...]
 """
 
 from __future__ import annotations

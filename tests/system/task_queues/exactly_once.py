@@ -1,6 +1,6 @@
 """Run jobs of ``node.queue`` on three agents while workers and leaders are killed, and count each job's effects.
 
-python -m tests.queues.exactly_once [--jobs N] [--separate-ack]
+python -m tests.system.task_queues.exactly_once [--jobs N] [--separate-ack]
 
 Each job increments its own counter in the transaction that finishes it, so every counter must end at 1.
 """
@@ -145,4 +145,4 @@ def main(jobs, kills, separate_ack):
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m tests.queues.exactly_once")
+    main(prog_name="python -m tests.system.task_queues.exactly_once")

@@ -1,4 +1,4 @@
-"""Measure the limits of tasks on an embedded node: ``python -m tests.queues.limits cost|backlog [RUNS]``.
+"""Measure the limits of tasks on an embedded node: ``python -m tests.system.task_queues.limits cost|backlog [RUNS]``.
 
 cost        the CPU time to enqueue and run a task, in interleaved rounds. This also works with version 0.5
 backlog     how long another key's run takes beside many blocked ones, on one key and on distinct keys

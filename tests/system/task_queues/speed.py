@@ -16,9 +16,9 @@ import click
 
 from huton.bench.clusters import cpu_seconds, parse_agent_command, redis_server
 from huton.config import parse_address
-from tests.queues.applications import Application
-from tests.queues.brokers import HutonBroker, open_huton, start_sentinel
 from tests.support.waiting import wait_until
+from tests.system.task_queues.applications import Application
+from tests.system.task_queues.brokers import HutonBroker, open_huton, start_sentinel
 
 __all__ = ["TABLE_HEAD", "Setup", "compare", "open_setups"]
 

@@ -1,6 +1,6 @@
 """Run workflows of five steps on three agents while workers and leaders are killed, and count each step's effects.
 
-python -m tests.queues.workflows [--workflows N] [--kills N] [--plain-steps]
+python -m tests.system.task_queues.workflows [--workflows N] [--kills N] [--plain-steps]
 
 Each transactional step increments its own counter, so every counter must end at 1. Every other workflow also sleeps.
 Half of the workflows share keys with ``limit=1``, so their steps must take effect one by one, in order.
@@ -23,8 +23,8 @@ import click
 
 from huton.bench.clusters import huton_cluster
 from huton.tasks import TaskFailed, Tasks
-from tests.queues.exactly_once import BATCH, CONCURRENCY, KILLS_PER_LEADER_KILL, until_available
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.system.task_queues.exactly_once import BATCH, CONCURRENCY, KILLS_PER_LEADER_KILL, until_available
 
 STEPS = 5
 WORKERS = 2
@@ -148,4 +148,4 @@ def main(workflows, kills, plain_steps):
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m tests.queues.workflows")
+    main(prog_name="python -m tests.system.task_queues.workflows")

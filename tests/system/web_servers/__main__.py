@@ -12,7 +12,7 @@ import click
 
 import huton
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
-from tests.workers.server import SERVERS, Client, counting, kill, serving
+from tests.system.web_servers.server import SERVERS, Client, counting, kill, serving
 
 
 @click.command()
@@ -51,4 +51,4 @@ def _has_responded(client: Client, since: float) -> bool:
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m tests.workers")
+    main(prog_name="python -m tests.system.web_servers")

@@ -20,12 +20,15 @@ from huton.cli.agent_process import free_addresses
 from huton.config import Address
 from tests.support.waiting import DEADLINE_S, wait_until
 
-ROOT: Final = Path(__file__).parents[2]
+ROOT: Final = Path(__file__).parents[3]
 
 SERVERS: Final = {
-    "gunicorn": "gunicorn --workers 4 --bind {bind} {timeouts} tests.workers.wsgi:app",
-    "gunicorn --preload": "gunicorn --preload --workers 4 --bind {bind} {timeouts} tests.workers.wsgi:app",
-    "uvicorn": "uvicorn --workers 4 --host {bind.host} --port {bind.port} --log-level warning tests.workers.asgi:app",
+    "gunicorn": "gunicorn --workers 4 --bind {bind} {timeouts} tests.system.web_servers.wsgi:app",
+    "gunicorn --preload": "gunicorn --preload --workers 4 --bind {bind} {timeouts} tests.system.web_servers.wsgi:app",
+    "uvicorn": (
+        "uvicorn --workers 4 --host {bind.host} --port {bind.port} --log-level warning"
+        " tests.system.web_servers.asgi:app"
+    ),
 }
 
 

@@ -23,7 +23,7 @@ from huton._util.version import DATA_VERSION, HELD_VERSION_MIN
 from huton.cli.agent_process import free_addresses
 from tests.support.releases import RELEASED, released_python, releases
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
-from tests.workers.server import Client, Server, node_processes
+from tests.system.web_servers.server import Client, Server, node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.waiting import wait_until
-from tests.workers.server import SERVERS, Client, counting, kill, serving
+from tests.system.web_servers.server import SERVERS, Client, counting, kill, serving
 
 pytestmark = pytest.mark.real_time
 

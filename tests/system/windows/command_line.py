@@ -15,7 +15,7 @@ from huton._util.pytest_session import configs
 from huton.cli.commands.backup import _write_file
 from huton.testing.search.rerun import current_test_id
 from tests.support.waiting import wait_until
-from tests.windows.embedded import VALUE, open_embedded
+from tests.system.windows.embedded import VALUE, open_embedded
 
 HUTON = (sys.executable, "-m", "huton")
 

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 import pytest
 
 import huton
-from tests.node.cluster import local_cluster
+from tests.runtime.node.cluster import local_cluster
 from tests.support.waiting import DEADLINE_S, sleep_at_least
 
 

@@ -17,8 +17,8 @@ import pytest
 import huton.sync
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.waiting import DEADLINE_S
-from tests.windows.programs import open_data
-from tests.windows.wine import ROOT, python_under_wine
+from tests.system.windows.programs import open_data
+from tests.system.windows.wine import ROOT, python_under_wine
 
 pytestmark = [pytest.mark.real_time, pytest.mark.timeout(900)]  # The first test also sets Wine up.
 
@@ -123,11 +123,11 @@ def test_project_that_uses_pytest(windows: list[str]) -> None:
     ],
 )
 def test_command_line(windows: list[str], name: str) -> None:
-    run(windows, "-m", "tests.windows.command_line", name)
+    run(windows, "-m", "tests.system.windows.command_line", name)
 
 
 def test_embedded_nodes_command_line_and_simulated_programs(windows: list[str]) -> None:
-    run(windows, "-m", "tests.windows.embedded")
+    run(windows, "-m", "tests.system.windows.embedded")
 
 
 def test_cluster_of_both_systems(windows: list[str]) -> None:

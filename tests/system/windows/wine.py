@@ -1,4 +1,4 @@
-"""Run Python for Windows under Wine: ``python -m tests.windows.wine DIRECTORY [ARGUMENTS OF PYTHON]``.
+"""Run Python for Windows under Wine: ``python -m tests.system.windows.wine DIRECTORY [ARGUMENTS OF PYTHON]``.
 
 DIRECTORY gets a Wine prefix and a virtual environment. ``WINDOWS_PYTHON`` is the path of a ``python.exe`` of version
 3.12; the default is the one that ``.ci/install`` installs.
@@ -17,7 +17,7 @@ from pathlib import Path
 
 from tests.support.files import find_files
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 TRIO_WORKAROUND = """
 _get_underlying_socket = lambda sock, *, which=None, real=_get_underlying_socket: real(sock)

@@ -14,7 +14,7 @@ from huton.config import load_server_tls, load_tls
 
 pytestmark = pytest.mark.real_time
 
-PAGE = Path(__file__).parents[2] / "docs/operate/security.md"
+PAGE = Path(__file__).parents[3] / "docs/operate/security.md"
 
 
 @pytest.fixture

@@ -1,6 +1,6 @@
 """What a client does with the generator's commands: writes, transactions, reads, scans and trials.
 
-The simulator and ``tests/kv/test_value_model.py`` both use this module, and apply the writes in their own ways.
+The simulator and ``tests/core/kv/test_value_model.py`` both use this module, and apply the writes in their own ways.
 """
 
 from __future__ import annotations

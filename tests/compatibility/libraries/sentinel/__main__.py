@@ -24,13 +24,13 @@ import trustme
 
 import huton.sync
 from huton._util.security.keys import CLUSTER_KEY, encode_key
-from tests.libraries.environments import Environment, prepare
-from tests.libraries.expectations import Expectation
-from tests.node.cluster import free_address
-from tests.queues.applications import code_blocks
-from tests.queues.brokers import Failure, open_huton
+from tests.compatibility.libraries.environments import Environment, prepare
+from tests.compatibility.libraries.expectations import Expectation
+from tests.runtime.node.cluster import free_address
 from tests.support.releases import released_python
 from tests.support.waiting import wait_until
+from tests.system.task_queues.applications import code_blocks
+from tests.system.task_queues.brokers import Failure, open_huton
 
 HERE: Final = Path(__file__).parent
 PACKAGES: Final = {"client.py": ("celery[redis]", "rq", "django-redis", "obstore"), "client.js": ("ioredis", "redis")}
@@ -177,4 +177,4 @@ def _send(clients: Mapping[str, subprocess.Popen[bytes]], directory: Path, line:
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m tests.libraries.sentinel")
+    main(prog_name="python -m tests.compatibility.libraries.sentinel")

@@ -19,7 +19,7 @@ from typing import Final
 from strike import leader_dies
 
 # The repository's root stays off the path, because a library may install its own package named ``tests``.
-sys.path.append(str(Path(__file__).parents[2] / "support"))
+sys.path.append(str(Path(__file__).parents[3] / "support"))
 from waiting import DEADLINE_S, WaitTimeout, until, wait_until  # noqa: F401  # The programs use it.
 
 PORT: Final = int(os.environ["REDIS_PORT"])

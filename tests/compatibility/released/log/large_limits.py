@@ -15,8 +15,18 @@ from huton.core.replica.sessions.encoding import (
     encode_command,
     encode_open_client_session,
 )
-from tests.released.log.recorder import BUCKET, MIB, SECOND, Recorder, call, encode, multi, script, section
-from tests.released.log.replay import FILLER
+from tests.compatibility.released.log.recorder import (
+    BUCKET,
+    MIB,
+    SECOND,
+    Recorder,
+    call,
+    encode,
+    multi,
+    script,
+    section,
+)
+from tests.compatibility.released.log.replay import FILLER
 
 REFUSED = "redis.call('SWAPDB', 0, 1)"
 """Aborts a script, so that its writes are neither stored nor compared."""

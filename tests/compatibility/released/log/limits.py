@@ -39,8 +39,18 @@ from huton.core.replica.sessions.encoding import (
     encode_command,
     encode_open_client_session,
 )
-from tests.released.log.recorder import BUCKET, MIB, SECOND, Recorder, call, encode, multi, script, section
-from tests.released.log.replay import FILLER
+from tests.compatibility.released.log.recorder import (
+    BUCKET,
+    MIB,
+    SECOND,
+    Recorder,
+    call,
+    encode,
+    multi,
+    script,
+    section,
+)
+from tests.compatibility.released.log.replay import FILLER
 
 
 def items(count: int, size: int = 0, first: int = 0) -> tuple[tuple[bytes, bytes], ...]:

@@ -1,6 +1,6 @@
 """Replay a section with one constant changed, and print the first difference.
 
-usage: python -m tests.released.log.mutate LOG SECTION FILE CONSTANT CHANGE
+usage: python -m tests.compatibility.released.log.mutate LOG SECTION FILE CONSTANT CHANGE
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ def main(log: str, section: str, file: str, constant: str, change: str) -> None:
         return compile(source, file, "exec") if loader.path == file else original(loader, name)
 
     SourceFileLoader.get_code = get_code
-    sys.stdout.write(import_module("tests.released.log.replay").first_difference(Path(log), section) or "")
+    sys.stdout.write(
+        import_module("tests.compatibility.released.log.replay").first_difference(Path(log), section) or ""
+    )
 
 
 if __name__ == "__main__":

@@ -1,11 +1,11 @@
-"""Record the log of a release, as ``tests/released/format-N/log.zip``.
+"""Record the log of a release, as ``tests/compatibility/released/format-N/log.zip``.
 
 Always record with the release's own package, never with later code. The recorder imports private modules, so run it
 before any of them moves, or else from a copy of ``tests/`` whose imports have the release's paths:
 
     git worktree add --detach ../release RELEASE
     git -C ../release sparse-checkout set huton
-    PYTHONPATH=../release:. python -P -m tests.released.log.record
+    PYTHONPATH=../release:. python -P -m tests.compatibility.released.log.record
 
 The sections describe the newest release. The history has those that recorded the earlier logs.
 """
@@ -17,10 +17,10 @@ from pathlib import Path
 from zipfile import ZIP_LZMA, ZipFile, ZipInfo
 
 from huton.core.raft.types import DATA_VERSION
-from tests.released.log import large_limits, limits, workloads  # noqa: F401  # they fill SECTIONS
-from tests.released.log.inventory import PACKAGE, constants
-from tests.released.log.recorder import SECTIONS, Recorder, encode
-from tests.released.log.replay import Index
+from tests.compatibility.released.log import large_limits, limits, workloads  # noqa: F401  # they fill SECTIONS
+from tests.compatibility.released.log.inventory import PACKAGE, constants
+from tests.compatibility.released.log.recorder import SECTIONS, Recorder, encode
+from tests.compatibility.released.log.replay import Index
 
 
 def main() -> None:

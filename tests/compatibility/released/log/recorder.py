@@ -19,7 +19,7 @@ from huton.core.statemachine import ApplyContext
 from huton.core.wire.forwarding import WriteOutcome
 from huton.errors import CommandFailed
 from huton.sim.workloads.datatypes.generator import BUCKETS, UNIX_TIME_NS
-from tests.released.log.replay import Entry, Member, Section, to_pieces
+from tests.compatibility.released.log.replay import Entry, Member, Section, to_pieces
 
 BUCKET = BUCKETS[0]
 SECOND = 10**9

@@ -37,10 +37,21 @@ from huton.core.raft.cluster_clock import GAP_NS_MAX
 from huton.core.raft.types import DATA_VERSION
 from huton.core.replica.sessions.encoding import REGISTER_SESSION, encode_command, encode_open_client_session
 from huton.sim.workloads.datatypes.generator import BUCKETS, KEYS, SYNTAX, CommandGenerator, command_names
-from tests.lua.programs import Generator, mutate
-from tests.released.log.inventory import lua_functions
-from tests.released.log.recorder import BUCKET, SECOND, WAYS, Recorder, call, encode, has_failed, multi, script, section
-from tests.released.log.replay import FILLER
+from tests.compatibility.released.log.inventory import lua_functions
+from tests.compatibility.released.log.recorder import (
+    BUCKET,
+    SECOND,
+    WAYS,
+    Recorder,
+    call,
+    encode,
+    has_failed,
+    multi,
+    script,
+    section,
+)
+from tests.compatibility.released.log.replay import FILLER
+from tests.core.lua.programs import Generator, mutate
 
 TYPES = dict(zip(COMMAND_SINCE, inspect.multi_type_info(COMMAND_SINCE), strict=True))
 

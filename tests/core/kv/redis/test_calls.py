@@ -46,7 +46,7 @@ from huton.core.kv.trees.audit import audit_collections
 from huton.core.kv.work import TOO_MUCH_WORK
 from huton.core.statemachine import ApplyContext
 from huton.errors import CommandFailed, InvalidRequest, NotAnInteger, ValueTooLarge, WrongType
-from tests.kv.call_harness import BUCKET, CallHarness, make_call
+from tests.core.kv.call_harness import BUCKET, CallHarness, make_call
 
 SECOND = 10**9
 

@@ -13,7 +13,7 @@ from huton.core.kv.redis.refusals import REFUSALS_ABORT_SINCE
 from huton.core.kv.scripts.operation import ScriptCall
 from huton.core.kv.transactions import evaluate_reads
 from huton.errors import CommandFailed
-from tests.kv.call_harness import BUCKET, CallHarness, make_call
+from tests.core.kv.call_harness import BUCKET, CallHarness, make_call
 
 REFUSALS = {
     "reply": ("SRANDMEMBER", "s", -2_000_001),

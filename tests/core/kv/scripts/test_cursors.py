@@ -7,7 +7,7 @@ import pytest
 from huton._server.redis.server_state import ScanCursors
 from huton.core.kv.scripts.repair import audit_scripts
 from huton.errors import CommandFailed
-from tests.kv.scripts.harness import Scripts, operation
+from tests.core.kv.scripts.harness import Scripts, operation
 
 NAMES = [b"%03d" % number + b"x" * 300 for number in range(70)]
 SCANS = [b"'SCAN'", b"'HSCAN', 'h'", b"'SSCAN', 's'", b"'ZSCAN', 'z'"]

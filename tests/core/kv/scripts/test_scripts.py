@@ -17,7 +17,7 @@ from huton.core.kv.scripts.redis_api import NEEDS_SPACE
 from huton.core.kv.work import TOO_MUCH_WORK
 from huton.core.statemachine import ENTRY_FULL
 from huton.errors import CommandFailed, PermissionDenied
-from tests.kv.scripts.harness import Scripts, operation
+from tests.core.kv.scripts.harness import Scripts, operation
 
 pytestmark = pytest.mark.usefixtures("low_limits")
 

@@ -1,4 +1,4 @@
-"""The limits of the bit commands. ``tests/kv/test_value_model.py`` checks their replies."""
+"""The limits of the bit commands. ``tests/core/kv/test_value_model.py`` checks their replies."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from huton.core.kv.limits import V9_VALUE_BYTES_MAX
 from huton.core.kv.redis.calls import Call
 from huton.core.kv.redis.refusals import Unsupported
 from huton.errors import CommandFailed
-from tests.kv.call_harness import BUCKET, CallHarness
-from tests.kv.scripts.harness import Scripts
+from tests.core.kv.call_harness import BUCKET, CallHarness
+from tests.core.kv.scripts.harness import Scripts
 
 
 @pytest.mark.parametrize("command", ["SETBIT k {} 1", "BITFIELD k SET u8 0 1 INCRBY u1 {} 1"])

@@ -18,7 +18,7 @@ from huton.core.replica.autopilot.policy import (
     may_stop,
 )
 from huton.core.wire.autopilot import Phase, PhaseApproved, PhaseReport
-from tests.replica.cluster import Cluster
+from tests.core.replica.cluster import Cluster
 
 DOWN = {"is_up": False, "is_caught_up": False}
 STATES = {

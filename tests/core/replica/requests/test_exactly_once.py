@@ -12,7 +12,7 @@ from huton.core.replica import Answer, Receive
 from huton.core.replica.sessions.encoding import decode_commands, encode_batch
 from huton.core.wire.forwarding import ForwardWrites, PeerMessage
 from huton.errors import NoLeader, Overloaded
-from tests.replica.cluster import Cluster
+from tests.core.replica.cluster import Cluster
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from huton.core.replica.sessions.client import ClientSession
 from huton.core.replica.sessions.table import CLIENT_SESSION_ID_BASE
 from huton.core.wire.forwarding import OutcomeStatus, WriteAnswers
 from huton.errors import NoLeader, SessionExpired, command_failed
-from tests.replica.cluster import Cluster
+from tests.core.replica.cluster import Cluster
 
 DONE = Answer(RequestId(1), b"done")
 

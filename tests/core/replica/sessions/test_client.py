@@ -28,8 +28,8 @@ from huton.core.storage.memory import MemoryStorage
 from huton.core.storage.overlay import Overlay
 from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.errors import SessionExpired
-from tests.replica.sessions.test_table import Counter
-from tests.storage.dict_state import DictState
+from tests.core.replica.sessions.test_table import Counter
+from tests.core.storage.dict_state import DictState
 
 IDLE = 100
 NODE_SESSION = 1

@@ -26,7 +26,7 @@ from huton.core.storage.memory import MemoryStorage
 from huton.core.storage.overlay import Overlay
 from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.errors import CommandFailed, CorruptRecord
-from tests.storage.dict_state import DictState
+from tests.core.storage.dict_state import DictState
 
 IDLE = 1000
 

@@ -10,7 +10,7 @@ from huton.core.kv.commands import Acquire
 from huton.core.kv.coordination.locks import get_lock
 from huton.core.replica import CommandSource
 from huton.errors import NoLeader
-from tests.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 
 S = 1_000_000_000
 

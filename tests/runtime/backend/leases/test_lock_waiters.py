@@ -11,7 +11,7 @@ from huton._runtime.eventloop.coroutines import CallbackFuture, Coroutine
 from huton.core.kv.commands import Acquire, Release, encode_command
 from huton.core.kv.coordination.locks import CLAIM_WINDOW_NS, WAITERS_MAX, acquirable_at, get_lock
 from huton.core.kv.coordination.semaphores import AcquirePermit, ReleasePermit, permit_waiter_times
-from tests.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 
 NAME = b"job"
 TICK_NS = CLAIM_WINDOW_NS // 2

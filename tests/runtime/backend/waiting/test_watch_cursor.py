@@ -27,7 +27,7 @@ from huton.core.kv.commands import (
 from huton.core.kv.keyspace import record_value
 from huton.core.kv.machine import KeyValueMachine
 from huton.core.statemachine import context
-from tests.backend.fake_backend import FakeBackend, run_now
+from tests.runtime.backend.fake_backend import FakeBackend, run_now
 
 SECOND = 1_000_000_000
 

@@ -15,7 +15,7 @@ from huton._runtime.node.request_waiters import WriteWaiters
 from huton.core.kv.commands import encode_command
 from huton.core.kv.queues.commands import PutJobs, TakeJobs
 from huton.core.kv.queues.state import QUEUE_NAMESPACE
-from tests.node.cluster import local_cluster
+from tests.runtime.node.cluster import local_cluster
 from tests.support.waiting import DEADLINE_S, until
 
 PUT = encode_command(PutJobs(b"q", (b"",)))

@@ -25,8 +25,8 @@ from huton.core.peers import PeerConnection, Peers
 from huton.core.raft.messages import PreVoteReply
 from huton.core.raft.types import Term
 from huton.errors import StorageError, ViewExpired
-from tests.node.cluster import local_cluster, single_node_config, wait_caught_up, write
-from tests.node.transport.harness import RecordingNode
+from tests.runtime.node.cluster import local_cluster, single_node_config, wait_caught_up, write
+from tests.runtime.node.transport.harness import RecordingNode
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

@@ -8,7 +8,7 @@ import pytest
 
 from huton._runtime.node.logs import outages as outage_log
 from huton.core.raft.types import NodeId
-from tests.node.cluster import local_cluster
+from tests.runtime.node.cluster import local_cluster
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

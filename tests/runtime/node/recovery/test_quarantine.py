@@ -17,7 +17,7 @@ from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, is
 from huton._server.http.diagnostics import diagnose
 from huton.core.replica import Replica
 from huton.errors import NoLeader, ViewExpired
-from tests.node.cluster import LocalCluster, local_cluster, write
+from tests.runtime.node.cluster import LocalCluster, local_cluster, write
 from tests.support.command import huton
 from tests.support.waiting import until
 

@@ -16,7 +16,7 @@ from huton._lmdb.verify import open_file_tree
 from huton._runtime.node.driver import ReplicaDriver
 from huton.core.raft.events import Timeout
 from huton.errors import CorruptRecord, NoLeader, OutcomeUnknown, StorageError
-from tests.node.cluster import local_cluster, local_contents, single_node_config, wait_caught_up, write
+from tests.runtime.node.cluster import local_cluster, local_contents, single_node_config, wait_caught_up, write
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

@@ -1,6 +1,6 @@
 """Nodes with only a peer transport and no replica, which record everything that they receive.
 
-Import it as ``tests.node.transport.harness``.
+Import it as ``tests.runtime.node.transport.harness``.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from huton.core.wire.forwarding import PeerMessage
 from huton.core.wire.frames import Frame, FrameReader
 from huton.core.wire.handshake import DurableState, Hello, ProcessId
 from huton.errors import RemoteError, WrongCluster
-from tests.node.cluster import free_address
+from tests.runtime.node.cluster import free_address
 from tests.support.steady_clock import SteadyClock
 
 __all__ = ["CLUSTER", "RecordingNode"]

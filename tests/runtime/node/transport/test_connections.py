@@ -22,8 +22,8 @@ from huton.core.wire.frames import FRAME_BYTES_MAX, FrameKind, FrameReader, enco
 from huton.core.wire.handshake import Hello, Refusal, RefusalReason, decode_handshake, encode_handshake
 from huton.core.wire.messages import encode_message
 from huton.errors import WrongCluster
-from tests.node.cluster import single_node_config
-from tests.node.transport.harness import CLUSTER, RecordingNode
+from tests.runtime.node.cluster import single_node_config
+from tests.runtime.node.transport.harness import CLUSTER, RecordingNode
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

@@ -9,8 +9,8 @@ import pytest
 from huton.core.peers import AddressBook
 from huton.core.wire.handshake import MemberAddress
 from huton.errors import InvalidRequest
-from tests.node.cluster import LocalCluster, local_cluster, wait_caught_up
-from tests.storage.harness import open_lmdb_storage
+from tests.core.storage.harness import open_lmdb_storage
+from tests.runtime.node.cluster import LocalCluster, local_cluster, wait_caught_up
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from huton._server.redis.commands.clients import client as run_client
-from tests.access.harness import OWN, log_in, open_secured, resp
+from tests.core.access.harness import OWN, log_in, open_secured, resp
 from tests.server.harness import in_thread, open_servers, read_until
 from tests.server.redis.test_connection import connect
 from tests.support.waiting import DEADLINE_S, wait_until

@@ -1,4 +1,7 @@
-"""Examples of the commands on lists, sets and sorted sets. ``tests/conformance`` compares them all with Redis."""
+"""Examples of the commands on lists, sets and sorted sets.
+
+``tests/compatibility/redis`` compares them all with Redis.
+"""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.access.harness import log_in, open_secured, resp
+from tests.core.access.harness import log_in, open_secured, resp
 from tests.server.harness import read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

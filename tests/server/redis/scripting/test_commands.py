@@ -1,4 +1,4 @@
-"""EVAL, EVALSHA and SCRIPT through real connections. tests/kv/scripts has the details of their effects."""
+"""EVAL, EVALSHA and SCRIPT through real connections. tests/core/kv/scripts has the details of their effects."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import redis
 import trio
 
 from huton.core.kv.scripts import operation
-from tests.access.harness import open_secured, resp
+from tests.core.access.harness import open_secured, resp
 from tests.server.harness import in_thread, open_servers, read_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
