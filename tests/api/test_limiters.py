@@ -19,7 +19,7 @@ from huton._api.rate_limits import hit_command, submit_hit
 from huton._runtime.backend.submit import submit
 from huton.core.kv.coordination.semaphores import AcquirePermit, scan_semaphores
 from huton.core.kv.results import LockResult
-from tests.api.test_expiry import FakeBackend
+from tests.runtime.backend.fake_backend import FakeBackend
 from tests.runtime.node.cluster import single_node_config
 from tests.support.forking import forked_child
 from tests.support.waiting import DEADLINE_S, until

@@ -21,7 +21,7 @@ from click.testing import CliRunner
 from huton._server.agent import ListenAddresses
 from huton.cli import main
 from huton.cli.client.http_client import HttpClient
-from tests.cli.commands.test_status import wait_for_reason
+from tests.cli.readiness import wait_for_reason
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
 from tests.support.command import huton
 from tests.support.fake_dns import NAME, FakeDns

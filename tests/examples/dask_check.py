@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import huton
-from tests.api.test_pickled_functions import run_in
+from tests.api.pickled_functions import run_in
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until

@@ -12,7 +12,6 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from functools import cache
 from graphlib import CycleError, TopologicalSorter
 from importlib import metadata
 from pathlib import Path
@@ -21,11 +20,8 @@ from typing import Final, TypeGuard, get_origin
 import pytest
 
 import huton
+from tests.repository.source_rules import MODULES, PACKAGE, ROOT, offences_in, parse, position
 from tests.support.files import find_files
-
-ROOT: Final = Path(__file__).parents[2]
-PACKAGE: Final = ROOT / "huton"
-MODULES: Final = find_files(PACKAGE, "**/*.py")
 
 IO_MODULES: Final = (
     # The simulator has its own storage.
@@ -172,17 +168,6 @@ SIMULATED: Final = sorted(
 def names(paths: Sequence[Path]) -> list[str]:
     """Return paths relative to the root of the repository."""
     return [path.relative_to(ROOT).as_posix() for path in paths]
-
-
-@cache
-def parse(path: Path) -> ast.Module:
-    """Return the syntax tree of *path*, cached for all rules."""
-    return ast.parse(path.read_text())
-
-
-def offences_in(paths: Sequence[Path], rule: Callable[[ast.Module], Iterable[str]]) -> list[str]:
-    """Return the violations of *rule* in *paths*, each prefixed with its file name."""
-    return [f"{path.relative_to(ROOT)}: {offence}" for path in paths for offence in rule(parse(path))]
 
 
 # ---------------------------------------------------------------- determinism
@@ -351,10 +336,6 @@ def is_set_type(annotation: ast.expr) -> bool:
     outer = annotation.value if isinstance(annotation, ast.Subscript) else annotation
     name = outer.attr if isinstance(outer, ast.Attribute) else outer.id if isinstance(outer, ast.Name) else ""
     return name in ("set", "frozenset", "AbstractSet", "MutableSet", "FrozenSet")
-
-
-def position(node: ast.AST) -> str:
-    return f"line {getattr(node, 'lineno', '?')}"
 
 
 Rule = Callable[[ast.AST], Iterator[str]]

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.repository.test_conventions import MODULES, PACKAGE, parse
+from tests.repository.source_rules import MODULES, PACKAGE, parse
 from tests.support.files import find_files
 
 FRAMES = re.compile(

@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from tests.repository.test_conventions import MODULES, PACKAGE, offences_in, position
+from tests.repository.source_rules import MODULES, PACKAGE, offences_in, position
 
 REPLACEMENTS: Final = ("file_locks", "identity", "socket_patches", "sockets", "trio_sockets")
 """These modules imitate ``fcntl``, ``os``, ``select`` and ``socket`` for simulated programs."""

@@ -26,11 +26,11 @@ from huton._runtime.node import tls_reload
 from huton.cli.client.http_client import HttpClient
 from huton.config import Address, Tls, load_client_tls, load_tls
 from huton.errors import HutonError, NoLeader, NotCertified
-from tests.server.test_revoked_certificates import AUTHORITY, member, tls_of, write_list
+from tests.server.certificates import AUTHORITY, member, tls_of, write_list
 from tests.support.agents import free_addresses
 from tests.support.command import huton
+from tests.support.tls import handshake
 from tests.support.waiting import DEADLINE_S, until, wait_until
-from tests.util.security.test_tls import handshake
 
 pytestmark = pytest.mark.real_time
 

@@ -36,3 +36,11 @@ def with_faults(schedule: Schedule, *lines: str) -> Schedule:
     """Return *schedule* with its faults replaced by *lines*, which use the schedule file format."""
     head = write_schedule(attrs.evolve(schedule, faults=()))
     return read_schedule("\n".join((head, *lines)) + "\n")
+
+
+BUSY = (
+    '{"v": 2, "seed": 2, "nodes": 3, "duration": "3s", "heal_at": "2s", "grace": "1s", "operators": 0, '
+    '"data_version": 7, "build_version": 7, "log_entries_kept": 0, "compact_entries": 1, '
+    '"disk": {"overlay_bytes_max": 300}, "workload": {"clients": 1, "think": "80ms", "watchers": 2, "lockers": 1}}\n'
+    '{"id": "f1", "do": "crash", "at": "700ms", "node": "n1", "for": "700ms"}\n'
+)

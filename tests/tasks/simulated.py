@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import threading
+import time
 from functools import partial
 
 import pytest
+import trio
 
 import huton
 from huton.tasks import Tasks
@@ -52,3 +55,15 @@ def start_worker_on(tasks, worker, **options):
         start_worker(tasks, **options)
     else:
         start_async(partial(tasks.awork, **options), worker)
+
+
+def work(tasks, style, *pauses):
+    """Run a burst now, and one after each of *pauses*."""
+    for seconds in (0, *pauses):
+        time.sleep(seconds)
+        if style == "trio":
+            trio.run(partial(tasks.awork, burst=True))
+        elif style == "awork":
+            asyncio.run(tasks.awork(burst=True))
+        else:
+            tasks.work(burst=True)

@@ -9,14 +9,13 @@ from datetime import UTC, datetime
 from functools import partial
 
 import pytest
-import trio
 
 from huton.tasks import Retry, StepFailed, TaskFailed
 from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import ASYNCIO, complete
 from huton.tasks._replay import Finding, Replayer
 from tests.tasks.random_workflows import concurrently, resolved
-from tests.tasks.simulated import simulated, start_worker
+from tests.tasks.simulated import simulated, start_worker, work
 
 pytestmark = pytest.mark.slow
 
@@ -25,18 +24,6 @@ every_style = pytest.mark.parametrize("style", ["plain", "asyncio", "trio"])
 
 def declare(tasks, style, flow):
     return tasks.workflow((lambda context: complete(flow(context))) if style == "plain" else flow, name="flow")
-
-
-def work(tasks, style, *pauses):
-    """Run a burst now, and one after each of *pauses*."""
-    for seconds in (0, *pauses):
-        time.sleep(seconds)
-        if style == "trio":
-            trio.run(partial(tasks.awork, burst=True))
-        elif style == "awork":
-            asyncio.run(tasks.awork(burst=True))
-        else:
-            tasks.work(burst=True)
 
 
 @every_style

@@ -18,9 +18,8 @@ from huton.tasks._calls.runtimes import ASYNCIO
 from huton.tasks._replay import Replayer
 from tests.tasks import random_deployments
 from tests.tasks.random_workflows import concurrently
-from tests.tasks.simulated import simulated, start_worker
-from tests.tasks.test_blocks import work
-from tests.tasks.test_timeouts import with_fail_after, with_timeout, with_wait, with_wait_for
+from tests.tasks.simulated import simulated, start_worker, work
+from tests.tasks.timeout_styles import with_fail_after, with_timeout, with_wait, with_wait_for
 
 slow = pytest.mark.slow
 

@@ -16,9 +16,8 @@ from huton.tasks._calls.runtimes import ASYNCIO, TRIO, complete, current_runtime
 from huton.tasks._replay import Replayer
 from tests.tasks import random_deployments
 from tests.tasks.random_workflows import resolved
-from tests.tasks.simulated import simulated
-from tests.tasks.test_blocks import work
-from tests.tasks.test_timeouts import with_fail_after, with_timeout, with_wait_for
+from tests.tasks.simulated import simulated, work
+from tests.tasks.timeout_styles import with_fail_after, with_timeout, with_wait_for
 
 pytestmark = pytest.mark.slow
 

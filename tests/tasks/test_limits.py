@@ -14,19 +14,13 @@ from uuid import UUID
 import pytest
 
 import huton
-from huton._api.bridge.limiters import list_holders
 from huton._runtime.runs.store import RunStore
 from huton._runtime.worker_channels import Announcement
 from huton.tasks import TaskFailed, Tasks, UnknownRun
+from tests.tasks.leftovers import leftovers
 from tests.tasks.simulated import WORKERS, simulated, start_worker, start_worker_on
 
 pytestmark = pytest.mark.slow
-
-
-def leftovers(tasks):
-    scan = tasks.node.bucket("tasks").scan
-    holders = [each for queue in tasks.node.queues() for each in list_holders(tasks.node, queue, b"", 10)[0]]
-    return holders + [entry.key for prefix in ("limit/", "slot/", "ticket/", "stray/") for entry in scan(prefix)]
 
 
 @pytest.mark.parametrize(("limit", "worker"), [(1, "asyncio"), pytest.param(2, "trio", marks=pytest.mark.long)])

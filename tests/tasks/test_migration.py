@@ -18,8 +18,8 @@ from huton._runtime.worker_channels import Announcement
 from huton.tasks import TaskFailed, Tasks, UnknownRun
 from huton.tasks._worker import migration
 from tests.support.waiting import DEADLINE_S
+from tests.tasks.leftovers import leftovers
 from tests.tasks.simulated import simulated, start_worker
-from tests.tasks.test_limits import leftovers
 
 pytestmark = pytest.mark.slow
 

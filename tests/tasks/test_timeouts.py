@@ -17,24 +17,7 @@ from huton.tasks import TaskFailed, Tasks
 from huton.tasks._workflows import timeouts
 from tests.tasks.random_workflows import concurrently
 from tests.tasks.simulated import simulated, start_worker
-
-
-async def with_timeout(seconds, wait):
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            return await wait()
-    return None
-
-
-async def with_wait_for(seconds, wait):
-    with suppress(TimeoutError):
-        return await asyncio.wait_for(wait(), seconds)
-    return None
-
-
-async def with_wait(seconds, wait):
-    await asyncio.wait([task := asyncio.ensure_future(wait())], timeout=seconds)
-    return None if task.cancel() else task.result()
+from tests.tasks.timeout_styles import with_fail_after, with_timeout, with_wait, with_wait_for
 
 
 async def with_wrapper(seconds, wait):
@@ -51,12 +34,6 @@ async def with_wrapper(seconds, wait):
 
 async def with_move_on_after(seconds, wait):
     with trio.move_on_after(seconds):
-        return await wait()
-    return None
-
-
-async def with_fail_after(seconds, wait):
-    with suppress(trio.TooSlowError), trio.fail_after(seconds):
         return await wait()
     return None
 

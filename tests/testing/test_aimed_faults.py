@@ -6,9 +6,7 @@ each bug, and whether the corrected version passes them all.
 
 from __future__ import annotations
 
-import asyncio
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 from uuid import uuid4
@@ -16,10 +14,9 @@ from uuid import uuid4
 import pytest
 
 import huton
-from huton.testing import FAULTS, SyncCluster
-from huton.testing.search.seed_search import FailedRun, SeedSearch
-
-ERRORS = (huton.NoLeader, huton.OutcomeUnknown, huton.Overloaded, huton.StorageFull, TimeoutError)
+from huton.testing import SyncCluster
+from huton.testing.search.seed_search import FailedRun
+from tests.testing.aimed_faults import Example, search_for, stale_local_read, timeout_taken_for_failure
 
 
 def retry_after_unknown_outcome(cluster: SyncCluster, is_fixed: bool) -> None:
@@ -34,18 +31,6 @@ def retry_after_unknown_outcome(cluster: SyncCluster, is_fixed: bool) -> None:
 
     cluster.start(deposit, on="n1").wait()
     assert int(cluster.bucket("account").get("balance", b"0")) <= 10
-
-
-def timeout_taken_for_failure(cluster: SyncCluster, is_fixed: bool) -> None:
-    async def order(node: huton.aio.Node) -> str:
-        try:
-            await asyncio.wait_for(node.bucket("orders", codec="json").set("7", {"item": "tea"}), 1)
-        except ERRORS:
-            return "unknown" if is_fixed else "refused"
-        return "accepted"
-
-    answer = cluster.start(order, on="n2", loop="asyncio").wait()["n2"]
-    assert answer != "refused" or cluster.bucket("orders").get("7") is None
 
 
 def unknown_outcome_taken_for_success(cluster: SyncCluster, is_fixed: bool) -> None:
@@ -91,28 +76,6 @@ def pause_beyond_a_long_ttl(cluster: SyncCluster, is_fixed: bool) -> None:
     assert len(set(cluster.start(work, on=("n1", "n2")).wait(within=200).values())) == 2
 
 
-def stale_local_read(cluster: SyncCluster, is_fixed: bool) -> None:
-    revoked: list[float] = []
-
-    def revoke(node: huton.sync.Node) -> None:
-        node.bucket("tokens").delete("ada")
-        revoked.append(time.monotonic())
-
-    def check(node: huton.sync.Node) -> None:
-        tokens = node.bucket("tokens")
-        while not revoked or time.monotonic() < revoked[0] + 0.5:
-            time.sleep(0.25)
-        assert (tokens.get if is_fixed else tokens.get_local)("ada") is None
-
-    cluster.bucket("tokens").set("ada", b"valid")
-    cluster.start(check, on="n2")
-    cluster.sleep(0.2)
-    cluster.start(revoke, on="n1")
-    cluster.finished()
-
-
-Example = Callable[[SyncCluster, bool], None]
-
 EXAMPLES: list[Example] = [
     retry_after_unknown_outcome,
     timeout_taken_for_failure,
@@ -121,13 +84,6 @@ EXAMPLES: list[Example] = [
     pause_beyond_a_long_ttl,
     stale_local_read,
 ]
-
-
-def search_for(example: Example, *, is_fixed: bool = False, kinds: tuple[str, ...] = tuple(FAULTS)) -> SeedSearch:
-    def test(cluster: Any) -> None:
-        example(cluster, is_fixed)
-
-    return SeedSearch(test, kinds, 10, 3, "trio", 600)
 
 
 def find_failure(example: Example, seeds: range, **settings: Any) -> FailedRun | None:

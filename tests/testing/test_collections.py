@@ -9,7 +9,7 @@ import pytest
 
 import huton
 from huton.testing import SyncCluster, simulate
-from tests.testing.search.test_report import record, report_of
+from tests.testing.search.reports import record, report_of
 
 ORDERS = 6
 

@@ -7,7 +7,7 @@ import trio
 
 import huton
 from huton.testing import Cluster, simulate
-from tests.testing.test_lock_timing import TTL, reach
+from tests.testing.lock_timing import TTL, reach
 
 
 async def hold(node: huton.Node, number: int, seconds: float, held: list[int]) -> None:

@@ -8,8 +8,7 @@ import trio
 import huton
 from huton.core.kv.coordination.locks import get_lock
 from huton.testing import Cluster, simulate
-
-TTL = 3
+from tests.testing.lock_timing import TTL, reach
 
 
 async def hold(node: huton.Node, seconds: float, held: list[str]) -> None:
@@ -17,12 +16,6 @@ async def hold(node: huton.Node, seconds: float, held: list[str]) -> None:
         held.append(node.name)
         await trio.sleep(seconds)
         await node.bucket("done").set(node.name, b"", holding=lock)
-
-
-async def reach(held: list[str], count: int) -> None:
-    """Wait until *count* programs have acquired the lock."""
-    while len(held) < count:  # virtual time
-        await trio.sleep(0.01)
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 import huton
-from tests.api.bridge.test_pickling import close_received_connections  # noqa: F401  # a fixture
+from tests.api.bridge.received_connections import close_received_connections  # noqa: F401  # a fixture
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
 import pickle
 import shutil
-import subprocess
 import sys
 import threading
 from collections.abc import Iterator
@@ -24,8 +22,8 @@ from huton._api.bridge import deferred_start
 from huton._lmdb.mapped.closed import CLOSED_FILE, load_closed_state
 from huton._runtime.shared.directory import LOG_FILE, SharedDirectory
 from huton.cli import main
+from tests.api.bridge.scripts import DURING_IMPORT, run_script
 from tests.support.closed_directories import write_and_close
-from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.system.web_servers.server import node_processes
 
@@ -57,15 +55,6 @@ def unopened(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     yield path
     assert (path / CLOSED_FILE).exists()
     assert not (path / LOG_FILE).exists()
-
-
-def run_script(code: str, path: Path, *, has_long_timeouts: bool = True) -> str:
-    environment = {**os.environ, **long_timeout_variables()} if has_long_timeouts else None
-    result = subprocess.run(
-        [sys.executable, "-c", code, path], capture_output=True, text=True, timeout=DEADLINE_S, env=environment
-    )
-    assert (result.returncode, result.stderr) == (0, "")
-    return result.stdout
 
 
 def test_threads_read_without_a_node(unopened: Path) -> None:
@@ -292,19 +281,6 @@ print([name for name, module in list(sys.modules.items()) if any(it is fake for 
 """
 
     assert run_script(code, path).replace(", '__mp_main__'", "") == "['__main__']\n"
-
-
-DURING_IMPORT = """
-import logging, os, signal, sys, threading, warnings, huton.sync
-warnings.simplefilter("ignore")
-huton._util.system.imports.QUIET_S = 600
-class Finder:
-    def find_spec(self, name, *_):
-        if name == "trio._subprocess":
-            during_import()
-bucket = huton.sync.open(sys.argv[1]).bucket("b")
-sys.meta_path.insert(0, Finder())
-"""
 
 
 @pytest.mark.slow

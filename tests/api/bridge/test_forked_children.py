@@ -14,8 +14,8 @@ import trio
 import huton
 from huton._util.fork_safety import close_in_children
 from huton.sync import Node
-from tests.runtime.shared.test_shared import make_config
 from tests.support.forking import FORKS, forked_child
+from tests.support.shared_nodes import make_config
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.real_time

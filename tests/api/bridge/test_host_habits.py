@@ -12,7 +12,7 @@ import trio
 import huton
 from huton._api.bridge import lifecycle
 from huton.config import make_directory_config
-from tests.api.bridge.test_deferred_start import DURING_IMPORT, run_script
+from tests.api.bridge.scripts import DURING_IMPORT, run_script
 from tests.contrib.django.servers import kill_node
 from tests.support.closed_directories import write_and_close
 

@@ -14,7 +14,7 @@ import pytest
 
 import huton
 from tests.runtime.node.cluster import free_address
-from tests.runtime.shared.test_shared import make_config
+from tests.support.shared_nodes import make_config
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real_time

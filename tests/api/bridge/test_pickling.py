@@ -30,6 +30,7 @@ import huton.tasks
 from huton._api.bridge.received import _Connection
 from huton._api.retries import OPTIMISTIC_ATTEMPTS
 from huton.config import load_tls
+from tests.api.bridge.received_connections import close_received_connections  # noqa: F401 - a fixture
 from tests.support.pickles import private_modules
 from tests.support.waiting import DEADLINE_S
 
@@ -43,15 +44,6 @@ class User:
     """A value for a typed bucket."""
 
     year: int
-
-
-@pytest.fixture(autouse=True)
-def close_received_connections() -> Iterator[None]:
-    """Close the connections that would otherwise stay open until the test process exits."""
-    yield
-    while _Connection._by_handle:
-        if (opened := _Connection._by_handle.popitem()[1].opened) is not None:
-            opened[0].release()
 
 
 @pytest.fixture

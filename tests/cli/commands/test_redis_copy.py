@@ -28,8 +28,8 @@ from huton.cli.redis_copy import values
 from huton.cli.redis_copy.copier import Copier
 from huton.cli.redis_copy.stores import BucketStore, RedisStore
 from huton.config import Address
-from tests.repository.test_docs import blocks_of
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.pages import blocks_of
 from tests.support.waiting import DEADLINE_S, wait_until
 
 PROGRAM = shutil.which(os.environ.get("REDIS_SERVER", "redis-server"))

@@ -12,9 +12,10 @@ from huton.cli import main
 from huton.cli.client.closed_directory import DirectoryClient
 from huton.cli.client.http_client import HttpClient
 from huton.cli.commands.status import _print_rollback
-from huton.config import Address, Config
+from huton.config import Config
 from huton.errors import HutonError
 from huton.sync import open_node
+from tests.cli.readiness import wait_for_reason
 from tests.support.agents import free_addresses, make_agents, stop_on_exit
 from tests.support.command import huton
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -48,17 +49,6 @@ def test_status_wait_times_out_with_reason(tmp_path: Path) -> None:
         wait_for_reason(unreachable, "cannot connect to ")
         wait_for_reason(lonely.http, "one is not in a cluster yet")
         assert b"\nstate      joining: waiting for " in huton("status", "--address", str(lonely.http)).stdout
-
-
-def wait_for_reason(address: Address, reason: str) -> None:
-    """Repeat ``status --wait`` until it gives *reason*. It gives another if the agent is slow to report its status."""
-
-    def error() -> str:
-        result = huton("status", "--wait", "--timeout", "0.5", "--address", str(address))
-        assert (result.returncode, result.stdout) == (3, b"")
-        return result.stderr.decode()
-
-    wait_until(lambda: error().startswith(f"Error: not ready after 0.5 s: {reason}"), error)
 
 
 @pytest.mark.slow

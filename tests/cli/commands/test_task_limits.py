@@ -12,7 +12,7 @@ import huton.sync
 from huton._runtime.runs.admin import limits
 from huton._runtime.runs.records import keys_of
 from huton.tasks import Tasks
-from tests.cli.commands.test_tasks import MARKUP, invoke
+from tests.cli.commands.task_harness import MARKUP, invoke
 from tests.runtime.node.cluster import free_address
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.support.waiting import DEADLINE_S

@@ -17,7 +17,7 @@ from huton._runtime.runs.records import Step
 from huton._runtime.worker_channels import Announcement
 from huton.core.kv.queues.commands import CreateMark, JobSettings, PutJobs, TakeJobs
 from huton.tasks import Tasks
-from tests.cli.commands.test_tasks import MARKUP, add, get, invoke, numbers, run
+from tests.cli.commands.task_harness import MARKUP, add, get, invoke, numbers, run
 from tests.core.access.harness import open_secured
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium

@@ -6,10 +6,8 @@ import json
 import re
 import time
 from contextlib import suppress
-from functools import partial
 
 import pytest
-from click.testing import CliRunner
 
 import huton
 from huton._runtime.backend.transactions.transaction_buffer import TransactionBuffer
@@ -17,9 +15,9 @@ from huton._runtime.eventloop import slices
 from huton._runtime.runs.admin import reads
 from huton._runtime.runs.records import Step
 from huton._server.http import diagnostics
-from huton.cli.commands.tasks import tasks as command
 from huton.core.kv.queues.commands import JobSettings, PutJobs, TakeJobs
 from huton.tasks import TaskCancelled, TaskFailed, Tasks
+from tests.cli.commands.task_harness import MARKUP, add, get, invoke, numbers, run
 from tests.core.access.harness import http, open_secured, secret
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium
@@ -27,31 +25,6 @@ from tests.support.jobs import add_run, apply
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
-
-MARKUP = '<img src=x onerror="window.parsed=1">\x1b[2J\x9b\u202e\ud800\r\nstatus  forged'
-
-
-def invoke(*words):
-    # With color=True, click leaves escape sequences in the output, as it does on a terminal.
-    return CliRunner().invoke(command, list(map(str, words)), color=True)
-
-
-async def run(servers, *words):
-    return await in_thread(partial(invoke, *words, "--address", servers.http["n1"]))
-
-
-async def numbers(servers, *words):
-    result = await run(servers, "runs", *words, "--json")
-    assert result.exit_code == 0, result.output
-    return [int(json.loads(line)["id"], 16) for line in result.stdout.splitlines()]
-
-
-async def add(servers, *args, **fields):
-    return await servers.node.transact(lambda transaction: add_run(transaction, *args, **fields))
-
-
-async def get(servers, target, user=""):
-    return (await http(servers, secret(user), "GET", target))[1].decode()
 
 
 async def add_markup_run(servers):

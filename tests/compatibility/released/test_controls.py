@@ -23,7 +23,7 @@ from uuid import UUID
 import pytest
 
 from huton.tasks import AsyncContext, Context, Tasks
-from tests.compatibility.released.test_tasks import opened
+from tests.compatibility.released.harness import opened
 from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
 from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S

@@ -16,14 +16,13 @@ from contextlib import closing
 from hashlib import sha256
 from math import inf
 from pathlib import Path
-from typing import Any
 
 import pytest
-import redis
 
 import huton.sync
 from huton.core.raft.types import DATA_VERSION
 from huton.errors import LockTaken
+from tests.compatibility.released.harness import Client
 from tests.runtime.node.cluster import free_address
 from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -40,17 +39,6 @@ LAST_SLOT = 10**9
 
 LOADED_SCRIPT = "4a0e3833390df32f6a7977837dc3407db8803b33"
 EVALUATED_SCRIPT = "7d3f9c463333ac34c2e4cd67faf4417ce3f35af0"
-
-
-class Client(redis.Connection):
-    """Returns replies as the server sent them."""
-
-    def __call__(self, *words: object) -> Any:
-        self.send_command(*words)
-        return self.read_response()
-
-    def close(self) -> None:
-        self.disconnect()
 
 
 @pytest.mark.parametrize("sample", EXPECTED)

@@ -14,8 +14,8 @@ import pytest
 
 import huton
 from huton._runtime.shared.deployments import RESTART_GRACE_S
-from tests.runtime.shared.test_shared import owner_pid
 from tests.support.releases import LAST_RELEASE, released_python
+from tests.support.shared_nodes import owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.system.web_servers.server import node_processes
 

@@ -16,7 +16,7 @@ from huton.core.raft.types import DATA_VERSION
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.releases import released_python
 from tests.support.waiting import DEADLINE_S, wait_until
-from tests.system.cluster.test_upgrade import at_newest_version, data_version, replace, start
+from tests.system.cluster.upgrades import at_newest_version, data_version, replace, start
 
 pytestmark = [pytest.mark.long, pytest.mark.real_time]
 

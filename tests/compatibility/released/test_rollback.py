@@ -15,7 +15,7 @@ from tests.support.agents import make_agents, stop_on_exit
 from tests.support.releases import LAST_OLDER_FORMAT, LAST_RELEASE, RELEASED, released_python
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.system.cluster.load import Writer
-from tests.system.cluster.test_upgrade import check_logs, data_version, replace, start
+from tests.system.cluster.upgrades import check_logs, data_version, replace, start
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 

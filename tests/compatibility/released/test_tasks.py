@@ -15,7 +15,7 @@ import subprocess
 import sys
 import tarfile
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
@@ -25,7 +25,7 @@ import pytest
 
 import huton.sync
 from huton.tasks import Context, TaskCancelled, TaskFailed, Tasks
-from tests.compatibility.released.test_features import Client
+from tests.compatibility.released.harness import Client, opened
 from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
 from tests.runtime.node.cluster import free_address
 from tests.support.archives import extract
@@ -117,13 +117,6 @@ def directory(tmp_path: Path, sample: str, monkeypatch: pytest.MonkeyPatch) -> P
         return tmp_path / sample
     with opened(tmp_path / "restored", restore=tmp_path / "backup"):
         return tmp_path / "restored"
-
-
-@contextmanager
-def opened(directory: Path, **settings: Any) -> Iterator[huton.sync.Node]:
-    timeouts = {"timeout": DEADLINE_S, "request_timeout": DEADLINE_S}
-    with huton.sync.open(directory, shared=False, bind=str(free_address()), **timeouts, **settings) as node:
-        yield node
 
 
 @every_sample

@@ -32,8 +32,7 @@ import pytest
 
 import huton
 from huton.tasks import AsyncContext, Context, Tasks
-from tests.compatibility.released.test_features import Client
-from tests.compatibility.released.test_tasks import opened
+from tests.compatibility.released.harness import Client, opened
 from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
 from tests.runtime.node.cluster import free_address
 from tests.support.archives import extract

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import http.client
 import json
 import os
@@ -14,6 +15,8 @@ from contextlib import contextmanager, suppress
 from http.cookies import SimpleCookie
 from pathlib import Path
 from typing import Any, Final
+
+import pytest
 
 from huton._runtime.shared.directory import OWNER_FILE
 from huton.config import Address
@@ -111,3 +114,14 @@ def running(command: str, directory: Path, **variables: str) -> Iterator[subproc
         process.wait()
         for data_dir in directory.glob("data/*"):
             kill_node(data_dir)
+
+
+LONG: Final = [pytest.mark.slow, pytest.mark.long]
+
+
+def commands(program: Path) -> list[str]:
+    """Return the shell commands in the module docstring of *program*."""
+    return (ast.get_docstring(ast.parse(program.read_text())) or "").split("\n\n", 1)[1].splitlines()
+
+
+RUNSERVER, GUNICORN, UVICORN, TEST = commands(SITE / "manage.py")

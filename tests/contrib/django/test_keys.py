@@ -12,8 +12,8 @@ from django.views.debug import ExceptionReporter
 
 import huton
 from huton.contrib.django.locations import parse_location
+from tests.support.cluster_keys import CLIENT, OLD
 from tests.support.waiting import DEADLINE_S
-from tests.util.security.test_keys import CLIENT, OLD
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -2,30 +2,33 @@
 
 from __future__ import annotations
 
-import ast
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final
 
 import pytest
 
 from huton.config import Address
-from tests.contrib.django.servers import ROOT, SITE, User, running, start, wait_until_serving
+from tests.contrib.django.servers import (
+    GUNICORN,
+    LONG,
+    ROOT,
+    RUNSERVER,
+    SITE,
+    TEST,
+    UVICORN,
+    User,
+    commands,
+    running,
+    start,
+    wait_until_serving,
+)
 from tests.support.agents import free_addresses
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.skipif(not Path("/proc/self").exists(), reason="needs /proc")]
 
-LONG: Final = [pytest.mark.slow, pytest.mark.long]
 
-
-def commands(program: Path) -> list[str]:
-    """Return the shell commands in the module docstring of *program*."""
-    return (ast.get_docstring(ast.parse(program.read_text())) or "").split("\n\n", 1)[1].splitlines()
-
-
-RUNSERVER, GUNICORN, UVICORN, TEST = commands(SITE / "manage.py")
 [FASTAPI], [FLASK] = (commands(ROOT / f"examples/{name}.py") for name in ("fastapi_dependency", "flask_cache"))
 
 

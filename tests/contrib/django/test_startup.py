@@ -15,8 +15,7 @@ import huton
 from huton.config import Address
 from huton.contrib.django import apps, nodes, startup
 from huton.contrib.django.task_backend import checks as task_checks
-from tests.contrib.django.servers import User, running, start
-from tests.contrib.django.test_servers import GUNICORN, LONG, RUNSERVER, UVICORN
+from tests.contrib.django.servers import GUNICORN, LONG, RUNSERVER, UVICORN, User, running, start
 from tests.support.agents import free_addresses
 from tests.support.waiting import DEADLINE_S, wait_until
 

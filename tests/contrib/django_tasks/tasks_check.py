@@ -38,9 +38,9 @@ from huton.contrib.django.task_backend.options import parse_task_options
 from huton.contrib.django.task_backend.worker import WorkerLost
 from huton.tasks import TaskCancelled, Tasks, TaskTimeout
 from tests.contrib.django.servers import ROOT, User, node_pid, wait_until_serving
-from tests.repository.test_docs import blocks_of, open_shell, run_block
 from tests.support.agents import free_addresses
 from tests.support.long_timeouts import long_timeout_variables
+from tests.support.pages import blocks_of, open_shell, run_block
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.tasks.pool_suite import Command, PoolSuite
 

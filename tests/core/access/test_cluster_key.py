@@ -30,8 +30,8 @@ from huton._util.security.tls import _handshake_in_memory
 from huton.cli import main
 from huton.cli.client.http_client import HttpClient
 from huton.config import Tls
+from tests.support.cluster_keys import CLIENT, NEW, OLD, config
 from tests.support.waiting import DEADLINE_S, until, wait_until
-from tests.util.security.test_keys import CLIENT, NEW, OLD, config
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 

@@ -31,8 +31,8 @@ from tests.core.access.harness import (
     write_credentials,
 )
 from tests.runtime.node.cluster import free_address, single_node_config
-from tests.runtime.node.test_tls import make_tls
 from tests.server.harness import read_until
+from tests.support.tls import make_tls
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

@@ -11,7 +11,7 @@ from huton.core.kv.redis.replies import decode_reply
 from huton.core.raft.types import DATA_VERSION
 from huton.core.statemachine import ApplyContext, ChangeRecord
 from huton.core.storage.overlay import Overlay
-from tests.core.kv.test_machine import DictState
+from tests.core.storage.dict_state import DictState
 from tests.support.changes import all_changes
 
 BUCKET = b"0"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -14,9 +14,7 @@ from huton.core.kv.backup import (
     BackupRecord,
     CollectionRecord,
     ElementsRecord,
-    backup_blocks,
     iter_backup_records,
-    restored_records,
 )
 from huton.core.kv.buckets import bucket_usage
 from huton.core.kv.commands import SetSizeLimit
@@ -25,11 +23,10 @@ from huton.core.kv.trees import collection, tree
 from huton.core.kv.trees.audit import audit_collections
 from huton.core.kv.trees.bulk import open_collection
 from huton.core.kv.trees.scored import ScoredTree
-from huton.core.raft.types import DATA_VERSION
 from huton.errors import CorruptRecord, FormatTooNew
+from tests.core.kv.backups import SECOND, blocks_of, read, restore
 from tests.core.kv.call_harness import BUCKET, CallHarness
 
-SECOND = 10**9
 READS = (
     ("HGETALL", "h"),
     ("GET", "i"),
@@ -37,27 +34,6 @@ READS = (
     ("SMEMBERS", "s"),
     ("ZRANGE", "z", 0, -1, "WITHSCORES"),
 )
-
-
-def blocks_of(harness: CallHarness) -> list[bytes]:
-    state = harness.state
-    return list(backup_blocks(state, revision=1, cluster_time=state.cluster_time, cluster_id=b"c", written_ns=0))
-
-
-def read(blocks: Iterable[bytes]) -> list[BackupRecord]:
-    return list(BackupReader(io.BytesIO(b"".join(blocks))).records())
-
-
-def restore(records: Iterable[BackupRecord]) -> CallHarness:
-    harness, stored = CallHarness(), list(restored_records(records, DATA_VERSION))
-    assert len(stored) == len(dict(stored)), "each record is written once"
-    transaction = harness.state.begin()
-    for key, value in stored:
-        transaction.put(key, value)
-    transaction.commit()
-    harness.index = 1_000
-    assert audit_collections(harness.state) == []
-    return harness
 
 
 def member(number: int) -> str:

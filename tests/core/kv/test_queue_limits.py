@@ -23,7 +23,7 @@ from huton.errors import CommandFailed
 from huton.sim.workloads.queues.limits import LIMITED_QUEUE as Q
 from huton.sim.workloads.queues.limits import LimitPromises, random_limit_command
 from tests.core.kv.call_harness import CallHarness
-from tests.core.kv.test_queues import SECOND, ask, restored
+from tests.core.kv.queue_harness import SECOND, ask, restored
 
 
 def change(harness, *changes):

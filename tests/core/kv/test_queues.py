@@ -34,8 +34,6 @@ from huton.core.kv.queries import (
     QueuesQuery,
     ReadContext,
     ReadyAtQuery,
-    encode_query,
-    evaluate_query,
 )
 from huton.core.kv.queues import reads
 from huton.core.kv.queues.audit import audit_queues
@@ -59,24 +57,11 @@ from huton.core.kv.queues.reads import QueueCounts
 from huton.core.kv.queues.state import LEASE_EXPIRED, QUEUE_NAMESPACE, READY, read_queue
 from huton.core.kv.trees import tree
 from huton.errors import CommandFailed, CorruptRecord, PermissionDenied
+from tests.core.kv.backups import blocks_of, read
 from tests.core.kv.call_harness import CallHarness
-from tests.core.kv.test_backup_collections import blocks_of, read, restore
+from tests.core.kv.queue_harness import SECOND, ask, restored
 
 Q = b"mail"
-SECOND = 10**9
-
-
-def ask(harness, query):
-    """Evaluate *query* as a remote client would."""
-    state = harness.state
-    return query.decode_result(evaluate_query(encode_query(query), state, state.cluster_time, harness.index))
-
-
-def restored(harness):
-    copy = restore(read(blocks_of(harness)))
-    copy.index += harness.index
-    assert audit_queues(copy.state) == []
-    return copy
 
 
 @dataclass

@@ -11,8 +11,8 @@ from huton.core.kv.receipts import RECEIPT_TTL_NS, PopWithReceipt, SettleReceipt
 from huton.core.kv.redis.replies import decode_reply
 from huton.core.kv.values.pops import SEARCHED_ELEMENTS_MAX, PutBack, find_popped
 from huton.errors import CommandFailed
+from tests.core.kv.backups import blocks_of, read, restore
 from tests.core.kv.call_harness import BUCKET, CallHarness, make_call
-from tests.core.kv.test_backup_collections import blocks_of, read, restore
 
 POPS = [
     *("LPOP l", "rpop l 2", "LMPOP 2 none l RIGHT COUNT 9", "LMOVE l m LEFT RIGHT", "RPOPLPUSH l m", "RPOPLPUSH l l"),

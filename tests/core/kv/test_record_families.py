@@ -27,8 +27,8 @@ from huton.core.kv.values.keys import MarkAbsent
 from huton.core.replica.revisions import revision_record
 from huton.core.storage.overlay import Overlay
 from huton.errors import CorruptRecord
+from tests.core.kv.backups import blocks_of, read, restore
 from tests.core.kv.call_harness import BUCKET, CallHarness
-from tests.core.kv.test_backup_collections import blocks_of, read, restore
 from tests.core.storage.dict_state import DictState
 
 SECOND = 10**9

@@ -6,7 +6,7 @@ from random import Random
 
 from huton.core.kv.scratch import ScratchState
 from huton.core.storage.overlay import Overlay
-from tests.core.kv.test_machine import DictState
+from tests.core.storage.dict_state import DictState
 
 
 def test_each_scan_sees_exactly_the_earlier_changes() -> None:

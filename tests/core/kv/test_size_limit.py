@@ -30,7 +30,7 @@ from huton.core.statemachine import ApplyContext
 from huton.errors import CommandFailed, ValueTooLarge
 from huton.sim.checks.size_limits import CacheObserver
 from huton.sim.workloads.cache import CACHE_BUCKET, draw_cache_commands
-from tests.core.kv.test_machine import MS, MachineHarness
+from tests.core.kv.machine_harness import MS, MachineHarness
 from tests.support.changes import all_changes
 
 CACHE = CACHE_BUCKET

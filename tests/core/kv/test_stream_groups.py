@@ -15,8 +15,8 @@ from huton.core.kv.trees.audit import audit_collections
 from huton.core.kv.trees.groups import Group
 from huton.core.kv.work import WorkMeter
 from huton.errors import CommandFailed
+from tests.core.kv.backups import SECOND, blocks_of, read, restore
 from tests.core.kv.call_harness import BUCKET, CallHarness, make_call
-from tests.core.kv.test_backup_collections import SECOND, blocks_of, read, restore
 
 UNIX_TIME = 1_700_000_000 * SECOND
 

@@ -51,7 +51,7 @@ from huton.core.kv.results import (
     encode_result,
 )
 from huton.errors import CommandFailed, CompareFailed, NotAnInteger
-from tests.core.kv.test_machine import MachineHarness, bounds, keys, names, values
+from tests.core.kv.machine_harness import MachineHarness, bounds, keys, names, values
 
 
 @pytest.fixture

@@ -34,8 +34,8 @@ from tests.core.raft.harness import (
     sent,
     win_election,
 )
+from tests.core.raft.membership_harness import done, make_cluster, reason, roles, run_heartbeats
 from tests.core.raft.minicluster import Cluster
-from tests.core.raft.test_membership import done, make_cluster, reason, roles, run_heartbeats
 
 DISK_FULL = DiskSpaceChanged(has_space=False)
 DISK_HAS_SPACE = DiskSpaceChanged(has_space=True)

@@ -6,8 +6,8 @@ from huton.core.raft.effects import ChangeFinished, Committed, FailureReason
 from huton.core.raft.messages import TimeoutNow
 from huton.core.raft.types import Role
 from tests.core.raft.harness import ELECTION_NS, HEARTBEAT_NS, N1, N2, N3, N4, MemberRole, member_of
+from tests.core.raft.membership_harness import done, make_cluster, reason, run_heartbeats
 from tests.core.raft.minicluster import Cluster, InFlightMessage
-from tests.core.raft.test_membership import done, make_cluster, reason, run_heartbeats
 
 
 def test_leader_transfers_to_the_requested_member() -> None:

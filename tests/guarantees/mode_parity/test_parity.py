@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
 
 import attrs
@@ -22,27 +22,13 @@ from huton._util.settings_table import SETTINGS
 from huton.config import Settings, Tls, load_tls, make_directory_config
 from tests.guarantees.mode_parity import cases
 from tests.guarantees.mode_parity.cases import EXCEPTION_CASES, PATIENT, REPLY, RUN_CASES, SETTING_CASES, Call, Injected
+from tests.guarantees.mode_parity.other_program import other_program
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
 SMALL = {"max_value_bytes": 50_000, "view_age_max": 1}
 """The first program's settings. The other programs lack them, so the node never moves."""
-
-
-@contextmanager
-def other_program(path, environment=None, **settings):
-    """Keep *path* open in another process during the block."""
-    code = f"import huton, sys\nwith huton.sync.open({str(path)!r}, **{PATIENT | settings}) as node:"
-    code += " print(node.status().cluster_id, flush=True); sys.stdin.read()"
-    pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
-    with subprocess.Popen([sys.executable, "-c", code], text=True, env=environment, **pipes) as program:
-        assert program.stdout.readline(), program.stderr.read()
-        try:
-            yield program
-        finally:
-            if not program.stdin.closed:
-                program.communicate(timeout=DEADLINE_S)
 
 
 @pytest.fixture(autouse=True)

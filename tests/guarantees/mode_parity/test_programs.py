@@ -19,8 +19,8 @@ from huton._runtime.backend.remote.leave import release_directory
 from huton._runtime.shared.directory import LOG_FILE, SOCKET_FILE, SharedDirectory
 from huton.config import load_tls, make_directory_config
 from tests.guarantees.mode_parity.cases import PATIENT, address, lose_backups
-from tests.guarantees.mode_parity.test_parity import other_program
-from tests.runtime.shared.test_shared import owner_pid
+from tests.guarantees.mode_parity.other_program import other_program
+from tests.support.shared_nodes import owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, until, wait_until
 from tests.system.web_servers.server import node_processes
 

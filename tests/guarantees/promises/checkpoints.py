@@ -8,6 +8,7 @@ This is a program because it forks, which needs a process without threads.
 from __future__ import annotations
 
 import logging
+import subprocess
 import sys
 import tempfile
 from contextlib import closing
@@ -128,6 +129,13 @@ def main(seed: int, count: int) -> None:
         rounds = Rounds(stage, Random(seed))
         for number in range(count):
             rounds.run(dies_at=(None, STAGES[0], None, STAGES[1])[number % 4])
+
+
+def run_as_program(seed: int, rounds: int) -> None:
+    command = [sys.executable, "-m", "tests.guarantees.promises.checkpoints", str(seed), str(rounds)]
+    result = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True)
+
+    assert result.returncode == 0, f"{command}\n{result.stderr}"
 
 
 if __name__ == "__main__":

@@ -1,21 +1,14 @@
-"""The nightly form of ``test_routes.py`` and ``promises/``, with new examples in each run, or for each seed."""
+"""The nightly form of the bucket model and the promises, with new examples in each run: ``nox -s tests -- routes``.
+
+That check collects this directory's test modules first, which fills ``crossings.SCENARIOS``.
+"""
 
 from random import Random
 
 import pytest
 
-from tests.guarantees.bucket_model.test_routes import MODES, search
-from tests.guarantees.promises import (  # noqa: F401
-    crossings,
-    test_checkpoints,
-    test_data,
-    test_locks,
-    test_queues,
-    test_servers,
-    test_task_options,
-    test_tasks,
-    test_workflows,
-)
+from tests.guarantees.bucket_model.machine import MODES, search
+from tests.guarantees.promises import checkpoints, crossings
 
 
 @pytest.fixture
@@ -41,4 +34,4 @@ def test_many_crossings(name, random):
 
 @pytest.mark.real_time
 def test_many_checkpoints(random):
-    test_checkpoints.test_another_process_reads_during_checkpoints(seed=random.randrange(10**6), rounds=24)
+    checkpoints.run_as_program(seed=random.randrange(10**6), rounds=24)

@@ -1,7 +1,6 @@
 """The table names real tests, and leaves out no section of the guarantees. Only real crossings count."""
 
 import re
-from importlib import import_module
 from pathlib import Path
 from unittest import mock
 
@@ -17,9 +16,9 @@ ROWS = {name: row for name, row in TABLE.items() if name != "elsewhere"}
 
 def test_each_row_has_a_test_and_each_test_a_row():
     paths = [path for path in find_files(Path(__file__).parent, "test_*.py") if path.name != Path(__file__).name]
-    modules = [import_module(f"tests.guarantees.promises.{path.stem}") for path in paths]
+    sources = "".join(path.read_text(encoding="utf-8") for path in paths)
 
-    assert set(ROWS) == {name for module in modules for name in vars(module) if name.startswith("test_")}
+    assert set(ROWS) == set(re.findall(r"(?m)^(?:async )?def (test_\w+)", sources))
 
 
 def test_each_missing_crossing_has_a_reason():

@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 import huton
-from tests.runtime.shared.test_shared import owner_pid
+from tests.support.shared_nodes import owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.system.web_servers.server import wait_for_node_exit
 

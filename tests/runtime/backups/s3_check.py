@@ -34,11 +34,11 @@ from huton._util.object_url import parse_object_url
 from huton.cli.client.http_client import HttpClient
 from huton.core.archive.lineage import list_backups
 from tests.guarantees.mode_parity.cases import PATIENT, address
-from tests.guarantees.mode_parity.test_parity import other_program
-from tests.runtime.shared.test_shared import owner_pid
+from tests.guarantees.mode_parity.other_program import other_program
 from tests.support.agents import free_addresses
 from tests.support.command import huton as run_command
 from tests.support.s3 import BUCKET, KEY_ID, SECRET, FaultyProxy, open_bucket, run_s3_server
+from tests.support.shared_nodes import owner_pid
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time

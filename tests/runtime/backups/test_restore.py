@@ -14,8 +14,8 @@ import trio
 import huton._lmdb.bulk_load
 from huton import CompareFailed, Config, ConfigError, Node, StorageError, open_node
 from huton.config import Address
+from tests.runtime.node.clocks import HOUR, Machine
 from tests.runtime.node.cluster import free_address, local_cluster, local_contents, single_node_config, write
-from tests.runtime.node.test_clock_store import HOUR, Machine
 from tests.support import command
 from tests.support.waiting import DEADLINE_S
 

@@ -1,54 +1,21 @@
 """Time passes while real nodes are closed, killed or suspended. The tests move the clocks by hours."""
 
-from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock
 
-import attrs
 import pytest
 
-from huton import open_node
 from huton._runtime.backend.submit import submit
 from huton._runtime.node import direct_reads
 from huton._runtime.node.clock_store import ClockStore
-from huton._runtime.node.system import system_env
-from huton._util.system.boot_clock import boot_clock_ns
 from huton.core.kv.commands import Acquire
 from huton.core.kv.coordination.semaphores import AcquirePermit
 from huton.core.kv.queues.commands import TakeJobs
 from huton.core.kv.results import LockResult, TakeResult
-from tests.runtime.node.cluster import local_cluster, single_node_config
-from tests.support.waiting import DEADLINE_S, asleep_at_least
+from tests.runtime.node.clocks import HOUR, Machine
+from tests.runtime.node.cluster import local_cluster
+from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
-
-HOUR = 3600
-
-
-class Machine:
-    """A clock that is ``hours`` ahead of the real one, and whose wall clock is another ``wrong_hours`` ahead."""
-
-    def __init__(self):
-        self.hours = self.wrong_hours = 0
-        self.boot_id = b"first"
-
-    def now(self):
-        return boot_clock_ns() + self.hours * HOUR * 10**9
-
-    def utc(self):
-        return self.now() + (500_000 + self.wrong_hours) * HOUR * 10**9
-
-    async def sleep_until(self, deadline_ns):
-        await asleep_at_least(max(0, deadline_ns - self.now() + 1000) / 1e9)
-
-    def env(self, config):
-        return attrs.evolve(system_env(config), clock=self, boot_id=self.boot_id)
-
-    @asynccontextmanager
-    async def run(self, path, **settings):
-        config = single_node_config(path, **settings)
-        async with open_node(config, env=self.env(config)) as node:
-            await node.wait_ready()
-            yield node
 
 
 async def hours_left(node):

@@ -20,8 +20,8 @@ from huton._runtime.node.system import system_env
 from huton.config import Config
 from huton.core.storage.interface import FreeSpace, Storage
 from huton.errors import OutcomeUnknown, StorageFull
+from tests.runtime.node.clocks import HOUR, Machine
 from tests.runtime.node.cluster import local_cluster, single_node_config
-from tests.runtime.node.test_clock_store import HOUR, Machine
 from tests.support.waiting import DEADLINE_S, sleep_at_least, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

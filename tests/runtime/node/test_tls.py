@@ -20,25 +20,15 @@ from huton._runtime.node.transport.connections import tls_failure_reason
 from huton.config import Config, Tls, load_tls
 from huton.errors import ConfigError
 from tests.runtime.node.cluster import LocalCluster, free_address, local_cluster
+from tests.support.tls import AUTHORITY, make_tls
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
-AUTHORITY = trustme.CA()
 OTHER_AUTHORITY = trustme.CA()
 
 LONG_AGO = datetime(2001, 1, 1, tzinfo=UTC)
 SINCE = datetime(2002, 1, 1, tzinfo=UTC)
-
-
-def make_tls(directory: Path, *names: str, authority: trustme.CA = AUTHORITY, trusted: trustme.CA = AUTHORITY) -> Tls:
-    """Return the TLS settings of a member whose certificate contains *names*."""
-    directory.mkdir(parents=True, exist_ok=True)
-    issued = authority.issue_cert(*names)
-    issued.cert_chain_pems[0].write_to_path(directory / "member.crt")
-    issued.private_key_pem.write_to_path(directory / "member.key")
-    trusted.cert_pem.write_to_path(directory / "ca.crt")
-    return load_tls(directory / "member.crt", directory / "member.key", directory / "ca.crt")
 
 
 def certify(cluster: LocalCluster, name: str, tls: Tls | None) -> None:

@@ -16,7 +16,7 @@ import pytest
 import huton
 from huton._runtime.shared.directory import LOG_FILE, SOCKET_FILE, SharedDirectory, inspection_socket_location
 from huton.cli.client.local_node import LocalNodeClient
-from tests.runtime.shared.test_shared import make_config, owner_pid
+from tests.support.shared_nodes import make_config, owner_pid
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time

@@ -17,7 +17,7 @@ from huton._runtime.rpc.dial_race import DialRace
 from huton._runtime.rpc.known_members import KnownMembers
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import ClientWelcome
-from tests.runtime.rpc.test_failover_nodes import Nodes, connect
+from tests.runtime.rpc.nodes import Nodes, connect
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time

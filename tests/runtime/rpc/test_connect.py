@@ -16,10 +16,10 @@ import trio
 import huton
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import ClientHello, ClientReply, NodeRequest, decode_client_frame, encode_client_frame
-from tests.runtime.node.test_tls import make_tls
 from tests.runtime.rpc.contract import check_node
-from tests.runtime.rpc.test_failover_nodes import connect
+from tests.runtime.rpc.nodes import connect
 from tests.support.agents import free_addresses
+from tests.support.tls import make_tls
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time

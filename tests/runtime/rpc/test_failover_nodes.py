@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -35,40 +34,12 @@ from huton.core.wire.rpc import (
     decode_client_frame,
     encode_client_frame,
 )
-from tests.runtime.node.test_tls import make_tls
-from tests.support.agents import free_addresses
+from tests.runtime.rpc.nodes import Nodes, connect
 from tests.support.steady_clock import SteadyClock
+from tests.support.tls import make_tls
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
-
-connect = partial(huton.sync.connect, request_timeout=DEADLINE_S)
-
-
-class Nodes:
-    """Embedded nodes that can be stopped one by one."""
-
-    def __init__(self, directory: Path) -> None:
-        self.addresses = dict(zip("abcd", map(str, free_addresses(4)), strict=True))
-        self._directory = directory
-        self._stacks: dict[str, ExitStack] = {}
-
-    def start(self, name: str, **settings: Any) -> huton.sync.Node:
-        settings |= {"request_timeout": DEADLINE_S, "view_age_max": DEADLINE_S}
-        config = huton.Config(name=name, data_dir=self._directory / name, bind=self.addresses[name], **settings)
-        stack = self._stacks[name] = ExitStack()
-        return stack.enter_context(huton.sync.open_node(config))
-
-    def start_three(self) -> None:
-        for node in [self.start(name, expect=3, peers=self.addresses["a"]) for name in "abc"]:
-            node.wait_ready(timeout=DEADLINE_S)
-
-    def stop(self, name: str) -> None:
-        self._stacks.pop(name).close()
-
-    def close(self) -> None:
-        for name in list(self._stacks):
-            self.stop(name)
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ from contextlib import suppress
 import pytest
 
 import huton
-from tests.runtime.rpc.test_thread_writes import LosesReplies, open_link
-from tests.runtime.shared.test_handover import open_directory
+from tests.runtime.rpc.direct_links import LosesReplies, open_link
 from tests.support.agents import free_addresses
+from tests.support.shared_nodes import open_directory
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]

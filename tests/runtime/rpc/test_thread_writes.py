@@ -9,11 +9,10 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from pathlib import Path
-from typing import Any
 
 import pytest
 import trio
@@ -22,15 +21,14 @@ import huton
 from huton._api.bridge.threads import call
 from huton._api.bridge.trio_thread import TrioLoop
 from huton._runtime.rpc import thread_writes
-from huton._runtime.rpc.thread_writes import DirectLink
 from huton.core.kv.commands import Set, encode_command
 from huton.core.replica.sessions.encoding import encode_close_client_session
 from huton.core.wire.rpc import ClientKeepAlive, encode_client_frame
+from tests.api.bridge.every_call import make_every_call
 from tests.api.bridge.interrupts import Injection, Interrupt, interrupt
-from tests.api.bridge.test_single_command import make_every_call
-from tests.runtime.node.test_tls import make_tls
-from tests.runtime.shared.test_handover import open_directory
-from tests.runtime.shared.test_shared import owner_pid
+from tests.runtime.rpc.direct_links import LosesReplies, open_link
+from tests.support.shared_nodes import open_directory, owner_pid
+from tests.support.tls import make_tls
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -52,31 +50,6 @@ def server(tmp_path: Path) -> Iterator[huton.sync.Node]:
 def client(server: huton.sync.Node) -> Iterator[huton.sync.Node]:
     with huton.sync.connect(server.address, token="secret", request_timeout=DEADLINE_S) as node:
         yield node
-
-
-def open_link(node: huton.sync.Node) -> DirectLink:
-    writer = node._inner._backend.thread_writer
-    wait_until(lambda: node.bucket("warm").set("k", b"") and writer.link is not None and not writer.link._user)
-    return writer.link
-
-
-class LosesReplies:
-    """Replaces the socket of *link*. Each reply is dropped, and *on_reply* decides what the caller sees instead."""
-
-    def __init__(self, link: DirectLink, on_reply: Callable[[], bytes]) -> None:
-        self._link, self._socket, self._on_reply = link, link._socket, on_reply
-        link._socket = self
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._socket, name)
-
-    def recv(self, size: int) -> bytes:
-        self._socket.recv(size)
-        return self._on_reply()
-
-    def close(self) -> None:
-        self._link._socket = self._socket
-        self._socket.close()
 
 
 def silence() -> bytes:

@@ -19,15 +19,11 @@ import pytest
 import huton
 from huton._runtime.shared import directory as shared_directory
 from huton._runtime.shared.directory import HANDOVER_FILE, LOG_FILE, SharedDirectory
-from tests.runtime.shared.test_shared import owner_pid
+from tests.support.shared_nodes import open_directory, owner_pid
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.system.web_servers.server import node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
-
-
-def open_directory(path: Path, **settings: object) -> huton.sync.Node:
-    return huton.sync.open(path, timeout=DEADLINE_S, request_timeout=DEADLINE_S, view_age_max=DEADLINE_S, **settings)
 
 
 @contextmanager

@@ -22,8 +22,7 @@ from huton._runtime.shared.directory import LOG_FILE
 from huton._server.shared.watchdog import HANG_TIMEOUT_S, INTERVAL_S, RECOVERY_S, Silence, _find_storage_waits
 from huton._util.system.process_usage import Activity, read_activity
 from huton.config import make_directory_config
-from tests.runtime.shared.test_handover import open_directory
-from tests.runtime.shared.test_shared import owner_pid
+from tests.support.shared_nodes import open_directory, owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.system.web_servers.server import node_processes
 

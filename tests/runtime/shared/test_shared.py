@@ -19,17 +19,10 @@ import pytest
 import huton
 from huton._runtime.shared.directory import OWNER_FILE, SOCKET_FILE
 from tests.runtime.rpc.contract import check_node
+from tests.support.shared_nodes import make_config, owner_pid
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
-
-
-def make_config(path: Path, *, timeout: float = DEADLINE_S, shared: bool = True) -> huton.Config:
-    return huton.Config(name="one", data_dir=path, bind="127.0.0.1:0", expect=1, shared=shared, request_timeout=timeout)
-
-
-def owner_pid(path: Path) -> int:
-    return int((path / OWNER_FILE).read_text())
 
 
 def shared_config(path: Path, **options: Any) -> huton.Config:

@@ -16,7 +16,7 @@ import pytest
 import huton
 from huton._lmdb.permissions import inherit_access_recursively
 from huton._runtime.shared.directory import inspection_socket_location
-from tests.runtime.shared.test_shared import make_config, owner_pid
+from tests.support.shared_nodes import make_config, owner_pid
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as other users"), pytest.mark.real_time]

@@ -21,6 +21,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+import pytest
+
 from tests.support.waiting import wait_until
 
 __all__ = ["CHROMIUM", "Chromium"]
@@ -143,3 +145,20 @@ class Chromium:
 
 
 KEYS: Final = {"Tab": 9, "Enter": 13}
+
+
+needs_chromium = pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")
+
+TEXT = "document.body?.innerText ?? ''"
+
+
+def screenshot(browser: Chromium, name: str, **options: Any) -> None:
+    """Save a screenshot if the environment variable SCREENSHOTS names a directory."""
+    if directory := os.environ.get("SCREENSHOTS"):
+        browser.screenshot(Path(directory, f"{name}.png"), **options)
+
+
+def click(browser: Chromium, text: str) -> None:
+    element = f"[...document.querySelectorAll('a, button')].find(each => each.textContent === {json.dumps(text)})"
+    # One expression, because the page may replace the element at any time.
+    browser.wait_until(f"(found => !!found?.offsetParent && (found.click(), true))({element})")

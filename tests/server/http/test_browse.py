@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -14,17 +13,15 @@ import pytest
 import trio
 
 from tests.server.harness import Servers, in_thread, open_servers
-from tests.server.http.chromium import CHROMIUM, Chromium
-from tests.server.http.test_status_page import get
+from tests.server.http.chromium import TEXT, Chromium, click, needs_chromium, screenshot
+from tests.server.http.client import get
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
-needs_chromium = pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")
 
 KEYS = "[...document.querySelectorAll('#rows a')].map(link => link.textContent)"
 VALUE = "document.getElementById('entry-value')?.textContent"
-TEXT = "document.body?.innerText ?? ''"
 
 
 @asynccontextmanager
@@ -98,18 +95,6 @@ async def test_buckets_are_listed_by_prefix_and_bad_queries_are_refused(tmp_path
                 assert names(await next_page()) == expected
         for query in ("bucket=", "bucket=a&key=", f"prefix={'x' * 9000}", "limit=1"):
             assert (await get(servers, f"/v1/browse?{query}"))[0] == 400
-
-
-def screenshot(browser: Chromium, name: str, **options: Any) -> None:
-    """Save a screenshot if the environment variable SCREENSHOTS names a directory."""
-    if directory := os.environ.get("SCREENSHOTS"):
-        browser.screenshot(Path(directory, f"{name}.png"), **options)
-
-
-def click(browser: Chromium, text: str) -> None:
-    element = f"[...document.querySelectorAll('a, button')].find(each => each.textContent === {json.dumps(text)})"
-    # One expression, because the page may replace the element at any time.
-    browser.wait_until(f"(found => !!found?.offsetParent && (found.click(), true))({element})")
 
 
 def search(browser: Chromium, prefix: str) -> None:

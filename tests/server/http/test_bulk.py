@@ -16,7 +16,7 @@ from huton._server.http import bulk
 from huton._server.http.messages import HttpProblem
 from huton.errors import NoLeader, OutcomeUnknown, RequestError
 from tests.server.harness import open_servers
-from tests.server.http.test_server import Client, key_path, run_with_client
+from tests.server.http.client import Client, key_path, run_with_client
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

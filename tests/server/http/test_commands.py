@@ -8,7 +8,7 @@ import pytest
 from msgspec import msgpack
 
 from tests.server.harness import open_servers
-from tests.server.http.test_server import Client, run_with_client
+from tests.server.http.client import Client, run_with_client
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

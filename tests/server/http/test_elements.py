@@ -10,8 +10,7 @@ import pytest
 
 from tests.core.access.harness import OTHER, OWN, http, open_secured, resp, secret
 from tests.server.harness import Servers, in_thread, open_servers
-from tests.server.http.chromium import Chromium
-from tests.server.http.test_browse import TEXT, click, needs_chromium, screenshot
+from tests.server.http.chromium import TEXT, Chromium, click, needs_chromium, screenshot
 from tests.support.mixed_bucket import MIXED, fill
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

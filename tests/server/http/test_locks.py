@@ -18,7 +18,7 @@ from huton.core.kv.coordination.locks import LockRecord, get_lock
 from huton.core.kv.results import ChangeResult
 from huton.errors import LockLost
 from tests.server.harness import in_thread, open_servers
-from tests.server.http.test_server import Client, run_with_client
+from tests.server.http.client import Client, run_with_client
 from tests.support.command import huton
 from tests.support.waiting import DEADLINE_S, until
 

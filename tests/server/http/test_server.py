@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import gc
-import http.client
 import json
 import re
 import shutil
@@ -16,7 +15,7 @@ from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 import pytest
 import trio
@@ -24,9 +23,9 @@ import trio.testing
 
 from huton._server.http import keys
 from huton._server.http import server as http_server
-from huton.config import Address
 from huton.errors import OutcomeUnknown
-from tests.server.harness import Servers, in_thread, open_servers, read_until
+from tests.server.harness import in_thread, open_servers, read_until
+from tests.server.http.client import Client, key_path, run_with_client
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -34,38 +33,6 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 
 HOST = b"Host: huton\r\n"
-
-
-class Client:
-    """A persistent ``http.client`` connection."""
-
-    def __init__(self, address: Address) -> None:
-        self._connection = http.client.HTTPConnection(address.host, address.port, timeout=DEADLINE_S)
-
-    def __enter__(self) -> Client:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._connection.close()
-
-    def request(self, method: str, target: str, body: Any = None, **headers: str) -> tuple[int, dict[str, str], bytes]:
-        """Return (status, headers in lower case, body)."""
-        named = {name.replace("_", "-"): text for name, text in headers.items()}
-        self._connection.request(method, target, body, named)
-        response = self._connection.getresponse()
-        return response.status, {name.lower(): text for name, text in response.getheaders()}, response.read()
-
-
-def key_path(key: bytes, bucket: bytes = b"users") -> str:
-    return f"/v1/buckets/{quote(bucket, safe='')}/keys/{quote(key, safe='')}"
-
-
-async def run_with_client(servers: Servers, function: Callable[[Client], None], name: str = "n1") -> None:
-    def run() -> None:
-        with Client(servers.http[name]) as client:
-            function(client)
-
-    await in_thread(run)
 
 
 async def test_put_get_and_delete_key(tmp_path: Path) -> None:

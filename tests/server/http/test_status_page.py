@@ -36,8 +36,9 @@ from huton._server.http.diagnostics import LOW_SPACE_BYTES, diagnose
 from huton._server.http.server import serve_http
 from huton.cli.commands.restore import _parse_seconds
 from tests.server import harness as helpers
-from tests.server.harness import Servers, in_thread, open_servers, read_until
+from tests.server.harness import Servers, in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium
+from tests.server.http.client import get
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -45,19 +46,6 @@ pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 needs_chromium = pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")
 
 BROWSER = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"
-
-
-async def get(
-    servers: Servers, target: str, *, method: str = "GET", **headers: str
-) -> tuple[int, dict[str, str], bytes]:
-    """Return (status, headers in lower case, body)."""
-    lines = {"Host": "localhost", "Connection": "close"} | headers
-    head = "".join(f"{name}: {text}\r\n" for name, text in lines.items())
-    async with await servers.connect_http() as stream:
-        await stream.send_all(f"{method} {target} HTTP/1.1\r\n{head}\r\n".encode())
-        top, _, body = (await read_until(stream)).partition(b"\r\n\r\n")
-    first, *rest = top.decode().split("\r\n")
-    return int(first.split()[1]), {line.partition(": ")[0].lower(): line.partition(": ")[2] for line in rest}, body
 
 
 async def overview(servers: Servers, **headers: str) -> Any:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.server.harness import open_servers
-from tests.server.http.test_server import Client, key_path, run_with_client
+from tests.server.http.client import Client, key_path, run_with_client
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 

@@ -12,7 +12,7 @@ from huton.core.kv import receipts
 from huton.errors import NoLeader, OutcomeUnknown, Overloaded, StorageFull
 from tests.runtime.node.cluster import free_address
 from tests.server.harness import read_until
-from tests.server.redis.commands.test_pops import EXCHANGES, open_clients
+from tests.server.redis.commands.pops import EXCHANGES, open_clients
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

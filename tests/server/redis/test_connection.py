@@ -4,36 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import pairwise
-from random import Random
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from huton._runtime.backend.submit import put, read_entries
-from huton._server.common.listener import ConnectionStats
-from huton._server.common.reply_budget import ReplyBudget
 from huton._server.redis import connection as resp_connection
 from huton._server.redis.command_spec import ReadCommand, SetCommand, WriteCommand
 from huton._server.redis.connection import FLUSH_BYTES, FLUSH_INTERVAL_NS, RUN_COMMANDS_MAX, CommandRun, RedisConnection
 from huton._server.redis.resp import Reply
-from huton._server.redis.server_state import ServerState
 from huton._server.redis.session import RedisSession
 from huton.core.kv.keyspace import list_buckets, scan
-from tests.runtime.backend.fake_backend import FakeBackend, run_now
-from tests.server.redis.test_resp import packed
-
-
-def connect(password: str | None = None) -> RedisConnection:
-    env: Any = SimpleNamespace(clock=SimpleNamespace(now=lambda: 0), random=Random(1))
-
-    def status():
-        return SimpleNamespace(leader="n1")
-
-    server = ServerState(FakeBackend(), status, env, ConnectionStats(), ReplyBudget(), version="1", password=password)
-    return RedisConnection(RedisSession(server, 1))
+from tests.runtime.backend.fake_backend import run_now
+from tests.server.redis.fake_connection import connect
+from tests.server.redis.packing import packed
 
 
 def execute_run(session: RedisSession, run: CommandRun) -> list[Reply]:

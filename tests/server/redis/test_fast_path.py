@@ -16,8 +16,8 @@ from huton.core.kv.limits import V9_KEY_BYTES_MAX
 from huton.core.kv.redis.command_table import CALLS_SINCE
 from huton.core.kv.results import DeleteResult, encode_result
 from huton.errors import CorruptRecord, Overloaded, RemoteError, RequestError
-from tests.server.redis.test_pipeline import connect, exchange, run_to_completion
-from tests.server.redis.test_resp import packed
+from tests.server.redis.packing import packed
+from tests.server.redis.single_node import connect, exchange, run_to_completion
 
 KEYS = st.sampled_from([b"a", b"a", b"", b"a\r\n", b"k" * V9_KEY_BYTES_MAX, b"k" * (V9_KEY_BYTES_MAX + 1)])
 VALUES = st.sampled_from([b"", b"1", b"\r\n", b"1\r\n$1\r\n2", b"v" * 2_000, b"v" * 2_001])

@@ -22,14 +22,10 @@ from huton._server.redis.resp import (
     encode,
     split_inline,
 )
+from tests.server.redis.packing import packed
 
 arguments = st.binary(max_size=40)
 commands = st.lists(arguments, min_size=1, max_size=6)
-
-
-def packed(command: Command) -> bytes:
-    """Return the array of bulk strings that a client library sends."""
-    return b"*%d\r\n" % len(command) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in command)
 
 
 def parse(*pieces: bytes) -> tuple[list[Command], str | None]:

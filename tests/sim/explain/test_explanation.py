@@ -41,6 +41,7 @@ from huton.sim.explain.format_steps import FAULT_TEMPLATES, format_fault
 from huton.sim.fault_kinds import FAULTS, Fault
 from huton.sim.liveness import LIVENESS_CHECKS
 from huton.sim.schedule import read_schedule
+from tests.sim.worlds import BUSY
 from tests.support.files import find_files
 
 SIMULATOR = Path(__file__).parents[3] / "huton/sim"
@@ -177,14 +178,6 @@ def test_truncated_explanation_keeps_earlier_faults() -> None:
     assert texts[:2] == ["the disk is full", "(only faults are shown up to this point)"]
     assert texts[-1] == "step 199"
     assert len(texts) <= 60
-
-
-BUSY = (
-    '{"v": 2, "seed": 2, "nodes": 3, "duration": "3s", "heal_at": "2s", "grace": "1s", "operators": 0, '
-    '"data_version": 7, "build_version": 7, "log_entries_kept": 0, "compact_entries": 1, '
-    '"disk": {"overlay_bytes_max": 300}, "workload": {"clients": 1, "think": "80ms", "watchers": 2, "lockers": 1}}\n'
-    '{"id": "f1", "do": "crash", "at": "700ms", "node": "n1", "for": "700ms"}\n'
-)
 
 
 @pytest.mark.slow

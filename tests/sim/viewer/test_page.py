@@ -18,7 +18,7 @@ from huton.sim.explain import explain_run, record_run
 from huton.sim.schedule import read_schedule
 from huton.sim.viewer import estimate_failure_probability, page_data, render_page
 from tests.server.http.chromium import CHROMIUM, Chromium
-from tests.sim.explain.test_explanation import BUSY
+from tests.sim.worlds import BUSY
 
 MARKED = ("#lanes .transfer", "#lanes .culprit", "#states .entry")
 

@@ -21,7 +21,7 @@ from tests.runtime.node.cluster import local_cluster, local_contents, single_nod
 from tests.server.harness import in_thread, open_servers
 from tests.support.command import huton as run_huton
 from tests.support.waiting import DEADLINE_S, until
-from tests.system.cluster.test_recover import MAP_SIZE_BYTES, open_storage
+from tests.system.cluster.stored_data import MAP_SIZE_BYTES, open_storage
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.slow]
 

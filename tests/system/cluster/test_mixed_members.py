@@ -17,7 +17,7 @@ from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.command import huton
 from tests.support.releases import UPGRADE_SOURCES, installed
 from tests.support.waiting import wait_until
-from tests.system.cluster.test_upgrade import data_version, redis_client, replace, start
+from tests.system.cluster.upgrades import data_version, redis_client, replace, start
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow, pytest.mark.long]
 

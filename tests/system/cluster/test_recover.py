@@ -12,7 +12,7 @@ from random import SystemRandom
 
 import pytest
 
-from huton._lmdb.storage import LmdbStorage, open_lmdb_storage
+from huton._lmdb.storage import LmdbStorage
 from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
 from huton.core.kv.commands import Set, decode_command
 from huton.core.kv.keyspace import scan
@@ -22,10 +22,9 @@ from huton.errors import HutonError
 from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.command import huton
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.system.cluster.stored_data import MAP_SIZE_BYTES, open_storage
 
 pytestmark = pytest.mark.real_time
-
-MAP_SIZE_BYTES = 1 << 30
 
 
 class Writer(threading.Thread):
@@ -44,11 +43,6 @@ class Writer(threading.Thread):
             except HutonError:
                 return
             self.acknowledged.append(key)
-
-
-def open_storage(path: Path, name: str) -> LmdbStorage:
-    random = SystemRandom().randbytes
-    return open_lmdb_storage(path, name, bytes(16), map_size_bytes=MAP_SIZE_BYTES, randbytes=random)
 
 
 def keys_in_log(storage: LmdbStorage) -> Iterator[bytes]:

@@ -28,6 +28,7 @@ from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.releases import RELEASED, installed, releases
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.system.cluster.load import Writer
+from tests.system.cluster.upgrades import at_newest_version, check_logs, data_version, redis_client, replace, start
 
 pytestmark = pytest.mark.real_time
 
@@ -62,15 +63,6 @@ COMMANDS = (
 def agents_for(commit: str, names: list[str], directory: Path) -> list[Agent]:
     """Return agents whose arguments the release *commit* accepts too. Before 0.4.0, they keep the default timeout."""
     return make_agents(names, directory, request_timeout=DEADLINE_S if RELEASED[commit] >= 10 else None)
-
-
-def at_newest_version(command: tuple[str, ...], version: int = DATA_VERSION) -> tuple[str, ...]:
-    """Return *command* with the setting that raises the data version as soon as all members can read it."""
-    return ("/usr/bin/env", f"HUTON_DATA_VERSION={version}", *command)
-
-
-def data_version(child: Agent) -> int:
-    return int(child.client.status()["data_version"])
 
 
 @pytest.mark.long
@@ -212,13 +204,6 @@ def test_released_member_votes_for_new_member_when_leader_is_silent(tmp_path: Pa
             leader.signal(signal.SIGCONT)
 
 
-def start(children: list[Agent]) -> None:
-    for child in children:
-        child.start()
-    for child in children:
-        child.wait_ready()
-
-
 def is_leader(child: Agent) -> bool:
     return child.client.status()["role"] == "leader"
 
@@ -226,22 +211,6 @@ def is_leader(child: Agent) -> bool:
 def transfer_leadership(through: Agent, target: Agent) -> None:
     """Repeat the transfer until it succeeds, because a stall can make it time out."""
     wait_until(lambda: through.client.transfer_leadership(target.name) or True, "a transfer", ignoring=HutonError)
-
-
-def check_logs(children: list[Agent]) -> None:
-    """Check that no member has dropped a peer because of a message that it did not understand."""
-    for child in children:
-        log = child.log.read_text()
-        assert "is unknown" not in log, log
-        assert "broken" not in log, log
-
-
-def replace(child: Agent, program: tuple[str, ...]) -> None:
-    """Stop *child* and restart it with *program*."""
-    child.stop()
-    child.command = program
-    child.start()
-    child.wait_ready()
 
 
 @contextmanager
@@ -296,11 +265,6 @@ def exchange(children: list[Agent]) -> None:
 
 def connect(child: Agent) -> huton.sync.Node:
     return huton.sync.connect(str(child.peer), timeout=DEADLINE_S, request_timeout=DEADLINE_S)
-
-
-def redis_client(child: Agent, database: int = 0) -> redis.Redis:
-    timeouts = {"socket_timeout": DEADLINE_S, "socket_connect_timeout": DEADLINE_S}
-    return redis.Redis(child.resp.host, child.resp.port, database, **timeouts)
 
 
 def exchange_groups(one: Agent, other: Agent) -> None:

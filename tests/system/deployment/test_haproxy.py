@@ -15,8 +15,8 @@ from redis.backoff import ExponentialBackoff
 from redis.retry import Retry
 
 from huton.config import Address
-from tests.repository.test_docs import blocks_of
 from tests.support.agents import free_addresses
+from tests.support.pages import blocks_of
 from tests.support.waiting import DEADLINE_S
 from tests.system.deployment.machines import Machine, Machines, machines
 

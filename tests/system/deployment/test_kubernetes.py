@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from huton._util.security.key_certificates import authorities_of
-from tests.repository.test_docs import ROOT, blocks_of
+from tests.support.pages import ROOT, blocks_of
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.system.deployment.machines import KEY, Machine, Machines, machines
 

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 import redis
 
-from tests.repository.test_docs import ROOT, blocks_in
 from tests.support.agents import Agent, free_addresses, make_agents, stop_on_exit
+from tests.support.pages import ROOT, blocks_in
 from tests.support.waiting import wait_until
 
 KEYS = [f"key{number}" for number in range(60)]

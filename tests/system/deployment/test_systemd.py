@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from tests.repository.test_docs import blocks_of
+from tests.support.pages import blocks_of
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.system.deployment.machines import Machine, Machines, machines
 

@@ -17,7 +17,7 @@ import pytest
 from tests.support.files import find_files
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.waiting import DEADLINE_S
-from tests.system.macos.test_without_linux import LIKE_MACOS
+from tests.system.macos.like_macos import LIKE_MACOS
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 

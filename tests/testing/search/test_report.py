@@ -19,44 +19,17 @@ import pytest
 import trio
 
 import huton
-from huton.sim.explain import Recording
 from huton.testing import IneffectiveFaultsWarning, SyncCluster, TestFailed, open_cluster, simulate
 from huton.testing.call_format import format_result
 from huton.testing.event_log import ProgramEventLog
 from huton.testing.search import progress
-from huton.testing.search.failure_report import format_timeline, write_failure_page
-from huton.testing.search.seed_search import FailedRun, SeedSearch
+from huton.testing.search.failure_report import write_failure_page
+from huton.testing.search.seed_search import SeedSearch
 from huton.testing.search.timeline import TimelineRow, build_timeline, select_rows
 from tests.server.http.chromium import CHROMIUM, Chromium
 from tests.support.waiting import sleep_at_least
-from tests.testing.test_aimed_faults import search_for, stale_local_read, timeout_taken_for_failure
-
-
-def record(program: Any, *, loop: Any = None, cut_off: bool = False) -> FailedRun:
-    """Run *program* on n2 in a test that fails afterwards, and return the recorded run."""
-
-    def test(cluster: SyncCluster) -> None:
-        programs = cluster.start(program, on="n2", loop=loop)
-        if cut_off:
-            cluster.sleep(1)
-            cluster.partition("n2", seconds=7)
-        programs.wait()
-        raise TestFailed("as planned")
-
-    return record_failure(SeedSearch(test, (), 0, 3, "trio", 600), "as planned")
-
-
-def record_failure(search: SeedSearch, message: str = "") -> FailedRun:
-    failure = search.find_first_failure(range(1, 101))
-    assert failure is not None
-    assert message in str(failure.error), failure.error
-    recorded = search.rerun(failure, Recording())
-    assert recorded is not None
-    return recorded
-
-
-def report_of(failure: FailedRun) -> str:
-    return "\n".join(format_timeline(build_timeline(failure.event_log, failure.world.now)))
+from tests.testing.aimed_faults import search_for, stale_local_read, timeout_taken_for_failure
+from tests.testing.search.reports import record, record_failure, report_of
 
 
 async def on_trio(node: huton.Node) -> None:

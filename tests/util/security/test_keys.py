@@ -11,7 +11,6 @@ import sys
 import traceback
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -26,7 +25,6 @@ from huton._util.security.keys import (
     _unpack,
     client_context,
     decode_keys,
-    encode_key,
     explain_key_failure,
     hide_keys,
     load_identity,
@@ -36,13 +34,7 @@ from huton._util.security.keys import (
 from huton._util.security.tls import _handshake_in_memory
 from huton.cli import main
 from huton.config import make_directory_config
-
-OLD, NEW = (encode_key(CLUSTER_KEY, letter * 32) for letter in (b"x", b"y"))
-CLIENT = issue_client_keys(OLD)
-
-
-def config(**settings: Any) -> huton.Config:
-    return huton.Config(name="a", data_dir="/unused", **settings)
+from tests.support.cluster_keys import CLIENT, NEW, OLD, config
 
 
 def failure(dial: ssl.SSLContext, accept: ssl.SSLContext) -> ssl.SSLError | None:

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from huton.config import load_server_tls, load_tls
+from tests.support.tls import handshake
 
 pytestmark = pytest.mark.real_time
 
@@ -25,25 +26,6 @@ def directory(tmp_path: Path) -> Path:
     (commands,) = re.findall(r"(?ms)^```sh\n(openssl req -x509.*?)^```$", PAGE.read_text())
     subprocess.run(["sh", "-e", "-c", commands], cwd=tmp_path, check=True)
     return tmp_path
-
-
-def handshake(server: ssl.SSLContext, client: ssl.SSLContext, name: str) -> None:
-    """Run a TLS handshake in memory. Both sides then read, because a rejection can arrive after the handshake.
-
-    Raises:
-        ssl.SSLError: one side rejects the other.
-    """
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ends = [
-        client.wrap_bio(to_client, to_server, server_hostname=name),
-        server.wrap_bio(to_server, to_client, server_side=True),
-    ]
-    for step in ("do_handshake", "do_handshake", "do_handshake", "read"):
-        for end in ends:
-            try:
-                getattr(end, step)()
-            except ssl.SSLWantReadError:
-                continue
 
 
 def test_strict_client_accepts_the_node_certificate(directory: Path) -> None:

@@ -38,7 +38,7 @@ from huton.core.kv.coordination.locks import (
 from huton.core.kv.results import ChangeResult, LockResult, RevisionResult, TransactionResult
 from huton.core.statemachine import ApplyContext, ChangeRecord
 from huton.errors import CommandFailed
-from tests.core.kv.test_machine import MachineHarness
+from tests.core.kv.machine_harness import MachineHarness
 from tests.support.changes import all_changes
 
 NAME = b"nightly"

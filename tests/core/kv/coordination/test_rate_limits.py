@@ -11,7 +11,7 @@ from huton.core.kv.limits import INTEGER_MAX, TTL_NS_MAX
 from huton.core.kv.results import BAD_COMMAND, HitResult
 from huton.errors import CommandFailed
 from huton.sim.checks.reference_limiters import TokenBucketModel
-from tests.core.kv.test_machine import MachineHarness
+from tests.core.kv.machine_harness import MachineHarness
 
 SECOND = 10**9
 

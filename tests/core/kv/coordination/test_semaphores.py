@@ -22,7 +22,7 @@ from huton.core.kv.coordination.semaphores import (
 from huton.core.kv.results import BAD_COMMAND, ChangeResult, LockResult
 from huton.errors import CommandFailed
 from huton.sim.checks.reference_limiters import SemaphoreModel
-from tests.core.kv.test_machine import MachineHarness
+from tests.core.kv.machine_harness import MachineHarness
 
 NAME = b"exports"
 TTL = 10 * CLAIM_WINDOW_NS

@@ -13,7 +13,7 @@ from huton.core.kv.scripts.operation import SCRIPT_COMMANDS, ScriptCall
 from huton.core.raft.types import DATA_VERSION
 from huton.core.statemachine import ApplyContext
 from huton.core.storage.overlay import Overlay
-from tests.core.kv.test_machine import DictState
+from tests.core.storage.dict_state import DictState
 
 
 def operation(*words: bytes, **fields: Any) -> Call:

@@ -28,7 +28,7 @@ from huton.core.storage.memory import MemoryStorage
 from huton.core.storage.overlay import Overlay
 from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
 from huton.errors import SessionExpired
-from tests.core.replica.sessions.test_table import Counter
+from tests.core.replica.sessions.counter import Counter
 from tests.core.storage.dict_state import DictState
 
 IDLE = 100

@@ -16,42 +16,19 @@ from huton.core.replica.sessions.table import (
     ALREADY_ACKED,
     RESULT_CACHE_FULL,
     SEQUENCE_GAP_MAX,
-    V9_CACHED_RESULTS_BYTES_MAX,
     SessionTable,
     decode_session,
 )
-from huton.core.statemachine import ApplyContext, StateReader, StateWriter
+from huton.core.statemachine import StateReader
 from huton.core.storage.interface import Identity
 from huton.core.storage.memory import MemoryStorage
 from huton.core.storage.overlay import Overlay
 from huton.core.wire.forwarding import OutcomeStatus, WriteOutcome
-from huton.errors import CommandFailed, CorruptRecord
+from huton.errors import CorruptRecord
+from tests.core.replica.sessions.counter import Counter
 from tests.core.storage.dict_state import DictState
 
 IDLE = 1000
-
-
-class Counter:
-    """A state machine that records its commands. ``fail`` fails, ``break`` hits a bug, ``disk`` raises OSError."""
-
-    def __init__(self) -> None:
-        self.commands: list[bytes] = []
-
-    def apply(self, context: ApplyContext, command: bytes, state: StateWriter) -> bytes:
-        self.commands.append(command)
-        state.put(b"last", command)
-        match command:
-            case b"fail":
-                raise CommandFailed("no", "as asked")
-            case b"break":
-                raise ZeroDivisionError("a bug")
-            case b"disk":
-                raise OSError("input/output error")
-            case b"longer":
-                return bytes(V9_CACHED_RESULTS_BYTES_MAX)
-            case b"long":
-                return bytes(V9_CACHED_RESULTS_BYTES_MAX // 2 + 1)
-        return b"%d" % len(self.commands)
 
 
 class Log:

@@ -27,8 +27,8 @@ from huton._runtime.node.recovery.force_new_cluster import (
 from huton._runtime.node.recovery.probe import probe_members
 from huton._runtime.node.system import system_env
 from tests.runtime.node.cluster import local_cluster, local_contents, single_node_config, write
-from tests.runtime.node.test_tls import make_tls
 from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # an autouse fixture
+from tests.support.tls import make_tls
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

@@ -11,7 +11,7 @@ import redis
 from huton._server.redis.commands.clients import client as run_client
 from tests.core.access.harness import OWN, log_in, open_secured, resp
 from tests.server.harness import in_thread, open_servers, read_until
-from tests.server.redis.test_connection import connect
+from tests.server.redis.fake_connection import connect
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.anyio

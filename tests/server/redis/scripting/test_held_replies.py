@@ -10,8 +10,8 @@ from huton._api.node import make_server_context
 from huton._runtime.node.backend import ReactorBackend
 from huton.errors import NoLeader, Overloaded, RequestError, SessionExpired, StorageFull
 from tests.server.harness import Servers, open_servers, read_until
-from tests.server.redis.scripting.test_known_scripts import INCR, INCR_IF_PRESENT
-from tests.server.redis.test_resp import packed
+from tests.server.redis.packing import packed
+from tests.server.redis.scripting.counter_scripts import INCR, INCR_IF_PRESENT
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]

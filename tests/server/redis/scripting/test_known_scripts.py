@@ -15,20 +15,11 @@ from huton._server.redis.scripting.known_scripts import SCRIPTS
 from huton.core.kv.commands import COMMAND_SINCE, TransactionCommand
 from huton.core.raft.types import DATA_VERSION
 from tests.server.harness import in_thread, open_servers
+from tests.server.redis.scripting.counter_scripts import INCR, INCR_IF_PRESENT
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
-INCR_IF_PRESENT = """
-                    local exists = redis.call('EXISTS', KEYS[1])
-                    if (exists == 1) then
-                        return redis.call('INCRBY', KEYS[1], ARGV[1])
-                    else return false end
-                    """
-INCR = """
-                    return redis.call('INCRBY', KEYS[1], ARGV[1])
-                    """
-"""The two increment scripts of django-redis."""
 
 RELEASE = "c3f8721cbb97f72bc19e972846bd7aaf91901658"
 
