@@ -76,7 +76,7 @@ COMPILER_MINUTES = 6.8
 
 QUICK = "-m 'not slow and not long'"
 
-WAITING = "(real_time and (not api or bridge and not asyncio_api))"
+WAITING = "(real_time and (bridge or not api))"
 """Tests on the real clock mostly wait, so ``nox`` runs only those of the Python API and leaves the rest to the gate."""
 
 VERSION_SENSITIVE = """

@@ -3,6 +3,7 @@
 import re
 from collections import Counter
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -37,14 +38,19 @@ def test_the_gate_checks_each_feature_that_the_readme_names():
     assert all(gate.FEATURES.values())
 
 
-@pytest.mark.parametrize("prefix", [*gate.DEFERRED, *gate.IN_GATE])
-def test_the_selection_of_the_gate_names_existing_tests(prefix):
-    path, _, test = prefix.partition("::")
-    function, _, page = test.removesuffix("]").partition("[")
+def test_the_selection_of_the_gate_names_existing_tests():
+    for prefix in (*gate.DEFERRED, *gate.IN_GATE):
+        path, _, test = prefix.partition("::")
+        function, _, page = test.removesuffix("]").partition("[")
 
-    assert (ROOT / "tests" / path).exists()
-    assert not test or f"def {function}" in (ROOT / "tests" / path).read_text()
-    assert not page.endswith(".md") or (ROOT / page).exists()
+        assert (ROOT / "tests" / path).exists(), prefix
+        assert not test or f"def {function}" in (ROOT / "tests" / path).read_text(), prefix
+        assert not page.endswith(".md") or (ROOT / page).exists(), prefix
+
+
+def test_no_directory_and_no_safeguard_is_deferred():
+    assert [prefix for prefix in gate.DEFERRED if not prefix.partition("::")[0].endswith(".py")] == []
+    assert [prefix for prefix in gate.DEFERRED if prefix.startswith(tuple(gate.SAFEGUARDS.values()))] == []
 
 
 @pytest.mark.parametrize(
@@ -53,12 +59,20 @@ def test_the_selection_of_the_gate_names_existing_tests(prefix):
         ("tests/cli/test_main.py::test_a", {"slow", "real_time"}, True),
         ("tests/cli/test_main.py::test_a", {"real_time"}, False),
         ("tests/cli/test_main.py::test_a", {"slow", "timing"}, False),
-        ("tests/cli/test_every_command.py::test_a", {"slow"}, False),
-        ("tests/new/test_model.py::test_a", {"slow"}, False),
+        ("tests/cli/test_new.py::test_a", {"slow"}, False),
+        ("tests/cli/demo/test_tour.py::test_tour_completes_and_cleans_up", {"slow"}, False),
+        ("tests/api/queues/test_periodic.py::test_each_slot_is_enqueued_once_under_faults", {"slow"}, True),
     ],
 )
-def test_only_slow_tests_of_the_listed_directories_are_deferred(test, markers, is_deferred):
+def test_the_longest_entry_decides_whether_a_slow_test_is_deferred(test, markers, is_deferred):
     assert gate.is_deferred(test, markers) == is_deferred
+
+
+def test_the_test_of_a_safeguard_cannot_be_marked_long():
+    item = SimpleNamespace(nodeid=f"tests/{gate.SAFEGUARDS['quarantine']}", iter_markers=lambda: [pytest.mark.long])
+
+    with pytest.raises(pytest.UsageError, match="SAFEGUARDS"):
+        gate.pytest_itemcollected(item)
 
 
 def test_the_release_runs_each_deferred_test_once():
@@ -69,7 +83,7 @@ def test_the_release_runs_each_deferred_test_once():
     assert all((ROOT / "tests" / name).is_dir() for name in named)
     assert not [(inner, outer) for inner in named for outer in named if inner.startswith(f"{outer}/")]
     tools = [f"{name}/" for name in TOOL_TESTS.split()]
-    assert not [each for each in gate.DEFERRED for tool in tools if each.startswith(tool) or tool.startswith(each)]
+    assert not [each for each in gate.DEFERRED for tool in tools if each.startswith(tool)]
     assert {f"release-tests-long-{name}" for name in LONG_TESTS} <= {job.name for job in level_jobs("release")}
 
 

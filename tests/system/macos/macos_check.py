@@ -113,7 +113,7 @@ def test_the_workflows_tests_need_no_proc(run_like_macos: Callable[..., str], tm
     modules = [path for path in find_files(ROOT, "tests/**/test_*.py") if reads_proc.search(path.read_text())]
     options = f"--basetemp={tmp_path / 'inner'}", "-pno:cacheprovider"
     # The namespace has only one user, so root cannot give a file away.
-    waiting = "real_time and (not api or bridge and not asyncio_api)"
+    waiting = "real_time and (bridge or not api)"
     selection = "-m", "not slow and not long", "-k", f"not ({waiting}) and not created_by_root"
 
     run_like_macos("-m", "pytest", "-q", *options, *selection, *modules, cwd=ROOT)
