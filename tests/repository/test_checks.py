@@ -143,7 +143,9 @@ def test_only_the_coverage_reports_and_the_unoptimized_wheel_run_at_no_level():
 def test_the_docs_name_existing_sessions_and_checks():
     known = SESSIONS | {"checks": {}, "wheel": {}, "generate": {}, "evidence": {}}
     pages = [
-        page for pattern in ("*.md", "docs/**/*.md", "sim/*.md", "specs/*.md") for page in find_files(ROOT, pattern)
+        page
+        for pattern in ("*.md", "docs/**/*.md", "sim/*.md", "specs/*.md", "tests/*.md")
+        for page in find_files(ROOT, pattern)
     ]
 
     assert not [

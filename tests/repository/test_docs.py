@@ -45,7 +45,15 @@ MANUAL: Final = sorted(page.relative_to(ROOT).as_posix() for page in find_files(
 PAGES: Final = ["README.md", *(page for page in MANUAL if not page.startswith("docs/reference/python/"))]
 """The pages whose examples are run."""
 
-LINKED: Final = [*MANUAL, "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "examples/README.md"]
+LINKED: Final = [
+    *MANUAL,
+    "README.md",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "SECURITY.md",
+    "examples/README.md",
+    "tests/README.md",
+]
 """The pages whose links are followed."""
 
 DEMO: Final = "python3 -m venv .venv && .venv/bin/pip install . && .venv/bin/huton demo"

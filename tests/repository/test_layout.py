@@ -12,6 +12,18 @@ ROOT = Path(__file__).parents[2]
 
 TEST_MODULE = re.compile(r"test_\w+|\w+_check")
 
+OTHER_DIRECTORIES = {"compatibility", "examples", "guarantees", "mutants", "repository", "specs", "support", "system"}
+
+
+def test_each_directory_mirrors_a_package_and_is_on_the_map():
+    packages = {path.parent.name.lstrip("_") for path in find_files(ROOT, "huton/*/__init__.py")}
+    tests = ROOT / "tests"
+    directories = {path.relative_to(tests).parts[0] for path in find_files(tests, "*/**/*.py")} | {"mutants"}
+    page = (tests / "README.md").read_text(encoding="utf-8")
+
+    assert directories == packages | OTHER_DIRECTORIES
+    assert [name for name in directories if f"`{name}`" not in page] == []
+
 
 def imported_test_modules(source):
     """Return the test modules that *source* imports."""

@@ -1,4 +1,4 @@
-"""Tests on the real clock use the one wait and the one deadline. See "Tests and time" in CONTRIBUTING.md."""
+"""Tests on the real clock use the one wait and the one deadline. See "Tests and time" in tests/README.md."""
 
 import ast
 import re

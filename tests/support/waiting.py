@@ -1,4 +1,4 @@
-"""The tests' one deadline and one wait. See "Tests and time" in CONTRIBUTING.md.
+"""The tests' one deadline and one wait. See "Tests and time" in tests/README.md.
 
 Programs in other environments import this module too, so it needs only the standard library.
 """
