@@ -28,7 +28,7 @@ from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_cloc
 from tests.runtime.node.cluster import free_address
 from tests.support.archives import extract
 from tests.support.command import huton
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import DEADLINE_S, asleep_at_least, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
 
@@ -67,7 +67,7 @@ lenient = tasks.workflow(name="lenient", queue="flows", retention=None)(order)
 
 
 async def slow(what: str) -> str:
-    await asyncio.sleep(2)
+    await asleep_at_least(2)
     return note(what)
 
 
