@@ -47,6 +47,22 @@ def test_a_power_failure_loses_unsynced_writes(monkeypatch: pytest.MonkeyPatch) 
     assert any(simulate(schedule(seed)).check == "ack-durable" for seed in range(20))
 
 
+@pytest.mark.slow
+def test_an_old_copy_is_safe_only_with_file_ids(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("huton.testing.real_nodes.run.OLD_COPY_CHANCE", 1)
+    text = StringIO()
+    for seed in range(20):
+        report = simulate(schedule(seed, 3), trace=Trace(text))
+        assert report.failure is None, report.evidence
+        if "fault: old copy" in text.getvalue():
+            break
+    assert "fault: old copy" in text.getvalue()
+
+    monkeypatch.setitem(REPLACEMENTS, "huton._util.system.files.file_id", lambda real, path: "")
+
+    assert any(simulate(schedule(seed, 3)).check == "old-copy" for seed in range(20))
+
+
 @pytest.mark.long
 def test_a_node_that_reports_lag_without_waiting_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node's own report does not excuse a stale read of the caller's write."""

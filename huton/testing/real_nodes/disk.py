@@ -11,6 +11,7 @@ import shutil
 import stat
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
@@ -38,12 +39,14 @@ class _Inode:
         synced: a file's contents on the disk, or None if LMDB syncs every change.
         dropped: the offsets of the sectors that a failed sync marked as clean. Only a new write can save them.
         entries: a directory's entries on the disk.
+        file_id: what tells the file from its copies, or "" until a node asks for that.
     """
 
     fd: int
     synced: bytes | None = b""
     dropped: list[int] = attrs.Factory(list)
     entries: dict[str, _Inode] = attrs.Factory(dict)
+    file_id: str = ""
 
     @property
     def is_directory(self) -> bool:
@@ -68,8 +71,13 @@ class _Inode:
         return bytes(data)
 
 
-Image = list[tuple[Path, bytes | None, bytes | None, list[int]]]
-"""Each path, with its contents (None for a directory), its synced contents and its dropped sectors."""
+Image = list[tuple[Path, bytes | None, bytes | None, list[int], str]]
+"""Each path, with its contents (None for a directory), its synced contents, its dropped sectors and its file id."""
+
+
+def as_new_files(image: Image) -> Image:
+    """Return *image* as ``cp`` would copy it: with the same contents, but not the same file ids."""
+    return [(path, data, synced, dropped, "") for path, data, synced, dropped, _ in image]
 
 
 class Disk:
@@ -92,6 +100,7 @@ class Disk:
         self._scheduler = scheduler
         self._latency_ns = scheduler.random.choice((MS, 3 * MS, 15 * MS))
         self._inodes: dict[int, _Inode] = {}
+        self._file_numbers = count(1)
         self._handles = ExitStack()
         path.mkdir()
 
@@ -159,6 +168,12 @@ class Disk:
             process.pause("partial write", MS)
         return len(data) if calling_process().is_dead else real(fd, data, offset)
 
+    def file_id(self, real: object, path: Path) -> str:
+        """Return an id that survives a simulated crash, although that writes all real files again."""
+        inode = self._inode(path)
+        inode.file_id = inode.file_id or f"file {next(self._file_numbers)}"
+        return inode.file_id
+
     def statvfs(self, real: object, path: object) -> SimpleNamespace:
         return SimpleNamespace(f_bavail=self.free_bytes, f_frsize=1)
 
@@ -185,21 +200,19 @@ class Disk:
         """Return what a crash at this moment would leave in the directory."""
         return self._capture(self.path, self._inode(self.path), loses_power)
 
-    @contextmanager
-    def crash(self, image: Image) -> Iterator[None]:
-        """After the block, replace the directory's contents with *image*."""
-        yield
+    def restore(self, image: Image) -> None:
+        """Replace the directory's contents with *image*. No process may be running on it."""
         self.close()
         self.has_failed = self.has_failed_publication = False
         for path in self.path.iterdir():
             (shutil.rmtree if path.is_dir() else os.unlink)(path)
-        for path, data, synced, dropped in image:
+        for path, data, synced, dropped, file_id in image:
             if data is None:
                 path.mkdir()
             else:
                 path.write_bytes(data)
             inode = self._inode(path.parent).entries[path.name] = self._inode(path)
-            inode.synced, inode.dropped = synced, dropped
+            inode.synced, inode.dropped, inode.file_id = synced, dropped, file_id
 
     def _capture(self, path: Path, directory: _Inode, loses_power: bool) -> Image:
         random = self._scheduler.random
@@ -207,15 +220,15 @@ class Disk:
         entries = directory.entries if loses_power and random.random() < 0.7 else self._list(directory)
         for name, inode in entries.items():
             if inode.is_directory:
-                image += [(path / name, None, None, []), *self._capture(path / name, inode, loses_power)]
+                image += [(path / name, None, None, [], ""), *self._capture(path / name, inode, loses_power)]
             elif name == "lock.mdb":
                 continue  # It contains process ids, and LMDB creates it again.
             elif loses_power:
                 loss = 1 if name == DATA_FILE else random.choice((0, 0.1, 0.3, 0.5, 1))
                 data = inode.without([at for at in inode.unsynced_sectors() if random.random() < loss] + inode.dropped)
-                image.append((path / name, data, data, []))
+                image.append((path / name, data, data, [], inode.file_id))
             else:
-                image.append((path / name, inode.read(), inode.synced, inode.dropped))
+                image.append((path / name, inode.read(), inode.synced, inode.dropped, inode.file_id))
         return image
 
 

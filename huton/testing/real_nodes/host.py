@@ -23,11 +23,12 @@ from huton._runtime.node.system import system_env
 from huton._runtime.node.thread_writes import WriteInbox
 from huton._util.system.locks import _pack_lock
 from huton.config import Config
+from huton.core.raft import Raft
 from huton.core.storage.interface import Storage
 from huton.errors import StorageError
 from huton.sim.options import MS, SECOND
 from huton.sim.violation import Violation
-from huton.testing.real_nodes.disk import Disk, Image
+from huton.testing.real_nodes.disk import Disk, Image, as_new_files
 from huton.testing.real_nodes.durability import CheckedStorage, DurableLog
 from huton.testing.real_nodes.network import ProcessNetwork
 from huton.testing.real_nodes.scheduler import Process, Scheduler, calling_process, run_trio
@@ -37,6 +38,9 @@ from huton.testing.simulated_bridge import SimulatedLoop
 APPLY_WAIT_NS: Final = SECOND
 LAG_NS: Final = 10 * SECOND
 """A node that has waited ``APPLY_WAIT_NS`` in vain to apply a write may acknowledge writes early for this long."""
+
+DiskCopy = tuple[Image, list[DurableLog]]
+"""The contents of a disk, and the logs that a recovery may find in them."""
 
 
 @attrs.define(eq=False)
@@ -59,22 +63,38 @@ class Host:
     durable_logs: list[DurableLog] = attrs.Factory(list)
     process: NodeProcess | None = None
 
+    @property
+    def raft(self) -> Raft | None:
+        """The Raft core of the running node, once it has one."""
+        node = None if self.process is None else self.process.local_node
+        return None if node is None or node.driver is None else node.driver.replica.raft
+
     def start(self) -> None:
         if self.process is None:
             self.scheduler.record(f"{self.config.name} starts")
             self.process = NodeProcess(self)
 
-    def copy_disk(self, *, loses_power: bool = True) -> tuple[Image, list[DurableLog]]:
-        """Return a snapshot of the volume, and the logs that it may hold."""
+    def copy_disk(self, *, loses_power: bool = True) -> DiskCopy:
+        """Return a snapshot of the volume. A node cannot tell it from the original."""
         return self.disk.image(loses_power=loses_power), list(self.durable_logs)
 
-    def crash(self, down_ns: int, *, loses_power: bool, copy: tuple[Image, list[DurableLog]] | None = None) -> None:
+    def copy_files(self) -> DiskCopy:
+        """Return a copy of the data directory, whose files have new ids."""
+        image, logs = self.copy_disk(loses_power=False)
+        return as_new_files(image), logs
+
+    def restore(self, copy: DiskCopy) -> None:
+        """Replace the disk's contents with *copy*, while the node is down."""
+        image, self.durable_logs[:] = copy
+        self.disk.restore(image)
+
+    def crash(self, down_ns: int, *, loses_power: bool, copy: DiskCopy | None = None) -> None:
         """Kill the node's process, if there is one, and restart it after *down_ns*, from *copy* if that is given."""
         if self.process is not None:
-            image, self.durable_logs[:] = copy or self.copy_disk(loses_power=loses_power)
-            with self.disk.crash(image):
-                self.process.kill()
+            copy = copy or self.copy_disk(loses_power=loses_power)
+            self.process.kill()
             self.process = None
+            self.restore(copy)
             self.scheduler.call_at(self.scheduler.now + down_ns, self.start)
 
 
@@ -148,8 +168,8 @@ class NodeProcess(Process):
         is_asleep = self.is_loop_idle and not self.main.callbacks and not self.preempted_count
         if is_asleep and self.inbox is not None and not self.inbox._queue.empty():
             raise Violation("node-progress", f"{self.name} sleeps although a thread's write is waiting")
-        if self.local_node is not None and self.local_node.driver is not None:
-            raft, written = self.local_node.driver.replica.raft, self.host.durable_logs[0].last_index
+        if (raft := self.host.raft) is not None:
+            written = self.host.durable_logs[0].last_index
             if raft.state.durability.index > written and not raft.is_restoring:
                 raise Violation(
                     "ack-durable", f"{self.name} relies on entry {raft.state.durability.index}, but wrote {written}"
@@ -225,7 +245,7 @@ def _fcntl(real: Callable[..., object], fd: int, command: int, *args: object) ->
 REPLACEMENTS: Final[Mapping[str, Callable[..., object]]] = {
     **{f"os.{name}": _on_disk(Disk.sync) for name in ("fsync", "fdatasync") if hasattr(os, name)},
     "huton._util.system.files.pwrite": _on_disk(Disk.pwrite),
-    "huton._util.system.files.file_id": lambda real, path: "",  # A simulated crash writes all files again.
+    "huton._util.system.files.file_id": _on_disk(Disk.file_id),
     "os.statvfs": _on_disk(Disk.statvfs),
     "lmdb.open": _on_disk(Disk.open_lmdb),
     # All simulated processes share one real process, within which only ``flock`` locks conflict.

@@ -30,6 +30,7 @@ from huton.testing.real_nodes.disk import FREE_BYTES, Disk
 from huton.testing.real_nodes.host import Host, NodeProcess, patch_system
 from huton.testing.real_nodes.inspector import Inspector
 from huton.testing.real_nodes.network import PORT, ProcessNetwork
+from huton.testing.real_nodes.old_copies import OldCopies
 from huton.testing.real_nodes.rollback import RollbackClients
 from huton.testing.real_nodes.scheduler import SHARED_MODULES, Process, Scheduler
 from huton.testing.runtime.cooperative_thread import CooperativeThread
@@ -42,6 +43,12 @@ CRASHES: Final = ("kill", "power failure", "power failure", "blackout")
 
 LOCAL_FAULTS: Final = (*CRASHES, "close", "disk error", "disk error", "stalled disk", "full disk", "suspend")
 NETWORK_FAULTS: Final = (*["isolate"] * 5, "break links")
+
+OLD_COPY_CHANCE: Final = 0.1
+"""Before each other fault, the probability that a member returns to an old copy, in a cluster of three or more.
+
+A cluster of two changes its voters, and a copy from before such a change is not safe.
+"""
 
 MOMENTS: Final = (
     *("journal sync", "journal sync", "partial write", "acknowledgement", "preemption"),
@@ -132,6 +139,7 @@ class _Cluster:
         self._readers: dict[Host, list[CooperativeThread]] = {host: [] for host in self._hosts}
         self._mapped_readers: list[MappedReader] = []
         self._inspectors = [Inspector(self.history, host) for host in self._hosts]
+        self._old_copies = OldCopies(scheduler, self._hosts, self.history)
         self._awaited_moment = ""
         self._verified: list[NodeProcess] = []
 
@@ -173,6 +181,8 @@ class _Cluster:
         self._require(lambda: history.latest is not None, "the first write")
         end = scheduler.now + duration_ns
         while scheduler.now < end:
+            if len(self._hosts) > 2 and self._random.random() < OLD_COPY_CHANCE:
+                self._old_copies.inject(self._random.choice(self._hosts), scheduler.draw_duration(SECOND))
             self._run_until(lambda: False, scheduler.draw_duration(1_200 * MS))
             self._awaited_moment = self._random.choice(MOMENTS)
         history.is_closing = True
@@ -182,6 +192,7 @@ class _Cluster:
                 self._on_open(host.process)
         self._require(lambda: all(thread.done for thread in self._clients), "the last replies")
         self._require(self._is_verified, "every member to serve")
+        self._require(self._old_copies.are_confirmed, "every copy to be confirmed")
         self._inject("blackout", self._hosts[0])
         self._require(self._is_verified, "every member to serve after a blackout")
         self._damage_first_host()
@@ -230,6 +241,7 @@ class _Cluster:
             for host in self._hosts:
                 if host.process is not None:
                     host.process.check()
+            self._old_copies.check()
             for inspector in self._inspectors:
                 inspector.poll()
 
