@@ -69,7 +69,8 @@ class Process:
     def start_soon(self, function, *args):
         """Run ``await function(*args)`` in this process. As with a daemon thread, the process does not wait for it."""
         self._scopes.append(scope := trio.CancelScope())
-        self.kernel.nursery.start_soon(self._run, scope, function, args)
+        (context := copy_context()).run(current_process.set, self)
+        context.run(self.kernel.nursery.start_soon, self._run, scope, function, args)
 
     def inherit(self, fd):
         """Return a descriptor of this process for the open file *fd* of another."""
@@ -113,8 +114,6 @@ class Process:
         self.kill()
 
     async def _run(self, scope, function, args):
-        current_process.set(self)
-        await trio.lowlevel.cancel_shielded_checkpoint()  # The process may be suspended.
         try:
             with scope:
                 if self.is_running:
