@@ -36,12 +36,16 @@ from huton.sim.tcp.member import TcpNetwork
 from huton.sim.trace import Trace
 from huton.sim.workload_table import WORKLOADS, applicable_checks
 from huton.sim.workloads.kv import KeyValueClient
+from huton.sim.workloads.locks import LockClient
 from huton.sim.workloads.long_commands_check import LongCommandsCheck
 from huton.sim.workloads.remote.redis_client import RedisClient
 from huton.sim.workloads.remote.rpc import SimRpcClient
 
 SETTLE_NS: Final = 3 * SECOND
 """The time allowed for the members to reach the same state once the faults and client operations have ended."""
+
+LOCK_QUEUES_NS: Final = 15 * SECOND
+"""How much longer a run may last while clients queue for locks. Each crashed waiter ahead of them costs a second."""
 
 CONVERGENCE_POLL_NS: Final = 100_000_000
 """The interval between checks of whether the members have reached the same state at the end of a run."""
@@ -73,7 +77,7 @@ class World(BaseWorld):
         super().__init__(schedule, trace)
         self._tick_ns = self.options.clocks.tick_ns
         self._counted_at = 0
-        self._settle_deadline = 0
+        self._settle_deadline = self._queued_at = 0
         self._done = False
         facts = RunState()
         if initial_state is not None:
@@ -217,10 +221,16 @@ class World(BaseWorld):
 
         Otherwise check again later. The run ends in any case once the deadline for reaching that state has passed.
         """
-        if self.now >= self._settle_deadline or convergence_violation(self) is None:
+        overdue_ns = self.now - self._settle_deadline
+        if 0 <= overdue_ns < LOCK_QUEUES_NS and self._has_queued_client():
+            self._queued_at = self.now
+        if (overdue_ns >= 0 and self.now >= self._queued_at + SETTLE_NS) or convergence_violation(self) is None:
             self._done = True
         else:
             self.call_later(CONVERGENCE_POLL_NS, self._settle)
+
+    def _has_queued_client(self) -> bool:
+        return True in [client.has_later_turn() for client in self._awaited_clients if isinstance(client, LockClient)]
 
     def report_unserved(self, client: str, called_at: int, error: str, *, is_write: bool) -> None:
         """Report a client operation that the cluster failed to serve.

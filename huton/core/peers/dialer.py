@@ -68,6 +68,7 @@ class PeerLink:
         connection: the current attempt or the established connection.
         hello: the peer's ``Hello`` on the established connection; None while disconnected.
         next_dial_at: when to dial next; None while there is a connection.
+        dialed_at: when the current attempt began.
         attempts: the number of attempts since the last successful handshake.
         failure: why the last attempt ended; "" before the first attempt and while connected.
         is_in_doubt: whether a probe is checking that the connected peer still runs.
@@ -84,7 +85,7 @@ class PeerLink:
         self.connection: PeerConnection | None = None
         self.hello: Hello | None = None
         self.next_dial_at: int | None = 0
-        self.attempts = 0
+        self.dialed_at = self.attempts = 0
         self.failure = ""
         self.is_in_doubt = False
         self._backoff = backoff

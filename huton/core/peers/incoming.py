@@ -249,7 +249,9 @@ class IncomingConnections:
         process = hello.run
         starts, takes_over = (0, False) if process is None else (process.starts, is_new and process.takes_over)
         moved = self._address_book.record_self_reported(hello.node, hello.address, starts, takes_over=takes_over)
-        if is_new or (moved and link.hello is None):
+        # An attempt that is older than the process may wait for its predecessor, which will never reply.
+        is_stale = process is not None and link.dialed_at < now - process.age_ns
+        if is_new or ((moved or is_stale) and link.hello is None):
             self._outgoing.redial(now, link)
         else:
             self._outgoing.dial_link(now, link)

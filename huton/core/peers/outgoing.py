@@ -108,7 +108,7 @@ class OutgoingConnections:
     def dial_link(self, now: int, link: PeerLink) -> None:
         """Dial a peer, unless a connection exists or is being established."""
         if link.connection is None:
-            link.next_dial_at = None
+            link.next_dial_at, link.dialed_at = None, now
             link.connection = self.dial(now, self._address_book.lookup(link.expected, link.attempts), link)
             link.attempts += 1
 

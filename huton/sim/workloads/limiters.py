@@ -74,7 +74,7 @@ class LimiterClient(LockClient):
         token = b"%s.%d" % (self.name.encode(), self._count)
         command = AcquirePermit(name, token, TTLS_NS[ttl % 3], member.name, self.name, waits % 4 > 0, permits)
         lease, pause_ns = local_lease(backend, sleeper, command), PAUSE_MAX_NS * gap // UINT32_RANGE
-        called_at = world.now
+        called_at, self._latest_request = world.now, (command, member)
         try:
             await self._run_with_timeout(
                 lease.acquire(), None if timeout % 3 else ACQUIRE_TIMEOUT_MAX_NS * timeout // UINT32_RANGE

@@ -14,7 +14,8 @@ from huton._runtime.backend.submit import submit, submit_transaction
 from huton._runtime.eventloop.coroutines import CallbackFuture, Coroutine
 from huton.core.kv.commands import COMMAND_SINCE, Acquire, AcquireAttempt, Renew, Set, TransactionCommand
 from huton.core.kv.conditions import LockHeld
-from huton.core.kv.coordination.locks import ReleasePart
+from huton.core.kv.coordination.locks import CLAIM_WINDOW_NS, ReleasePart, lock_waiter_times
+from huton.core.kv.coordination.semaphores import AcquirePermit, permit_waiter_times
 from huton.core.kv.results import LockResult
 from huton.errors import NotUpgraded, Overloaded, RequestError
 from huton.sim.options import MS, SECOND
@@ -67,8 +68,20 @@ class LockClient:
         # The lease that the client believes it holds, the lock's name, and the member and process in which the client
         # runs.
         self._held: tuple[LockLease, bytes, SimMember, int] | None = None
+        self._latest_request: tuple[Acquire, SimMember] | None = None
         self.abandoned_tokens: dict[bytes, None] = {}
         self._schedule_next()
+
+    def has_later_turn(self) -> bool:
+        """Return whether the client waits in a queue, and its turn has not passed yet."""
+        if not self.open or self._latest_request is None:
+            return False
+        command, member = self._latest_request
+        if (replica := member.replica) is None:
+            return False
+        read_times = permit_waiter_times if isinstance(command, AcquirePermit) else lock_waiter_times
+        turn = read_times(replica.state, command.name).get(command.token)
+        return turn is not None and replica.cluster_time < turn + CLAIM_WINDOW_NS
 
     def held_lease(self, name: bytes) -> tuple[LockLease, SimMember] | None:
         """Return (lease, member) if this client believes that it holds the lock *name*, and otherwise None.
@@ -139,7 +152,7 @@ class LockClient:
         ]
         token = b"%s.%d" % (self.name.encode(), self._count)
         command = Acquire(LOCK_NAMES[name % 3], token, TTLS_NS[ttl % 3], member.name, self.name, waits % 4 > 0)
-        lease = local_lease(backend, sleeper, command)
+        lease, self._latest_request = local_lease(backend, sleeper, command), (command, member)
         self._expect_not_held(lease, "before it is acquired")
         if uses_transactions := not command.waits:
             lease.transaction = TransactionCommand((), ())

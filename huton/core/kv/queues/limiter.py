@@ -13,7 +13,7 @@ A holder's *position* is the time at which its first job was due, made unique wi
 admission queue only while the limit is *closed*, so that a client can add them in any order.
 
 Closing or tightening a limit begins a new *epoch*. A holder that has started keeps its slots. Any other is refused at
-``Start``, and waits again at its position.
+``Start``, and waits again at its position. So does one whose pool a ``Hold`` has overfilled.
 
 From data version 12, a slot of the total or the rate is *revocable* until a ``Start`` or a ``Hold`` uses it. If a job
 of a higher priority waits for that pool, the holder that ranks last loses the slot, and those of later stages. It waits

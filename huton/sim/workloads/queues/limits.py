@@ -141,18 +141,28 @@ class LimitPromises:
         changed = [change.holder for change in changes if not isinstance(change, Declare)]
         released = [change.holder for change in changes if isinstance(change, Release)]
         waiting = [each for name, each in self._holders.items() if each.wait_queue and each == before.get(name)]
+        # Such a holder returns to an earlier stage when its turn comes, and may be back by the end of the command.
+        waiting = [each for each in waiting if not self._is_in_overfull_pool(each, before)]
         delayed = [job.at for job in _jobs(state, DELAYED) if job.holder and self._holders[job.holder].position is None]
         for name, holder in self._holders.items():
             old = before.get(name)
             if old is not None and old.position is not None:
                 if holder.position != old.position and name not in released:
                     yield f"{name} has lost its position"
-            elif holder.position is not None and holder.position > min(delayed, default=holder.position) + MS:
+            elif holder.position is not None and delayed and _due_time(holder, state) > min(delayed) + MS:
                 yield f"{name} has a position ahead of an overdue job"
             for other in () if name in changed and (holder.has_started or changed.count(name) > 1) else waiting:
                 has_gained = other.wait_queue in holder.slots and (old is None or other.wait_queue not in old.slots)
                 if has_gained and _rank(other, other.wait_queue) < _rank(holder, other.wait_queue):
                     yield f"{holder} has overtaken {other}"
+
+    def _is_in_overfull_pool(self, holder: Holder, before: dict[str, Holder]) -> bool:
+        """Return whether a ``Hold`` has given another holder one of the slots that *holder* has yet to use."""
+        rules = self._rules[self._places[holder.name][0]]
+        for stage, size in () if holder.has_started else ((KEY, rules.per_key), (TOTAL, rules.total)):
+            if (pool := holder.slots[stage]) and 0 < size < sum([pool in each.slots for each in before.values()]):
+                return True
+        return False
 
     def _check_revocations(
         self, command: object, changes: Sequence[LimitChange], state: StateReader, version: int
@@ -187,6 +197,16 @@ def _unused_slots(holders: dict[str, Holder]) -> list[tuple[str, bytes]]:
         for stage in (TOTAL, RATE)
         if holder.slots[stage] and not (stage == TOTAL and holder.has_started)
     ]
+
+
+def _due_time(holder: Holder, state: StateReader) -> int:
+    """Return the time that the new position of *holder* stands for.
+
+    New positions start at 1, even for the jobs of a restored backup that were due before time 0.
+    """
+    queue, position = read_queue(state, LIMITED_QUEUE), holder.position or 0
+    job = None if queue is None or position > MS else queue.get(holder.job)
+    return position if job is None else job.at
 
 
 def _rank(holder: Holder, pool: bytes) -> tuple[int, int]:
