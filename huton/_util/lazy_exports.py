@@ -26,7 +26,7 @@ def lazy_exports(package: str, *modules: str) -> Callable[[str], object]:
         if name in sys.modules[package].__all__:
             for module_name in modules:
                 module = import_module(f"{package}.{module_name}")
-                if name in module.__all__:
+                if name in getattr(module, "__all__", vars(module)):
                     return getattr(module, name)
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
 

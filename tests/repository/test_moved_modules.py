@@ -62,6 +62,8 @@ def test_an_unknown_module_of_an_old_package_is_not_found(name: str) -> None:
         "import huton.tasks; assert huton.tasks.attempt.CurrentRun and not hasattr(huton.tasks, 'missing')",
         "import huton.testing; assert huton.testing.cooperative_thread.StuckProgram",
         "from huton.statemachine import *; assert StateMachine",
+        "from huton.wire import *; assert PeerMessage and encode_message and decode_message",
+        "from huton.bootstrap import *; assert BootstrapProtocol",
         "from importlib.util import find_spec; assert find_spec('huton.raft.effects')",
         "import runpy; runpy.run_module('huton.server.shared_process', run_name='__main__')",
     ],

@@ -67,8 +67,11 @@ BOOKKEEPING_PREFIXES: Final = (_BEGIN_PREFIX, *map(_prefix, declared(BackupComma
 
 
 def floor_of(command: bytes) -> int:
-    """Return the floor of the valid *command* if it is a ``BeginTimeline``, and otherwise 0."""
-    return _DECODER.decode(command).floor if command.startswith(_BEGIN_PREFIX) else 0
+    """Return the floor of *command* if it is a ``BeginTimeline``, and otherwise 0."""
+    try:
+        return _DECODER.decode(command).floor if command.startswith(_BEGIN_PREFIX) else 0
+    except msgspec.DecodeError:
+        return 0  # The command of another state machine can begin with the same bytes.
 
 
 def read_timeline(reader: StateReader) -> BeginTimeline | None:

@@ -93,6 +93,9 @@ class ReplicaConfig:
         compare_interval_ns: how often members compare their states; see ``huton.core.replica.comparison``. Must be
             equal on all members. With 0, hashes are neither sent nor stored.
         scan_interval_ns: how often members compare their whole states, if they compare states at all.
+        serves_clients: whether the driver submits the commands that open and close the sessions of remote clients.
+            They begin with the byte 4 or 5. Otherwise, a member that supports data version 5 refuses such a command,
+            because the state machine would never receive it.
     """
 
     raft: RaftConfig
@@ -111,6 +114,7 @@ class ReplicaConfig:
     autopilot: AutopilotConfig | None = None
     compare_interval_ns: int = 0
     scan_interval_ns: int = 86_400_000_000_000
+    serves_clients: bool = False
 
 
 class Forecast(Protocol):

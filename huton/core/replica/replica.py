@@ -54,6 +54,7 @@ from huton.core.replica.long_entries import LongEntries
 from huton.core.replica.maintenance import LeaderMaintenance
 from huton.core.replica.requests.router import FORWARDING_MESSAGES, RequestRouter
 from huton.core.replica.sessions.encoding import all_commands_match, is_client_session_command
+from huton.core.replica.sessions.table import CLIENT_SESSIONS_SINCE
 from huton.core.replica.sole_member import SoleMember, Unanswered
 from huton.core.replica.subscriber_count import SubscriberCounter
 from huton.core.replica.watchers import Watchers
@@ -64,6 +65,7 @@ from huton.core.wire.comparison import StateReport
 from huton.core.wire.forwarding import LongWork, OutcomeStatus, PeerMessage, WriteOutcome
 from huton.core.wire.shipping import SHIPPED_NOTICE_SINCE, ShippedNotice
 from huton.core.wire.subscriber_count import CensusQuery, CensusReply
+from huton.errors import InvalidRequest
 
 __all__ = ["Replica"]
 
@@ -163,6 +165,9 @@ class Replica:
         self.writes: Final = self._requests.writes
         self.reads: Final = self._requests.reads
         self.sole_member: Final = SoleMember(config, self.raft, applied, self.writes, lambda: bool(self._effects))
+        if not config.serves_clients and config.raft.data_version >= CLIENT_SESSIONS_SINCE:
+            self.writes.queue.admit = _refuse_session_command
+            self.sole_member.may_refuse = lambda commands, _: any(map(is_client_session_command, commands))
         self.long_entries: Final = LongEntries(config, self.raft, applied, self._requests, self.contact)
         self._subscriber_counter = SubscriberCounter(
             self.raft, self.contact, self.watchers.channels, self._requests.reachable, epoch
@@ -621,3 +626,11 @@ class Replica:
         deferred, self._deferred_apply = self._deferred_apply, None
         if deferred is not None:
             self._handle_effects(now, [deferred])
+
+
+def _refuse_session_command(command: bytes, _bytes_ahead: int) -> None:
+    if is_client_session_command(command):
+        raise InvalidRequest(
+            f"a command must not begin with the byte {command[0]}, which huton reserves for sessions: "
+            "put another byte before each command"
+        )

@@ -109,6 +109,7 @@ def make_replica(world: Environment[MemberT], member: MemberT, recovered: Recove
     machine = ObservedMachine(world, member)
     replica = Replica(
         ReplicaConfig(
+            serves_clients=True,
             raft=raft,
             request_timeout_ns=options.request_timeout_ns,
             overlay_bytes_max=options.disk.overlay_bytes_max,

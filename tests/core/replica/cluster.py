@@ -87,6 +87,7 @@ class Cluster:
         versions: tuple[int, int] = (1, 1),
         follower_commit: bool = False,
         compare_interval_ns: int = 0,
+        serves_clients: bool = True,
     ) -> None:
         """Bootstrap a cluster at the first of the data *versions*. Its members can read up to the second."""
         self._versions = versions
@@ -100,6 +101,7 @@ class Cluster:
             "results_bytes_max": results_bytes_max,
             "follower_commit": follower_commit,
             "compare_interval_ns": compare_interval_ns,
+            "serves_clients": serves_clients,
         }
         self._uncommitted_bytes_max = uncommitted_bytes_max
         self._runs = 0

@@ -92,6 +92,7 @@ async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage
     )
     return Replica(
         ReplicaConfig(
+            serves_clients=True,
             raft=raft,
             request_timeout_ns=round(config.request_timeout * 1e9),
             overlay_bytes_max=_cap_to_quota(config, "checkpoint_bytes", CHECKPOINT_SIZE_DIVISOR),
