@@ -332,9 +332,10 @@ and if its row is valid both ways, the import asks for --quoting.
 
 \b
 JSON: one object per line, an array of objects, or one object that maps keys to
-values. A string is stored as its text, any other value as JSON. A value of null
-needs --json-values. A single object counts as one row if it has the key's field, or
-if the file's name ends in .jsonl or .ndjson.
+values. A string is stored as its text, any other value as JSON. Without
+--json-values, null is an error in a row, and is stored as the text null, with a
+warning, in an object that maps keys to values. A single object counts as one row if
+it has the key's field, or if the file's name ends in .jsonl or .ndjson.
 
 \b
 A row with a member and the type hash, list, set, zset or stream is one element

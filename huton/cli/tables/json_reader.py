@@ -124,6 +124,8 @@ def _read_first_object(
             if columns.key in value[0]:
                 raise BadRow(line, f"{name!r} is an array of objects: {advice}")
             report.warn_once(line, f"an array of objects is stored as one value: {advice}")
+        if value is None and not columns.json_values:
+            report.warn_once(line, "null is stored as the text 'null'; pass --json-values if the values are JSON")
         # In a record, None would mean that the field is absent, so pass a null value as its JSON text.
         yield line, {"key": name, "value": JsonNumber("null") if value is None else value}
     if scanner.peek():

@@ -90,7 +90,7 @@ UNBALANCED_QUOTES = 'key\tvalue\na\t"Rolling\nb\ttwo\nd\tscreen of 12"\n'
         ('{"a": 1,\r\n "b": "2"}', "", AB),
         ('{"key": "a", "value": "1"}', "", {b"a": b"1"}),
         ('{"key": "a", "value": "1"}', "--format json", {b"key": b"a", b"value": b"1"}),
-        ('{"a": null, "b": true}', "", {b"a": b"null", b"b": b"true"}),
+        ('{"a": null, "b": true}', "--json-values", {b"a": b"null", b"b": b"true"}),
         ('{"a": "x", "b": 2}', "--json-values", {b"a": b'"x"', b"b": b"2"}),
         ('{"key":"a","value":{"n": [1.10, 1e400, "\\u00fc"]}}', "", {b"a": '{"n":[1.10,1e400,"ü"]}'.encode()}),
         ('[{"id": 7, "ttl": 60}]', "--key-field id --whole-record", {b"7": b'{"id":7,"ttl":60}'}),
@@ -150,6 +150,7 @@ def test_ambiguous_and_invalid_files_are_refused(run: Run, data: str | bytes, op
     ("data", "options", "values", "warning"),
     [
         ('Report "Q1, 2024\n\n# by Ada; v2\nkey;value\na;1\nb;2\n', "", AB, "skipped 3 lines"),
+        ('{"b": true,\n"a": null}', "", {b"a": b"null", b"b": b"true"}, "line 2: null is stored as the text"),
         ("# columns,key,value\nkey,value\na,1\nb,2\n", "", AB, "skipped 1 line"),
         ("#,key,value\n1,a,1\n2,b,2\n", "", AB, "ignored columns: '#'"),
         ("key,value\na,0\nb,2\na,1\n", "", AB, "line 4: duplicate key 'a'"),
