@@ -51,11 +51,13 @@ class CertificateFiles:
         return load_tls(self.cert, self.key, self.ca, self.revoked)
 
 
-def write(directory: Path, authority: trustme.CA, left: timedelta = 365 * DAY, name: str = "a") -> CertificateFiles:
+def write(
+    directory: Path, authority: trustme.CA, left: timedelta = 365 * DAY, name: str = "a", **options
+) -> CertificateFiles:
     """Write the TLS files of the node *name*, replacing any existing ones."""
     files = CertificateFiles(directory / "a.crt", directory / "a.key", directory / "ca.crt")
     issued = authority.issue_cert(
-        name, "127.0.0.1", not_before=datetime.now(UTC) - 90 * DAY, not_after=datetime.now(UTC) + left
+        name, "127.0.0.1", not_before=datetime.now(UTC) - 90 * DAY, not_after=datetime.now(UTC) + left, **options
     )
     issued.cert_chain_pems[0].write_to_path(files.cert)
     issued.private_key_pem.write_to_path(files.key)
@@ -304,3 +306,18 @@ async def test_node_warns_about_its_expiring_certificate(
         pass
 
     assert (f"certificate {files.cert} {reported}" in caplog.text) if reported else not caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("polls_often")
+def test_the_ports_present_a_renewed_certificate_with_another_type_of_key(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    files, ports = write(tmp_path, authority := trustme.CA(), key_type=trustme.KeyType.ECDSA), free_addresses(2)
+    with sync.open(tmp_path / "data", name="a", tls=files.load(), http=ports[0], resp=ports[1], shared=False):
+        write(tmp_path, authority, key_type=trustme.KeyType.RSA)
+        wait_until(lambda: "new connections use them" in caplog.text)
+
+        presented = [ssl.get_server_certificate((port.host, port.port), timeout=DEADLINE_S) for port in ports]
+
+    assert presented == [files.cert.read_text()] * 2

@@ -7,6 +7,7 @@ the same server code on virtual time.
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Callable
 from pathlib import Path
 from random import Random  # noqa: TID251  # only used as the type of Env.random
@@ -224,6 +225,21 @@ class PausingListener(trio.abc.Listener[trio.abc.Stream]):
             await trio.aclose_forcefully(stream)
             raise
         return stream
+
+    async def aclose(self) -> None:
+        await self.listener.aclose()
+
+
+@attrs.frozen
+class TlsListener(trio.abc.Listener[trio.abc.Stream]):
+    """A listener that uses the current TLS context for each new connection, so that certificates can be renewed."""
+
+    listener: trio.abc.Listener[trio.abc.Stream]
+    current_context: Callable[[], ssl.SSLContext]
+
+    async def accept(self) -> trio.abc.Stream:
+        stream = await self.listener.accept()
+        return trio.SSLStream(stream, self.current_context(), server_side=True, https_compatible=True)
 
     async def aclose(self) -> None:
         await self.listener.aclose()

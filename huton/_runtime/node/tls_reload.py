@@ -12,7 +12,15 @@ from typing import Final, NoReturn
 import trio
 
 from huton._runtime.eventloop.env import Env
-from huton._util.security.tls import CONTEXTS, Tls, TlsSource, load_tls, read_certificate, replace_loaded_contexts
+from huton._util.security.tls import (
+    CONTEXTS,
+    Tls,
+    TlsSource,
+    load_server_tls,
+    load_tls,
+    read_certificate,
+    replace_loaded_contexts,
+)
 from huton._util.system.loggers import get_logger
 from huton.errors import ConfigError
 
@@ -64,7 +72,7 @@ class CertificateReloader:
         self._tls = tls
         self._source = source
         self._cert, self._key, _, self._revoked = source.files
-        self._server_contexts: list[ssl.SSLContext] = []
+        self._server_contexts: dict[ssl.SSLContext, ssl.SSLContext] = {}
         self._reload_requested = trio.Event()
         self._loaded_signatures = source.signatures
         self._revocations: set[object] = set()
@@ -74,10 +82,17 @@ class CertificateReloader:
         self._warned_at = 0
 
     def add_server_context(self, context: ssl.SSLContext) -> None:
-        """Keep the certificate of *context*, which serves a client port, up to date."""
-        self._server_contexts.append(context)
+        """Renew *context*, which serves a client port, from now on; see ``renewed``."""
+        self._server_contexts[context] = context
         if self._has_reloaded:
             self.request_reload()
+
+    def renewed(self, context: ssl.SSLContext) -> ssl.SSLContext:
+        """Return the context that has replaced *context*, or else *context* itself.
+
+        A context keeps one certificate for each type of key, so loading a new one into it may not replace the old one.
+        """
+        return self._server_contexts.get(context, context)
 
     def request_reload(self) -> None:
         """Request an immediate reload."""
@@ -123,13 +138,13 @@ class CertificateReloader:
             expiry, is_named = await offload(self._inspect)
             if self.only_renewals:
                 self._check_renewal(new, is_named=is_named)
-            for context in self._server_contexts:
-                context.load_cert_chain(self._cert, self._key, password=lambda: "")
+            server_context = await offload(partial(load_server_tls, self._cert, self._key))
         except (ConfigError, OSError) as error:
             if str(error) != self._failure:
                 log.warning("cannot reload the certificates, keeping the old ones: %s", error)
             self._failure = str(error)
             return
+        self._server_contexts = dict.fromkeys(self._server_contexts, server_context)
         kept = replace_loaded_contexts(self._tls, new)
         self._loaded_signatures, self._has_reloaded, self._failure = signatures, True, None
         self._expiry, self._is_named, self._warned_at = expiry, is_named, 0

@@ -5,13 +5,15 @@ from __future__ import annotations
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from math import inf
 from typing import Final, NoReturn
 
 import trio
 
 from huton._runtime.backend.monitoring.connection_stats import ConnectionStats
-from huton._runtime.eventloop.env import Clock, Env, PausingListener
+from huton._runtime.backend.server_context import Certificates
+from huton._runtime.eventloop.env import Clock, Env, PausingListener, TlsListener
 from huton._runtime.eventloop.interrupts import ProtectedNursery, serve_listeners
 from huton._server.common.lingering_close import close_gracefully
 from huton._server.common.reply_budget import SMALL_MESSAGE_BYTES, get_reply_budget
@@ -124,6 +126,7 @@ async def listen(
     handle: Callable[[trio.abc.Stream, ClientSlot], Awaitable[None]],
     *,
     tls: ssl.SSLContext | None,
+    certificates: Certificates | None = None,
     stats: ConnectionStats,
     warning_log: RateLimitedLog,
     connections_max: int,
@@ -139,6 +142,7 @@ async def listen(
 
     Args:
         tls: the TLS context for client connections, if any.
+        certificates: renews *tls*.
         stats: the statistics to update.
         warning_log: the rate-limited log shared by all ports of the node.
         connections_max: the maximum number of clients. It is lowered to fit the open file limit, so that clients cannot
@@ -204,7 +208,8 @@ async def listen(
     port = env.network.bound_port(listeners[0])
     listeners = [PausingListener(listener, env.clock, pending.must_wait) for listener in listeners]
     if tls is not None:
-        listeners = [trio.SSLListener(listener, tls, https_compatible=True) for listener in listeners]
+        current = partial(certificates.renewed, tls) if certificates is not None else lambda: tls
+        listeners = [TlsListener(listener, current) for listener in listeners]
     async with ProtectedNursery() as nursery:
         nursery.start_soon(_flush_warnings, warning_log, env.clock)
         for work in background_tasks:

@@ -111,6 +111,7 @@ async def serve_resp(
             address,
             handle,
             tls=tls,
+            certificates=context.certificates,
             stats=stats,
             warning_log=context.warning_log,
             connections_max=CONNECTIONS_MAX,

@@ -10,7 +10,7 @@ from typing import Final
 import attrs
 import trio
 
-from huton._runtime.eventloop.env import Env, Network
+from huton._runtime.eventloop.env import Env, Network, TlsListener
 from huton._runtime.eventloop.ticker import sleep_aligned
 from huton._runtime.node.transport.names import SEARCH_INTERVAL_NS, resolve_all
 from huton._util.address import Address, is_address, parse_address
@@ -152,19 +152,4 @@ class _BorrowedListener(trio.abc.Listener[trio.abc.Stream]):
 
 def wrap_tls(tls: Tls | None, listeners: Listeners) -> Listeners:
     """Wrap *listeners* in TLS, unless *tls* is None."""
-    return listeners if tls is None else [_TlsListener(listener, tls) for listener in listeners]
-
-
-@attrs.frozen
-class _TlsListener(trio.abc.Listener[trio.abc.Stream]):
-    """A listener that uses the current TLS context for each new connection, so that certificates can be renewed."""
-
-    listener: trio.abc.Listener[trio.abc.Stream]
-    tls: Tls
-
-    async def accept(self) -> trio.abc.Stream:
-        stream = await self.listener.accept()
-        return trio.SSLStream(stream, self.tls.accept, server_side=True, https_compatible=True)
-
-    async def aclose(self) -> None:
-        await self.listener.aclose()
+    return listeners if tls is None else [TlsListener(listener, lambda: tls.accept) for listener in listeners]
