@@ -59,7 +59,7 @@ class Node:
         self.disk = MemoryStorage(me, ClusterInfo(bytes(16), Configuration((Member(me.node_id, "a:7420"),), version)))
         raft = RaftConfig(id=me.node_id, compact_entries=40, log_entries_kept=5, counts_downtime=True)
         self.replica = Replica(
-            ReplicaConfig(raft=raft, **settings),
+            ReplicaConfig(raft=raft, serves_clients=True, **settings),
             boot=self.disk.recover(),
             base=self.disk.state(),
             machine=self,
