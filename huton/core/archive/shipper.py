@@ -426,6 +426,8 @@ class Shipper:
             for older, newer in pairwise(catalog.segments if not self._raft.other_voters else []):
                 if newer.first <= older.last:  # Two copies may have shipped at once.
                     await self._check_history(older)
+            if (self._base, self._position) != known:
+                return  # Likewise during these checks.
             if self._base is None and tail.last + 1 >= self._raft.status().first_index:
                 self._position = None  # Another member has begun the archive first, perhaps at an earlier entry.
         self._adopt(catalog)
