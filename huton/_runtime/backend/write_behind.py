@@ -91,7 +91,7 @@ class WriteBehind:
         try:
             backend.guard.check_usable()
             backend.start_soon(self._write_sets, backend)
-        except (HutonError, RuntimeError) as error:  # RuntimeError: the node's nursery has just closed.
+        except HutonError as error:
             self._drop_sets(error)
         else:
             self.is_writing = True

@@ -16,7 +16,7 @@ from huton._lmdb.quarantine import QUARANTINE_DIRECTORY
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.reactor import Reactor
-from huton._runtime.eventloop.thread_guard import ThreadGuard
+from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
 from huton._runtime.node.admin import AdminRequests, MembershipAdmin
 from huton._runtime.node.bootstrap import BootstrapDriver, bootstrap_protocol_for
 from huton._runtime.node.clock_store import ClockStore, StateAt
@@ -363,9 +363,17 @@ class LocalNode:
             await self._admin_requests.transfer_before_shutdown(lambda: any(map(self.peers.is_reachable, others)))
 
     def start_soon(self, work: Callable[..., Awaitable[object]], *args: object) -> None:
-        """Run *work* in a background task that ends with the node. An error in *work* stops the node."""
+        """Run *work* in a background task that ends with the node. An error in *work* stops the node.
+
+        Raises:
+            Closed: the last task has just ended, although ``guard`` still reports the node as open.
+        """
         if self._nursery is not None and self.guard.is_open:
-            self._nursery.start_soon(work, *args)
+            try:
+                self._nursery.start_soon(work, *args)
+            except RuntimeError:
+                self.guard.close()
+                raise Closed("this node is closed") from None
 
     def disconnect_all(self) -> None:
         """Close all connections of the peer port, so that each peer and client must authenticate again."""

@@ -20,6 +20,7 @@ from huton._runtime.backend.interface import NodeBackend
 from huton._runtime.backend.leases.job_ledger import Lease, Reservation
 from huton._runtime.backend.remote.backend import RpcBackend
 from huton._runtime.backend.submit import submit_transaction
+from huton._runtime.eventloop.thread_guard import Closed
 from huton.core.kv.commands import Delete, SetMany, SetWithOptions, TransactionCommand
 from huton.core.kv.conditions import Condition
 from huton.core.kv.queues.commands import ChangeLimits, PutJobs, SettleJobs, Settlement
@@ -135,7 +136,7 @@ class _Lane:
             if self.is_ready:
                 self.gathering.cancel()
         elif self.waiting:
-            with suppress(RuntimeError):  # The node's nursery has just closed.
+            with suppress(Closed):
                 if self._backend.guard.is_open:
                     self._backend.start_soon(self._run, scope := trio.CancelScope())
                     self.gathering = scope
