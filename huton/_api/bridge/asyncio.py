@@ -19,11 +19,13 @@ from huton._api.locks import Lock, LockBlock, leadership_terms
 from huton._api.transactions import Transaction
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._util.declined import DECLINED
+from huton._util.exception_groups import leaves
 from huton.core.kv.queries import Query
 from huton.errors import WrongProcess, WrongThread
 
 __all__ = [
     "TaskBlock",
+    "before_hiding_group",
     "call",
     "checkpoint",
     "commit",
@@ -32,7 +34,6 @@ __all__ = [
     "iterate",
     "join",
     "leadership_terms",
-    "undo_group_cancellation",
     "wait_started",
 ]
 
@@ -149,15 +150,31 @@ async def commit(transaction: Transaction, loop: Loop) -> None:
     await call(loop, transaction.__aexit__, None, None, None)
 
 
-def undo_group_cancellation(error: BaseException | None, cancelling: int) -> None:
-    """Call this when huton hides *error* from a task whose ``cancelling()`` was *cancelling* before.
+def before_hiding_group(error: BaseException | None, cancelling: int) -> None:
+    """Call this before huton hides *error* from a task whose ``cancelling()`` was *cancelling* at first.
 
-    If a child fails, a ``TaskGroup`` cancels its parent. Before Python 3.13, it may not call ``uncancel``, and a later
-    ``asyncio.timeout`` would then raise ``CancelledError`` instead of ``TimeoutError``.
+    Before Python 3.13, a ``TaskGroup`` whose child fails mishandles two cancellations. It may not undo its own, so that
+    a later ``asyncio.timeout`` raises ``CancelledError``. And its error replaces a cancellation from outside.
+
+    Raises:
+        CancelledError: the task was cancelled from outside.
     """
-    task = current_task()
-    if sys.version_info < (3, 13) and isinstance(error, ExceptionGroup) and task.cancelling() > cancelling:
-        task.uncancel()
+    if sys.version_info < (3, 13) and isinstance(error, ExceptionGroup):
+        task = current_task()
+        if task.cancelling() > cancelling and _has_cancelled_waiting_parent(error):
+            task.uncancel()
+        if task.cancelling() > cancelling:
+            raise asyncio.CancelledError from error
+
+
+def _has_cancelled_waiting_parent(group: ExceptionGroup[Exception]) -> bool:
+    """Return whether a child failed by itself while its parent waited at the end of the ``TaskGroup`` block."""
+    ending = group.__context__  # The error that ended the parent's block, if any.
+    if isinstance(ending, ExceptionGroup) and ending in group.exceptions:
+        return _has_cancelled_waiting_parent(ending)  # Nested groups.
+    if isinstance(ending, asyncio.CancelledError) or ending in group.exceptions:
+        return False
+    return not all(isinstance(each.__context__, asyncio.CancelledError) for each in leaves(group))
 
 
 def _resolve(future: asyncio.Future[None]) -> None:
@@ -223,7 +240,7 @@ class TaskBlock(LockBlock):
             raise
         is_suppressed = self.resolve_exit(error, cancelled=cancelled)
         if is_suppressed:
-            undo_group_cancellation(error, self._cancelling)
+            before_hiding_group(error, self._cancelling)
         return is_suppressed
 
     def abort(self) -> None:

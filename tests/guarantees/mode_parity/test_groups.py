@@ -131,3 +131,53 @@ def test_a_thread_recognizes_groups_too():
         cluster.start_main(main, on="n1").wait(within=100)
 
     assert len(attempts) == 4
+
+
+@pytest.mark.parametrize("block", ["term", "transaction"])
+@pytest.mark.parametrize("first", ["cancellation", "child", "child-during-block"])
+def test_a_hidden_group_does_not_hide_a_cancellation(block, first):
+    """Before Python 3.13, a task group raises the errors of its children in place of ``CancelledError``."""
+
+    async def main(node):
+        error = huton.LockLost("lost") if block == "term" else huton.Conflict("changed")
+
+        async def fail():
+            if first == "cancellation":
+                try:
+                    task.cancel()
+                    await anyio.sleep_forever()
+                finally:
+                    raise error
+            raise error
+
+        async def unwind_slowly():
+            try:
+                await anyio.sleep_forever()
+            finally:
+                await asyncio.sleep(0.1)
+                if first != "cancellation":
+                    task.cancel()
+                await asyncio.sleep(0.1)
+
+        async def work(_):
+            calls.append(None)
+            assert len(calls) == 1, "the cancellation is lost"
+            async with asyncio.TaskGroup() as group:
+                group.create_task(unwind_slowly())
+                group.create_task(fail())
+                if first == "child-during-block":
+                    await anyio.sleep_forever()
+
+        async def serve():
+            if block == "transaction":
+                await node.transact(work)
+            async with aclosing(node.lead("leader")) as terms:
+                async for term in terms:
+                    async with term:
+                        await work(term)
+
+        await asyncio.wait([task := asyncio.create_task(serve())])
+        assert task.cancelled()
+
+    calls = []
+    run(main, "asyncio")
