@@ -35,6 +35,7 @@ _WAITS: Final = (
     "huton._runtime.backend.remote.leave.RELEASE_TIMEOUT_S",
     "huton._runtime.backend.write_behind.CLOSE_TIMEOUT_S",
     "huton._api.bridge.trio_thread.EXIT_GRACE_S",
+    "huton._api.bridge.trio_thread.OPEN_NODE_LOG_S",
 )
 """After these waits, a call returns and its work continues in the background."""
 

@@ -7,15 +7,17 @@ import weakref
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from functools import partial
+from math import inf
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from huton._api.bridge import asyncio as from_asyncio
+from huton._api.bridge import trio_thread
 from huton._api.bridge.closable import Closable, find_closed_state
 from huton._api.bridge.forks import NodeLoop
 from huton._api.bridge.late_modules import CLIENT_MODULES
 from huton._api.bridge.lifecycle import NodeRunner, enter_loop
-from huton._api.bridge.lifetime import OPEN_HANDLER_TIMEOUT_S, BaseContext, release_runner
+from huton._api.bridge.lifetime import BaseContext, release_runner
 from huton._api.bridge.trio_thread import delivery_delays
 from huton._api.node import Node
 from huton._api.open import open_or_connect
@@ -63,13 +65,13 @@ class AsyncNodeContext(BaseContext[N]):
         runner = NodeRunner(open_or_connect, config, enter_loop(config), on_failure)
         try:
             node = await from_asyncio.call(runner.loop, runner.open)
-            await _deliver_log(OPEN_HANDLER_TIMEOUT_S)
+            await _deliver_log(trio_thread.OPEN_NODE_LOG_S)
             return self._attach(node, config, runner)
         except BaseException as error:
             self._detach()
             release_runner(runner)
             if isinstance(error, Exception):
-                await _deliver_log(OPEN_HANDLER_TIMEOUT_S)
+                await _deliver_log(trio_thread.OPEN_NODE_LOG_S)
             if isinstance(error, ConfigError):
                 error.__traceback__ = None  # The caller's argument is wrong, so the node's frames do not help.
             raise
@@ -134,7 +136,7 @@ class AsyncClosable:
 async def _aclose_and_release(runner: NodeRunner | None) -> None:
     if runner is not None:
         try:
-            await _deliver_log()  # A handler can still write to the node.
+            await _deliver_log(trio_thread.OPEN_NODE_LOG_S)  # A handler can still write to the node.
             with suppress(Closed, WrongProcess):
                 await from_asyncio.call(runner.loop, runner.close)
             await _deliver_log()
@@ -142,8 +144,8 @@ async def _aclose_and_release(runner: NodeRunner | None) -> None:
             release_runner(runner)
 
 
-async def _deliver_log(handler_timeout_s: float | None = None) -> None:
-    for delay in delivery_delays(handler_timeout_s):
+async def _deliver_log(timeout_s: float = inf) -> None:
+    for delay in delivery_delays(timeout_s):
         await asyncio.sleep(delay)
 
 

@@ -21,6 +21,7 @@ from typing import Final, Generic, TypeVar
 
 from huton._api.arguments import Seconds, check_timeout
 from huton._api.bridge import threads as from_threads
+from huton._api.bridge import trio_thread
 from huton._api.bridge.forks import Attachment, NodeAttachment, NodeLoop
 from huton._api.bridge.lifecycle import NodeRunner, enter_loop
 from huton._api.bridge.trio_thread import deliver_log, run_in_task
@@ -40,9 +41,6 @@ N = TypeVar("N")
 
 COLLECT_TIMEOUT_S: Final = 1.0
 """How long garbage collection waits for an unreferenced node to close. Closing then continues in the background."""
-
-OPEN_HANDLER_TIMEOUT_S: Final = 1.0
-"""``open`` waits for its log records, unless one takes longer than this. A handler itself may be opening the node."""
 
 LOGGING_CHECKS_MAX: Final = 15
 """``open`` gives up if other threads cannot log for this many checks, which are a second apart."""
@@ -106,12 +104,12 @@ class NodeContext(BaseContext[N]):
                 node = run_in_task(runner.loop, runner.open, timeout, timeout, _LoggingProbe().check)
             except TimeoutError:
                 raise TimeoutError(f"the node did not open within {timeout:g} s; opening was cancelled") from None
-            deliver_log(OPEN_HANDLER_TIMEOUT_S)
+            deliver_log(trio_thread.OPEN_NODE_LOG_S)
             return self._attach(node, config, runner)
         except BaseException as error:
             self._detach()
             release_runner(runner)
-            deliver_log(OPEN_HANDLER_TIMEOUT_S)
+            deliver_log(trio_thread.OPEN_NODE_LOG_S)
             if isinstance(error, ConfigError):
                 error.__traceback__ = None  # The caller's argument is wrong, so the node's frames do not help.
             raise
@@ -158,7 +156,7 @@ def close_and_release(attachment: Attachment) -> None:
         loop.guard.check_may_wait()
     if (runner := attachment.detach()) is not None:
         try:
-            deliver_log()  # A handler can still write to the node.
+            deliver_log(trio_thread.OPEN_NODE_LOG_S)  # A handler can still write to the node.
             _close(runner)
             deliver_log()
         finally:

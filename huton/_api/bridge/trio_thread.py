@@ -40,6 +40,9 @@ T = TypeVar("T")
 EXIT_GRACE_S: Final = 5.0
 """How long an exiting interpreter waits for open nodes to close."""
 
+OPEN_NODE_LOG_S: Final = 1.0
+"""How long ``open`` and ``close`` wait for log handlers while the node is open. In an outage, their writes are slow."""
+
 START_TIMEOUT_S: Final = 90.0
 """How long a call waits for the thread or a node to start. The limits of single steps end earlier, and name a cause."""
 
@@ -343,7 +346,7 @@ class TrioLoop:
     @classmethod
     def _at_exit(cls) -> None:
         """Close the nodes that are still open when the interpreter exits."""
-        deliver_log()
+        deliver_log(OPEN_NODE_LOG_S)
         loop, cls._current = cls._current, None
         if loop is not None:
             loop._shut_down(loop.node_nursery.cancel_scope.cancel)
@@ -370,18 +373,18 @@ def _check_not_finalizing() -> None:
         raise Closed(FINALIZING_MESSAGE)
 
 
-def deliver_log(handler_timeout_s: float | None = None) -> None:
+def deliver_log(timeout_s: float = inf) -> None:
     """Wait until the program's log handlers have the records that its nodes have logged so far."""
     if simulated_process.get() is None:
         repeat_node_logs()
-        flush_log(handler_timeout_s)
+        flush_log(timeout_s)
 
 
-def delivery_delays(handler_timeout_s: float | None = None) -> Iterator[float]:
+def delivery_delays(timeout_s: float = inf) -> Iterator[float]:
     """Like ``deliver_log``, but yield the times to sleep."""
     if simulated_process.get() is None:
         repeat_node_logs()
-        yield from log_delays(handler_timeout_s)
+        yield from log_delays(timeout_s)
 
 
 def run_in_task(

@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from math import inf
 from typing import Any, Final
 
 from huton._util.system.boot_clock import steady_clock_s
@@ -51,18 +52,18 @@ def deferring_log() -> Iterator[None]:
         _is_deferring.reset(token)
 
 
-def log_delays(handler_timeout_s: float | None = None) -> Iterator[float]:
+def log_delays(timeout_s: float = inf) -> Iterator[float]:
     """Yield times to sleep until the handlers have received the records that are now in the backlog.
 
     Later records do not extend the wait. A handler, or the event loop that it may need, does not wait at all.
     """
     if not _is_deferring.get():
-        yield from _backlog.delays(HANDLER_TIMEOUT_S if handler_timeout_s is None else handler_timeout_s)
+        yield from _backlog.delays(steady_clock_s() + timeout_s)
 
 
-def flush_log(handler_timeout_s: float | None = None) -> None:
+def flush_log(timeout_s: float = inf) -> None:
     """Block for the ``log_delays``."""
-    for delay in log_delays(handler_timeout_s):
+    for delay in log_delays(timeout_s):
         threading.Event().wait(delay)  # The program may have replaced ``time.sleep``.
 
 
@@ -98,6 +99,18 @@ def _freeze_arguments(record: logging.LogRecord) -> None:
     arguments = record.args or ()
     if not (isinstance(arguments, tuple) and all(isinstance(each, str | bytes | int | float) for each in arguments)):
         record.msg, record.args = record.getMessage(), ()
+
+
+def _is_in_handler_of(logger: logging.Logger | None) -> bool:
+    """Return whether this thread holds the lock of a handler that a record of *logger* must pass."""
+    while logger is not None:
+        for handler in logger.handlers:
+            # Only the owner of a lock may call ``notify``. A handler may also have no lock, or one of another kind.
+            with suppress(RuntimeError, AttributeError):
+                threading.Condition(handler.lock).notify()
+                return True
+        logger = logger.parent if logger.propagate else None
+    return False
 
 
 def _print_error(record: logging.LogRecord) -> None:
@@ -142,7 +155,7 @@ class _Backlog:
                 except RuntimeError:  # For example, the interpreter is exiting. ``delays`` delivers the records then.
                     self._thread = None
 
-    def delays(self, timeout_s: float) -> Iterator[float]:
+    def delays(self, deadline_s: float) -> Iterator[float]:
         with self._lock:
             goal = self._delivered + len(self._records)
             is_stranded = bool(self._records) and self._thread is None
@@ -151,7 +164,9 @@ class _Backlog:
         if is_stranded:
             self._deliver(goal)
         while self._delivered < goal and self._thread not in (None, threading.current_thread()):
-            if steady_clock_s() - self._progress_s > timeout_s:
+            with self._lock:
+                is_blocked = bool(self._records) and _is_in_handler_of(self._records[0][0])
+            if is_blocked or steady_clock_s() > min(deadline_s, self._progress_s + HANDLER_TIMEOUT_S):
                 return
             yield POLL_S
 

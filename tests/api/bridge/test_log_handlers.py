@@ -269,6 +269,32 @@ def test_close_gives_up_on_a_handler_that_waits_for_the_caller(node, monkeypatch
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="fork")
+def test_close_does_not_wait_for_the_handler_that_has_called_it(node):
+    def close(record):
+        if record.getMessage() == "test program":
+            log_in_loop(node, "test loop")
+            node.close()
+            order.append(list(seen))
+
+    order = []
+    with handling(close) as seen:
+        logging.getLogger("program").warning("test program")
+        flush_log()
+
+    assert (order, seen) == ([[]], ["test program", "test loop"])
+
+
+def test_a_slow_handler_does_not_keep_the_node_open(node, monkeypatch):
+    """In an outage, each write of a handler would take a whole request timeout."""
+    monkeypatch.setattr("huton._api.bridge.trio_thread.OPEN_NODE_LOG_S", 0.01)
+    guard = node._inner._backend.guard
+    with handling(lambda record: wait_until(lambda: guard.is_closed)) as seen:
+        log_in_loop(node, "test 1", "test 2")
+        node.close()
+
+    assert seen == ["test 1", "test 2"]
+
+
 def test_a_forked_child_delivers_only_its_own_records():
     release = threading.Event()
 
@@ -293,6 +319,7 @@ AT_EXIT = """
 import logging, sys, threading, time, huton.sync
 from huton._runtime.node.logs.events import log
 node = huton.sync.open(sys.argv[1], shared={shared}, request_timeout={timeout})
+huton._api.bridge.trio_thread.OPEN_NODE_LOG_S = {timeout}
 class Handler(logging.Handler):
     def emit(self, record):
         time.sleep(0.1)
