@@ -36,7 +36,7 @@ IO_MODULES: Final = (
         "_util/user_files.py",
         "_util/cli_output.py",
     ),
-    *("_util/settings_table.py", "_util/durations.py", "_util/version.py"),
+    *("_util/settings_table.py", "_util/durations.py", "_util/version.py", "_util/exception_groups.py"),
     *(f"_util/system/{path.name}" for path in find_files(PACKAGE / "_util/system", "*.py")),
     *("_util/object_url.py", "_util/security/keys.py", "_util/security/secret_files.py"),
     # The socket code for Redis and HTTP clients: again only the types are used.
@@ -68,6 +68,7 @@ IO_MODULES: Final = (
         "_runtime/backend/leases/lock_tasks.py",
         "_runtime/backend/write_behind.py",
         "_runtime/eventloop/wakeup.py",
+        "_runtime/eventloop/interrupts.py",
         "_runtime/node/logs/errors.py",
     ),
     *("_api/queues/consumer.py", "_api/queues/periodic.py", "_api/queues/slots.py", "_api/queues/worker.py"),

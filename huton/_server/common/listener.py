@@ -7,12 +7,11 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from math import inf
-from typing import Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 
 from huton._runtime.backend.monitoring.connection_stats import ConnectionStats
-from huton._runtime.backend.server_context import Certificates
 from huton._runtime.eventloop.env import Clock, Env, PausingListener, TlsListener
 from huton._runtime.eventloop.interrupts import ProtectedNursery, serve_listeners
 from huton._server.common.lingering_close import close_gracefully
@@ -25,6 +24,9 @@ from huton.config import Address
 from huton.core.access.credentials import Credentials
 from huton.core.access.policy import Permissions
 from huton.core.peers.eviction import EVICTION_WARNING_KIND, PendingConnections
+
+if TYPE_CHECKING:
+    from huton._runtime.backend.server_context import Certificates
 
 __all__ = ["RECEIVE_BYTES", "SEND_TIMEOUT_S", "ClientSlot", "ConnectionStats", "listen", "send"]
 

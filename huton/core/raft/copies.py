@@ -8,7 +8,8 @@ leader that lacks committed entries. There are two defences:
 - Every member remembers an entry that it has applied, its *commit mark*. It stops rather than follow a leader whose log
   contradicts that entry.
 
-The first defence assumes that the leaders and candidates of earlier terms have stepped down when the copy starts.
+The first defence assumes that all leaders and candidates have stepped down when the copy starts, and that no majority
+is unconfirmed at once. ``specs/Copies.tla`` shows what can happen otherwise.
 """
 
 from __future__ import annotations
