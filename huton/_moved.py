@@ -1,4 +1,4 @@
-"""Keep the module names of releases up to 0.6 importable. Pickles and running programs contain them.
+"""Keep the module names of earlier releases importable. Pickles and running programs contain them.
 
 A process that started with 0.6 lacks this finder. Files at the old paths must not supply it: the process would mix the
 classes of two releases, and could get wrong results instead of ``ModuleNotFoundError``.
@@ -13,6 +13,8 @@ from importlib.util import find_spec
 from types import CodeType, ModuleType
 
 MOVED = {
+    "huton._runtime.backend.confirmation": "huton._runtime.backend.interface",
+    "huton._runtime.backend.remote.polling": "huton._runtime.backend.remote.connection",
     "huton.access": "huton.core.access",
     "huton.api": "huton._api",
     "huton.api.changes": "huton._runtime.backend.changes",
@@ -45,7 +47,7 @@ MOVED = {
     "huton.node.backups.online": "huton._runtime.backend.backup_stream",
     "huton.node.backups.restore": "huton._runtime.node.restore",
     "huton.node.core": "huton._runtime.node.local_node",
-    "huton.node.lifecycle": "huton._runtime.eventloop.background",
+    "huton.node.lifecycle": "huton._runtime.eventloop.interrupts",
     "huton.owner": "huton._server.shared.process",
     "huton.peers": "huton.core.peers",
     "huton.raft": "huton.core.raft",

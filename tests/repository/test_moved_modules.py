@@ -1,4 +1,4 @@
-"""The module names of releases up to 0.6 are aliases of the new modules."""
+"""The module names of earlier releases are aliases of the new modules."""
 
 from __future__ import annotations
 

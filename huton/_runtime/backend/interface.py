@@ -15,8 +15,9 @@ Those classes validate their arguments, build a command (``huton.core.kv.command
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from math import inf
 from random import Random  # noqa: TID251  # used only as a type
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
 
 from huton._runtime.backend.submit import WriteBackend
 from huton._util.declined import Declined
@@ -182,6 +183,23 @@ class NodeBackend(Backend, Protocol):
     async def membership(self) -> Membership:
         """Return the object that changes the cluster's members and leader."""
         ...
+
+
+class Confirmation(NamedTuple):
+    """What a linearizable read has shown: a state at *revision* has every write that completed before *started_at*.
+
+    Each linearizable query leaves one in its process, which allows ``NodeBackend.try_get_recent`` to read directly; see
+    "Local cache hits" in docs/reference/reads.md.
+
+    The reader takes the time from its own clock before the request, so that a late reply cannot extend the bound.
+    """
+
+    started_at: float = -inf
+    revision: int = 0
+
+    def min_revision(self, oldest_time: int) -> int | None:
+        """Return a revision that has every write from before *oldest_time*, or None if the leader must be asked."""
+        return self.revision if self.started_at >= oldest_time else None
 
 
 class PopWaiter(Protocol):

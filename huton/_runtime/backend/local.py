@@ -11,8 +11,7 @@ from typing import Final, TypeVar
 import trio
 
 from huton._runtime.backend.backup_stream import stream_backup
-from huton._runtime.backend.confirmation import Confirmation
-from huton._runtime.backend.interface import Membership
+from huton._runtime.backend.interface import Confirmation, Membership
 from huton._runtime.backend.leases.client_locks import ClientLockService
 from huton._runtime.backend.leases.lock_lease import LockLease, local_lease
 from huton._runtime.backend.leases.lock_tasks import HeldLeases, TaskSleeper
@@ -32,7 +31,7 @@ from huton._runtime.backend.server_context import Certificates, NodeAdmin, Serve
 from huton._runtime.backend.verify import verify_members
 from huton._runtime.backend.waiting.job_waiter import JobWaiter
 from huton._runtime.backend.waiting.waiters import Waiter
-from huton._runtime.eventloop.background import run_in_background
+from huton._runtime.eventloop.interrupts import run_in_background
 from huton._runtime.eventloop.slices import TaskRunner
 from huton._runtime.node.admin import MembershipAdmin
 from huton._runtime.node.backend import ReactorBackend, TaskBackend

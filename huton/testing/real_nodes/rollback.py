@@ -18,7 +18,7 @@ from huton._api.locks import Lock
 from huton._api.node import Node
 from huton._api.queues.job import Job
 from huton._runtime.backend.fencing import FencingToken
-from huton._runtime.backend.remote.run import run_backend
+from huton._runtime.backend.remote.open import run_backend
 from huton._runtime.node.system import system_clock
 from huton._runtime.rpc.client_protocol import PendingCalls
 from huton._runtime.rpc.endpoints import ClientConfig, make_clients

@@ -178,7 +178,7 @@ def test_a_handler_can_store_the_last_records_of_a_shared_node(node, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("place", ["handler", "filter", "logger filter"])
 def test_a_trio_program_survives_an_error_in_logging(place, tmp_path, monkeypatch):
-    monkeypatch.setattr("huton._runtime.backend.remote.run.FILES_POLL_S", 0.01)
+    monkeypatch.setattr("huton._runtime.backend.remote.open.FILES_POLL_S", 0.01)
 
     async def main():
         async with huton.open(tmp_path, request_timeout=DEADLINE_S) as node:

@@ -11,8 +11,8 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from huton._runtime.backend.confirmation import Confirmation
 from huton._runtime.backend.fencing import Fence
+from huton._runtime.backend.interface import Confirmation
 from huton._runtime.backend.leases.lock_lease import LockLease
 from huton._runtime.backend.leases.lock_tasks import HeldLeases, TaskSleeper
 from huton._runtime.backend.monitoring.metrics import Metrics

@@ -1,14 +1,14 @@
-"""One process's connection to a node in another process."""
+"""One process's connection to a node in another process, and the definitions that both ends of a long poll use."""
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
 
 import attrs
 import msgspec
 
+from huton._runtime.backend.changes import Batch
 from huton._runtime.backend.leases.lock_tasks import HeldLeases
-from huton._runtime.backend.remote.polling import WAIT_NS_MAX
 from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._runtime.node.system import system_random
@@ -16,9 +16,25 @@ from huton._runtime.rpc.blocking_client import BlockingClient
 from huton._runtime.rpc.client import RpcClient
 from huton._runtime.rpc.mapped_reader import MappedReader
 from huton._runtime.rpc.thread_writes import ThreadWriter
+from huton.core.kv.field_types import Revision
 
 HANDLES_MIN_VERSION: Final = 2
 """The first RPC version (``huton.core.wire.rpc``) in which clients can open watches, views and backups on a node."""
+
+WAIT_NS_MAX: Final = 60_000_000_000
+"""The longest time that a client may ask a node to wait for a lock or for changes."""
+
+WatchPosition = tuple[Revision, Annotated[int, msgspec.Meta(ge=0)]]
+"""The position of a watch, as the pair (revision, pages).
+
+*revision* is that of the last batch of changes delivered. *pages* counts the pages delivered while the watch is sending
+the bucket's full contents, and is 0 at all other times.
+"""
+
+
+def position_after(position: WatchPosition, batch: Batch[bytes]) -> WatchPosition:
+    """Return a watch's new position in its stream of changes, after it has delivered *batch* from *position*."""
+    return (batch.revision, 0) if batch.complete else (0, position[1] + 1)
 
 
 @attrs.frozen(eq=False)

@@ -21,8 +21,8 @@ from huton._runtime.backend.changes import Batch, Change
 from huton._runtime.backend.leases.lock_lease import wait_until_available
 from huton._runtime.backend.leases.lock_tasks import TaskSleeper
 from huton._runtime.backend.local import LocalBackend
+from huton._runtime.backend.remote.connection import WAIT_NS_MAX, WatchPosition, position_after
 from huton._runtime.backend.remote.local_clients import serve_http_client, wants_http
-from huton._runtime.backend.remote.polling import WAIT_NS_MAX, WatchPosition, position_after
 from huton._runtime.backend.remote.subscriptions import MessagePoll, ServedSubscription
 from huton._runtime.backend.remote.waiters import ServedWaiters
 from huton._runtime.backend.restricted import restrict_metrics

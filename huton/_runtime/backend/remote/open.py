@@ -2,25 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from socket import socket  # noqa: TID251  # used only as a type
-from typing import Final
+from typing import Final, NoReturn
 
 import trio
 
 from huton._lmdb.markers import DirectoryIdentity
 from huton._runtime.backend.remote.backend import RpcBackend
+from huton._runtime.backend.remote.connection import RpcConnection
 from huton._runtime.backend.remote.deployment import SettingsCheck, offer_deployment
 from huton._runtime.backend.remote.leave import leave_directory
-from huton._runtime.backend.remote.run import run_backend
+from huton._runtime.eventloop.interrupts import ProtectedNursery, run_in_background
 from huton._runtime.eventloop.thread_guard import DirectoryGone, check_trio
 from huton._runtime.node.system import stream_from_socket, system_clock, system_network
 from huton._runtime.rpc.blocking_client import BlockingClient
-from huton._runtime.rpc.client import SharedNodeClient
+from huton._runtime.rpc.client import RpcClient, SharedNodeClient
+from huton._runtime.rpc.client_protocol import ROLLED_BACK_MESSAGE
 from huton._runtime.rpc.endpoints import ClientConfig, make_clients
 from huton._runtime.rpc.mapped_reader import MappedReader
+from huton._runtime.rpc.thread_writes import ThreadWriter
 from huton._runtime.shared.config import (
     check_cluster,
     check_name,
@@ -35,10 +38,11 @@ from huton._runtime.shared.directory import (
     SharedDirectory,
 )
 from huton._runtime.shared.node_log import LogReader, following
+from huton._util.exception_groups import leaves
 from huton._util.system.loggers import get_logger
 from huton._util.system.permissions import is_write_protected
 from huton.config import Config, DirectoryConfig, restores_on_start
-from huton.errors import NoLeader
+from huton.errors import HutonError, NoLeader
 
 log: Final = get_logger("huton.node")
 
@@ -47,6 +51,12 @@ CONNECT_RETRY_S: Final = 0.005
 
 LISTEN_TIMEOUT_S: Final = 60.0
 """How long a client waits for a node process to listen. Its predecessor may first write a final backup, or hang."""
+
+FILES_POLL_S: Final = 2.0
+"""How often a client repeats the node's new warnings, and frees the disk space of files that the node has replaced."""
+
+STATUS_TIMEOUT_S: Final = 0.25
+"""How long a closing client waits to learn whether its member has regained contact with the cluster."""
 
 
 @asynccontextmanager
@@ -153,3 +163,60 @@ async def open_cluster(cluster: ClientConfig) -> AsyncIterator[RpcBackend]:
     client, blocking_client = make_clients(cluster, system_network(), system_clock())
     async with run_backend(client, blocking_client, None) as backend:
         yield backend
+
+
+async def _poll_files(mapped_reader: MappedReader, repeat_log: Callable[[], None]) -> NoReturn:
+    while True:
+        await trio.sleep(FILES_POLL_S)
+        mapped_reader.release_replaced()
+        repeat_log()
+
+
+def _warn_of_rollback() -> None:
+    log.warning("%s: this client's locks and jobs are lost, and its watches start again", ROLLED_BACK_MESSAGE)
+
+
+@asynccontextmanager
+async def run_backend(
+    client: RpcClient,
+    blocking_client: BlockingClient,
+    mapped_reader: MappedReader | None,
+    repeat_log: Callable[[], None] = lambda: None,
+) -> AsyncIterator[RpcBackend]:
+    """Keep the async and the blocking RPC client connected during the block, then release this process's locks."""
+
+    async def run(task_status: trio.TaskStatus[ProtectedNursery]) -> None:
+        async with ProtectedNursery() as nursery:
+            if mapped_reader is not None:
+                nursery.start_soon(_poll_files, mapped_reader, repeat_log)
+            await nursery.start(client.run)
+            task_status.started(nursery)
+
+    try:
+        async with run_in_background(run) as nursery:
+            thread_writer = ThreadWriter(client, blocking_client.open_link, nursery, system_clock())
+            connection = RpcConnection(client, blocking_client, nursery, mapped_reader, thread_writer)
+            client.calls.on_rollback.extend((_warn_of_rollback, connection.held_leases.revoke_all))
+            backend = RpcBackend(connection)
+            try:
+                yield backend
+            finally:
+                await _release_leases(backend)
+    except BaseException as error:
+        if client.failure is None or any(isinstance(each, KeyboardInterrupt) for each in leaves(error)):
+            raise
+        raise client.failure from None  # The calls that it has ended may have failed too.
+    finally:
+        if mapped_reader is not None:
+            mapped_reader.close()
+        blocking_client.close()
+
+
+async def _release_leases(backend: RpcBackend) -> None:
+    """Release this process's locks and jobs. Like an embedded node, do not wait for a cluster without a leader."""
+    client = backend.connection.client
+    if client.is_connected and not client.in_contact:
+        # That status may be outdated. The member sends a new one before it replies.
+        with trio.move_on_after(STATUS_TIMEOUT_S, shield=True), suppress(HutonError, trio.ClosedResourceError):
+            await client.call_node("status", b"")
+    await backend.held_leases.release_all(lambda: client.in_contact)

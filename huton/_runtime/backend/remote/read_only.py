@@ -19,7 +19,7 @@ from huton._runtime.backend.local import LocalBackend
 from huton._runtime.backend.remote.backend import RpcBackend
 from huton._runtime.backend.remote.file_server import FileServer
 from huton._runtime.backend.remote.leave import RELEASE_TIMEOUT_S
-from huton._runtime.backend.remote.run import run_backend
+from huton._runtime.backend.remote.open import run_backend
 from huton._runtime.backend.server_context import NodeAdmin
 from huton._runtime.eventloop.thread_guard import DirectoryGone
 from huton._runtime.node.system import stream_from_socket, system_clock

@@ -14,8 +14,7 @@ import msgspec
 import trio
 
 from huton._runtime.backend.leases.lock_lease import TRANSIENT_ERRORS
-from huton._runtime.backend.remote.connection import RpcConnection
-from huton._runtime.backend.remote.polling import WAIT_NS_MAX
+from huton._runtime.backend.remote.connection import WAIT_NS_MAX, RpcConnection
 from huton._runtime.backend.remote.watch import RETRY_S
 from huton._runtime.backend.waiting.message_cursor import NAMES_MAX, MessageBackend, MessageCursor, MessagePosition
 from huton._runtime.backend.waiting.watch_cursor import KEEP_ALIVE_NS
