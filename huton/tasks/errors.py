@@ -109,7 +109,7 @@ class ReplayMismatch(TaskError):
     """The stored error of a workflow whose changed code would end a wait differently than the run has seen it end.
 
     A workflow with ``strict=True`` also gets it if a replay would skip a saved step, or finish a call that it had
-    cancelled.
+    cancelled, or if the run has an argument that the worker's function lacks.
 
     The workflow cannot catch it. The run stays ready and keeps its tries. Workers replay it at least once a minute, so
     it continues after a rollback. ``huton tasks replay`` finds such runs before a deployment.

@@ -111,7 +111,8 @@ class TaskOptions(TypedDict, total=False):
             steps from one thread. On trio, a strict workflow begins no call in a cancelled scope, except as cleanup.
             After a failed try, the next one may finish the calls that the error may have cancelled. But once a cleanup
             step has run, a cancelled ``step`` raises ``TimeoutError`` until ``Run.retry``. The check also applies if a
-            replay would fail with the saved error of a step or a wait, and skip a later saved step.
+            replay would fail with the saved error of a step or a wait, and skip a later saved step. A strict run also
+            stops if it has an argument that the worker's function lacks. ``Run.retry`` may skip saved steps.
     """
 
     name: str

@@ -143,6 +143,9 @@ class Run(Generic[R_co]):
         """Resume a failed or cancelled run after its saved steps, with all its tries. Return False for any other.
 
         This repeats the step that has failed the run, and resumes the children whose results it lacks.
+
+        If the workflow has reacted to that failure with other steps, and now skips them, even a strict run continues.
+        It gets a warning in the log and in ``RunInfo.warnings``.
         """
         return complete(self._change(BLOCKING, trees.retry))
 

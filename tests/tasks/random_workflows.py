@@ -5,11 +5,12 @@
 A workflow is a list of instructions, which ``Interpreter`` executes and ``expected`` evaluates:
 
     step N       an effect outside huton, which fails N times first
-    broken       a step that fails until the client has seen the run fail, and has retried it
+    broken       a step that fails until the client has seen the run fail, and has retried it; it may be compensated
     refused      a step that always fails; the workflow catches that, and compensates
     transact     an increment inside huton
     enqueue      a call of ``Task.enqueue`` in the workflow's body
-    sleep, event
+    sleep
+    event        the client may send it only after a timeout has interrupted a first wait for it
     timeout      an event that never arrives, with its own timeout or within ``Context.timeout``
     child LIST   a child workflow
     doomed       a child that fails; the workflow catches that
@@ -106,6 +107,13 @@ def names(instructions, *kinds):
     return found
 
 
+def late_events(instructions):
+    """Return the names of the events that the client sends only after a reminder."""
+    arms = [arm for kind, _, argument in instructions if kind == "fork" for arm in argument]
+    found = [name for kind, name, argument in instructions if kind == "event" and argument]
+    return found + [name for arm in arms for name in late_events(arm)]
+
+
 @attrs.define
 class World:
     """What the processes share. It survives their crashes."""
@@ -133,10 +141,6 @@ async def concurrently(*functions):
                 nursery.start_soon(function)
 
 
-def increment(transaction, name):
-    transaction.bucket("counts").increment(name)
-
-
 class Interpreter:
     """The tasks that execute instructions."""
 
@@ -160,6 +164,10 @@ class Interpreter:
         context.sleep("hold", (LINE_RUNS - number) / 10)
         context.step("end", note, -1)
 
+    def increment(self, transaction, name):
+        counts = self.tasks.node.bucket("counts").within(transaction) if len(name) % 2 else transaction.bucket("counts")
+        counts.increment(name)
+
     def act(self, name, failures):
         self.world.calls[name] += 1
         time.sleep(Random(name).choice((0, 0.01, 0.1, 0.4)))
@@ -174,7 +182,7 @@ class Interpreter:
         if kind == "step":
             await resolved(context.step(name, self.act, name, argument))
         elif kind == "broken":
-            await resolved(context.step(name, self.act, name, 0 if self.world.failures else inf))
+            await self.broken(context, name, compensates=bool(argument) and name.isdigit())
         elif kind == "refused":
             try:
                 await resolved(context.step(f"{name} refused", self.act, "refused", inf))
@@ -189,14 +197,14 @@ class Interpreter:
             if isinstance(context, AsyncContext) and await self.finishes_in_time(context.event(name)):
                 return ["unexpected"]
         elif kind == "transact":
-            await resolved(context.transact(name, increment, name))
+            await resolved(context.transact(name, self.increment, name))
         elif kind == "enqueue":
             enqueue = self.flows[0].aenqueue if isinstance(context, AsyncContext) else self.flows[0].enqueue
             await resolved(enqueue([["transact", name, 0]]))
         elif kind == "sleep":
             await resolved(context.sleep(name, argument / 4))
         elif kind == "event":
-            return await resolved(context.event(name, str))
+            return await self.event(context, name, argument)
         elif kind == "timeout" and argument:
             with suppress(TimeoutError), context.timeout(name, argument / 4):
                 await resolved(context.step(f"{name} ask", int))
@@ -222,6 +230,24 @@ class Interpreter:
         else:
             return await self.fork(context, name, argument)
         return None
+
+    async def broken(self, context, name, compensates):
+        try:
+            await resolved(context.step(name, self.act, name, 0 if self.world.failures else inf))
+        except StepFailed:
+            if compensates:
+                await resolved(context.step(f"{name} undo", int))
+            raise
+
+    async def event(self, context, name, interruptions):
+        if interruptions:
+            with suppress(TimeoutError), context.timeout(name, 0.2):
+                return ["unexpected", await context.event(name)]
+        if interruptions > 1 and await self.finishes_in_time(context.event(name)):
+            return ["unexpected"]
+        if interruptions:
+            await context.step(f"{name} remind", int)
+        return await context.event(name, str)
 
     async def finishes_in_time(self, step):
         with suppress(TimeoutError), trio.move_on_after(0.2) if self.library is trio else nullcontext():
@@ -307,7 +333,9 @@ def client(case, interpreter):
         except TimeoutError:
             received = {step.name for step in run.info().steps}
             for name in names(case.instructions, "event"):
-                if name not in received:
+                if name not in received and (
+                    f"{name} remind" in received or name not in late_events(case.instructions)
+                ):
                     run.send(name, f"event {name}")
         except TaskCancelled:
             run.retry()
@@ -316,6 +344,8 @@ def client(case, interpreter):
             # Each broken step fails the run at most once. The client may see one failure twice.
             assert world.failures <= 2 * len(names(case.instructions, "broken")), error
             run.retry()
+    info = run.info()
+    assert info.warnings or not any(step.name.endswith(" undo") for step in info.steps), "a compensation was skipped"
     while unfinished(tasks) or tasks.node.bucket("tasks").scan("pending/"):
         time.sleep(0.5)
     deadline = time.monotonic() + 15  # A worker that has died may have left a slot.

@@ -505,3 +505,14 @@ def test_a_native_sleep_does_not_inherit_the_timer_of_an_earlier_one(tasks, monk
     run.result(10)
 
     assert time.monotonic() - began >= 8
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "worker", ["threads", *[pytest.param(it, marks=pytest.mark.long) for it in ("asyncio", "trio")]]
+)
+def test_a_compensation_a_transaction_and_a_late_event_survive_crashes(worker):
+    case = random_workflows.Case([["broken", "0", 1], ["transact", "1", 0], ["event", "2", 2]], worker, None)
+
+    for target in range(1 + random_workflows.WORKERS.index(worker), random_workflows.check(case) + 1, 6):
+        assert random_workflows.check(case, random_workflows.FAULTS[target % 2], target) >= target

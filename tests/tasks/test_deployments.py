@@ -7,7 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import field, make_dataclass
-from functools import partial
+from functools import partial, wraps
 from itertools import count, product
 
 import pytest
@@ -345,3 +345,56 @@ def test_a_dry_run_does_not_blame_the_code_for_the_hooks_that_it_skips(tasks, ha
     clients.clear()
 
     assert Replayer(tasks, ASYNCIO, 60).check(run.id).verdict == verdict
+
+
+def traced(function):
+    @wraps(function)
+    def wrapper(*args, **kwargs):
+        return function(*args, **kwargs)
+
+    return wrapper
+
+
+def declare_order(parameters, style, *, strict=True):
+    """Return a new ``Tasks`` object, and its workflow with these *parameters*."""
+    tasks, names = Tasks("unused"), {}
+    exec(f"{'async ' * ('async' in style)}def order(context, {parameters}): return 'done'", names)
+    function = traced(names["order"]) if "decorated" in style else names["order"]
+    return tasks, tasks.workflow(function, name="order", strict=strict, tries=1)
+
+
+@slow
+@pytest.mark.parametrize("style", ["plain", "async", "decorated", "decorated async"])
+@pytest.mark.parametrize(
+    ("args", "kwargs"), [([1], {"gift": True}), ([1, True], {}), ([1, True], {"note": ""})], ids=str
+)
+@simulated
+def test_a_strict_run_waits_for_a_worker_that_has_its_parameter(tasks, style, args, kwargs):
+    old, _ = declare_order("number, *, note=''" if "decorated" in style or not kwargs else "number, note=''", style)
+    new, order = declare_order("number, gift=False, note=''", style)
+    run = order.enqueue(*args, **kwargs)
+    work(old, "plain", 2)
+    info = run.info()
+
+    assert (info.status, ["ReplayMismatch" in each for each in info.errors]) == ("ready", [True])
+    work(new, "plain", 5)
+    assert (run.result(0), run.info().attempt) == ("done", 1)
+
+
+@slow
+@pytest.mark.parametrize(
+    ("parameters", "style", "strict"),
+    [
+        ("number", "plain", False),
+        ("number, gift, note", "plain", True),
+        ("number, gift, note", "decorated", True),
+        ("number: list, gift", "plain", True),
+        ("gift, number", "plain", True),
+    ],
+)
+@simulated
+def test_other_arguments_that_do_not_fit_fail_the_run(tasks, parameters, style, strict):
+    run = declare_order("number, gift=False", style)[1].enqueue(1, gift=True)
+    work(declare_order(parameters, style, strict=strict)[0], "plain")
+
+    assert run.info().status == "failed"

@@ -489,6 +489,54 @@ def test_a_strict_run_may_skip_its_reaction_to_a_failure_that_is_repeated(tasks,
         run.result(5)
 
     assert (run.retry(), run.result(5)) == (reaction == "step", 0)
+    assert len(run.info().warnings) == (reaction == "step")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("strict", [False, True])
+@pytest.mark.parametrize("reaction", ["step", "enqueue"])
+@simulated
+def test_a_retry_warns_once_it_has_gone_past_a_compensation(tasks, caplog, reaction, strict):
+    divisors, refund = [1, 0, 0], tasks.task(lambda: None, name="refund")
+
+    @tasks.workflow(strict=strict)
+    def flow(context):
+        try:
+            context.using(tries=1).step("hotel", lambda: 1 // divisors.pop())
+        except StepFailed:
+            context.step("refund", int) if reaction == "step" else refund.enqueue()
+            raise
+        context.event("arrived")
+
+    run, seen = flow.enqueue(), []
+    for action in (run.retry, run.retry, lambda: run.send("arrived"), int):
+        tasks.work(burst=True)
+        seen.append((run.info().status, len(run.info().warnings)))
+        action()
+
+    assert seen == [("failed", 0), ("failed", 0), ("waiting", 1), ("successful", 1)]
+    assert "refund" in run.info().warnings[0]
+    assert caplog.text.count("may have changed its path") == 1
+
+
+@simulated
+def test_a_retry_that_reaches_its_saved_cleanup_does_not_warn(tasks):
+    divisors = [1, 0]
+
+    @tasks.workflow(strict=True, tries=1)
+    def flow(context):
+        try:
+            context.step("charge", lambda: 1 // divisors.pop())
+            context.step("ship", int)
+        finally:
+            context.step("clean up", int)
+
+    run = flow.enqueue()
+    tasks.work(burst=True)
+    assert run.retry()
+    tasks.work(burst=True)
+
+    assert (run.info().status, run.info().warnings) == ("successful", [])
 
 
 def test_strict_is_a_flag_of_workflows():

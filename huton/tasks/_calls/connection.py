@@ -105,7 +105,10 @@ class _Process:
 
 @attrs.frozen
 class UserChange(Generic[T]):
-    """A *change* that calls a user's function, and so must stay in asyncio's thread. Its first read is of *keys*."""
+    """A *change* that calls a user's function, and so must stay in asyncio's thread. Its first read is of *keys*.
+
+    It gets a transaction of ``huton.sync`` on every runtime, because the function is plain, and uses ``Tasks.node``.
+    """
 
     change: Callable[[RunStore], T]
     keys: tuple[str, ...]
@@ -267,17 +270,22 @@ class Connection:
                 if not is_committed:
                     known.forget()
 
+        def store_of(transaction: object) -> RunStore:
+            if isinstance(change, UserChange) and isinstance(transaction, huton.aio.Transaction):
+                transaction = huton.sync.Transaction(transaction._inner, transaction._loop)
+            return self.store(transaction)
+
         async def run_without_blocking(transaction: object) -> T:
-            store = self.store(transaction)
+            store = store_of(transaction)
             if not isinstance(change, UserChange):
                 return await runtime.offload(partial(change, store))
-            store.fetched[change.keys] = await node.bucket(self.bucket).within(transaction).get_many(change.keys)
+            store.fetched[change.keys] = await runtime.offload(partial(store.bucket.get_many, change.keys))
             result: T = change(store)
             return result
 
         # On trio, the whole transaction runs in a thread.
         may_block = runtime is ASYNCIO and backend_of(node).is_remote
-        function = run_without_blocking if may_block else lambda each: change(self.store(each))
+        function = run_without_blocking if may_block else lambda each: change(store_of(each))
         result: T = await runtime.call(node.transact, function, holding=holding)
         return result
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -76,6 +77,17 @@ class Parameters:
         """Reverse ``dump``."""
         is_inner = self._outer is None or _accepts(self._inner, args, kwargs)
         return self._convert(load, self._inner if is_inner or self._outer is None else self._outer, args, kwargs)
+
+    def lacks_argument(self, args: Sequence[Any], kwargs: Mapping[str, Any], error: BaseException) -> bool:
+        """Return whether a call that has raised *error* had an argument for which the function has no parameter."""
+        if self._outer is None:
+            return _has_surplus(self._inner, args, kwargs)
+        if _has_surplus(self._outer, args, kwargs) and _has_surplus(self._inner, args, kwargs):
+            return True
+        # Only the call shows which arguments a wrapper passes on.
+        name = re.escape(getattr(_layers(self._function)[-1], "__qualname__", ""))
+        refusal = rf"{name}\(\) (got an unexpected keyword argument|takes .* given)"
+        return type(error) is TypeError and re.match(refusal, str(error)) is not None
 
     def has(self, name: str) -> bool:
         return any(name in each.parameters for each in (self._inner, self._outer) if each is not None)
@@ -174,6 +186,16 @@ def _accepts(signature: inspect.Signature, args: Sequence[Any], kwargs: Mapping[
     except TypeError:
         return False
     return True
+
+
+def _has_surplus(signature: inspect.Signature, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
+    """Return whether *signature* has no parameter for one of the arguments."""
+    parameters = signature.parameters.values()
+    kinds = [each.kind for each in parameters]
+    free = [each for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD and each.name not in kwargs]
+    if len(args) > len(free) and inspect.Parameter.VAR_POSITIONAL not in kinds:
+        return True
+    return not kwargs.keys() <= signature.parameters.keys() and inspect.Parameter.VAR_KEYWORD not in kinds
 
 
 def is_async(function: Callable[..., Any]) -> bool:

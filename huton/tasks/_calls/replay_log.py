@@ -5,7 +5,7 @@ change. So a replay notes such facts, and they are saved before its next step be
 are modules of ``huton.tasks._workflows``.
 
     key                  value
-    wait/KIND/NAME/N     the step that ended the N-th such wait, or "interrupted" (``outcomes``)
+    wait/KIND/NAME/N     the step that ended the N-th such wait, ``INTERRUPTED`` or ``AWAITED_AGAIN`` (``outcomes``)
     block/NAME           how a block of ``Context.timeout`` ended (``blocks``)
     frontier/NAME/N      the N-th call or caught error in that block, and its state (``replay_positions``)
     frontier/NAME/last   the one of those that has ended last
@@ -17,7 +17,7 @@ are modules of ``huton.tasks._workflows``.
     suspend_delay        for how many seconds to wait for futures of unknown origin (``branches``)
     idle                 how many of those futures have never ended
     warning              how a replay has first left the saved steps (``path_check``); ``RunInfo`` shows it
-    optional/NAME        true for a call of ``enqueue`` that a replay may skip
+    optional/NAME        true for a call of ``enqueue`` that a replay may skip, or ``BEFORE_RETRY``
     abandoned/N          the name of a call that the workflow has cancelled
     resumable/NAME       true for such a call after a failed try; it may begin although later steps are saved
     restart              the revision up to which a replay may skip any step, or 0 until the next replay knows it
@@ -35,6 +35,12 @@ from huton._runtime.runs.records import State, Step, StepKind, evolve, is_timeou
 from huton._runtime.runs.store import RunStore
 
 INTERRUPTED: Final = "interrupted"
+AWAITED_AGAIN: Final = "an interruption and a further wait (this needs huton 0.8)"
+"""Version 0.7 would fail the run at the further wait. It takes this for another outcome, and postpones the run."""
+
+INTERRUPTIONS: Final = (INTERRUPTED, AWAITED_AGAIN)
+
+BEFORE_RETRY: Final = "before a retry"
 
 RESTART_KEY: Final = "restart"
 ABANDONED_PREFIX: Final = "abandoned"
@@ -91,7 +97,7 @@ class ReplayLog:
 
     def interruptions(self) -> Iterator[str]:
         """Yield the keys of the waits that were interrupted."""
-        return (key for key, number in list(self._numbers.items()) if self._pages[number][key][0] == INTERRUPTED)
+        return (key for key, number in list(self._numbers.items()) if self._pages[number][key][0] in INTERRUPTIONS)
 
     def unrepeated(self) -> Iterator[str]:
         """Yield the names of the waits and blocks that have ended in an earlier replay, but not in this one."""
@@ -111,6 +117,14 @@ class ReplayLog:
         if self._pages[number].get(key) != entry:
             self._pages[number][key] = entry
             self._changed_at[number] = self.changes = self.changes + 1
+
+    def replace(self, key: str, value: object) -> bool:
+        """Give the existing entry *key* another value with the same cause. Return whether that is a change."""
+        page = self._pages[number := self._numbers[key]]
+        if is_change := page[key][0] != value:
+            page[key] = [value, *page[key][1:]]
+            self._changed_at[number] = self.changes = self.changes + 1
+        return bool(is_change)
 
     def truncate(self, prefix: str, length: int) -> None:
         """Drop the entries PREFIX/N, except for the first *length*."""
@@ -140,6 +154,12 @@ class ReplayLog:
     def allow_restart(self) -> None:
         """Let later replays skip the steps that are saved by now. ``Run.retry`` undoes a failure that led to some."""
         self.put(RESTART_KEY, 0)
+
+    def mark_optional_calls(self) -> None:
+        """Note that the run has failed, so that only ``Run.retry`` can lead a replay past its optional calls."""
+        for key in list(self._numbers):
+            if key.startswith("optional/"):
+                self.put(key, BEFORE_RETRY)
 
     def save(self, store: RunStore, state: State) -> State:
         """Write the uncommitted changes, and return the run's new state."""

@@ -158,6 +158,10 @@ class Application(ABC):
     def dump_result(self, call: Call, value: object) -> Any:
         """Return *value* as it is stored."""
 
+    def needs_other_code(self, call: Call, error: BaseException) -> bool:  # a default
+        """Return whether *call*, which has raised *error*, must wait for a worker whose function has its parameters."""
+        return False
+
     def may_retry(self, error: BaseException) -> bool:  # a default
         return True
 

@@ -202,6 +202,10 @@ class _Execution:
             if isinstance(attempt.refusal, ReplayMismatch):
                 return await self._stop(attempt.refusal)
             return await (self._suspend() if attempt.refusal is None else self.fail(attempt.refusal))
+        if failure is not None and self._application.needs_other_code(call, failure):
+            advice = "It waits for a worker whose function has that parameter. If none will come, cancel the run"
+            difference = f"the run has an argument that this worker's function lacks ({_summary(failure)})"
+            return await self._stop(ReplayMismatch(f"{difference}. {advice}"))
         if failure is not None:
             return await self.fail(failure)
         report_try(self._id, None, None)
@@ -422,6 +426,8 @@ class _Execution:
             if attempt.replay_log is not None:
                 if is_last and any(step in causes for _, step in attempt.raised[: attempt.handled]):
                     attempt.replay_log.allow_restart()
+                if is_last:
+                    attempt.replay_log.mark_optional_calls()
                 if is_last or not is_fresh:  # The next try, or ``Run.retry``, may finish these calls.
                     attempt.replay_log.resume_calls(0 if is_last else attempt.replay_log.settled_calls)
                 state = attempt.replay_log.save(store, state)

@@ -138,6 +138,10 @@ class RegisteredTasks(Application):
             log.warning(message, attempt, attempt.overrun.step)
         return Function(wrap(self._hooks.around, attempt, body, task.is_async), task.is_async, task.options.own_loop)
 
+    def needs_other_code(self, call: Call, error: BaseException) -> bool:
+        task = self._task_of(call)
+        return task.options.strict and task._parameters.lacks_argument(call.args, call.kwargs, error)
+
     def backoff(self, run_id: str, state: State, number: int) -> float:
         return backoff_delay(state.backoff, number, run_id)
 

@@ -6,7 +6,7 @@ from typing import Final, NoReturn
 
 from huton._runtime.runs.records import TIMEOUT_NAME, Step, is_timeout
 from huton.tasks._calls.attempt import Attempt
-from huton.tasks._calls.replay_log import INTERRUPTED, ReplayLog
+from huton.tasks._calls.replay_log import INTERRUPTED, INTERRUPTIONS, ReplayLog
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks.errors import ReplayMismatch
 
@@ -25,15 +25,18 @@ class RecordedOutcome:
 
     Attributes:
         was_interrupted: whether a timeout or a cancellation has ended it before, so that it must return nothing.
+        is_interrupted: whether that has happened in this replay.
     """
 
     def __init__(self, attempt: Attempt, replay_log: ReplayLog, method: str, name: str, number: int) -> None:
         self.key: Final = f"wait/{method}/{name}/{number}"
         self.name: Final = name
+        self.number: Final = number
+        self.is_interrupted = False
         self._attempt: Final = attempt
         self._replay_log: Final = replay_log
         self._earlier: Final[str | None] = replay_log.get(self.key)
-        self.was_interrupted: Final = self._earlier == INTERRUPTED
+        self.was_interrupted: Final = self._earlier in INTERRUPTIONS
 
     def expect(self, step: Step | None) -> None:
         """Stop unless the wait may end with the saved *step*, or without one, may continue."""
@@ -48,7 +51,7 @@ class RecordedOutcome:
 
     def interrupted(self) -> None:
         """Note that the workflow has stopped waiting, in reaction to the latest outcome."""
-        cause = self._replay_log.latest
+        cause, self.is_interrupted = self._replay_log.latest, True
         self._replay_log.repeated.add(self.key)
         if self._earlier is None:
             self._replay_log.put(self.key, INTERRUPTED, cause)

@@ -12,6 +12,9 @@ An error cancels calls too, and the next try may not raise it again. So a failed
 may have caused. That excludes the *settled* ones: those of earlier replays, and those whose task has gone on to another
 step outside an exception handler. It also excludes all if the error came later; see ``Attempt.is_fresh``.
 The next try may begin a dropped call before it reaches the saved cleanup, which had to allow for that call's effect.
+
+``Run.retry`` undoes the failure of a run, so even a strict replay may skip the steps that were a reaction to it.
+That only earns a warning.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ import trio
 
 from huton._runtime.runs.records import WARNING_KEY, StepKind
 from huton.tasks._calls.attempt import Attempt
-from huton.tasks._calls.replay_log import ABANDONED_PREFIX, RESTART_KEY, ReplayLog
+from huton.tasks._calls.replay_log import ABANDONED_PREFIX, BEFORE_RETRY, RESTART_KEY, ReplayLog
 from huton.tasks._calls.runtimes import current_runtime
 from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._workflows.enqueues import Enqueues
@@ -46,12 +49,14 @@ class PathCheck:
 
     Attributes:
         warning: what this replay has added to the replay log, if anything.
+        has_new_step: whether this replay has saved the result of a step.
     """
 
     def __init__(
         self, attempt: Attempt, history: History, replay_log: ReplayLog, used: Collection[str], enqueues: Enqueues
     ) -> None:
         self.warning: str | None = None
+        self.has_new_step = False
         self._attempt: Final = attempt
         self._history: Final = history
         self._replay_log: Final = replay_log
@@ -145,14 +150,33 @@ class PathCheck:
         if orders and (skipped := self.skipped(None, after=min(orders))) is not None:
             self.report(f"fail with {type(error).__name__} without reaching the saved step {skipped!r}")
 
+    def check_retry(self, *, has_returned: bool) -> None:
+        """At the end of a replay, warn of a step from before ``Run.retry`` that it has skipped.
+
+        Unless the workflow *has_returned* or has saved a new step, it may still fail again, and reach that step.
+        """
+        attempt, replay_log = self._attempt, self._replay_log
+        if not (has_returned or self.has_new_step) or attempt.refusal or attempt.is_lost or attempt.is_timed_out:
+            return
+        since, reached = replay_log.get(RESTART_KEY) or 0, {*self._used, *self._enqueues.repeated}
+        for (kind, name), (created, _) in self._history.records.items():
+            if name in reached or kind not in EFFECTS:
+                continue
+            is_before_retry = created <= since or replay_log.get(f"optional/{name}") == BEFORE_RETRY
+            if is_before_retry and (found := self._history.find(kind, name)) and found[1].error is None:
+                self._warn(f"skip the saved step {name!r} after a retry", "Check whether its effect must be undone")
+                return
+
     def report(self, action: str) -> None:
         """Stop a strict run whose replay is about to take *action*. Warn of any other run, but only once."""
         if self._attempt.is_strict:
             self._attempt.refuse(ReplayMismatch(f"the replay would {action}. {ADVICE}"))
             raise Suspended
+        self._warn(action, "To stop such runs, declare the workflow with strict=True")
+        self._is_done = True
+
+    def _warn(self, action: str, advice: str) -> None:
         if self._replay_log.get(WARNING_KEY) is None:
             self.warning = f"a replay went on to {action}"
-            message = "%s may have changed its path: %s. To stop such runs, declare the workflow with strict=True"
-            self._attempt.logger.warning(message, self._attempt, self.warning)
+            self._attempt.logger.warning("%s may have changed its path: %s. %s", self._attempt, self.warning, advice)
             self._replay_log.put(WARNING_KEY, self.warning)
-        self._is_done = True

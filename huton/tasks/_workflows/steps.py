@@ -29,7 +29,7 @@ from huton._runtime.runs.store import CANCELLED_ERROR, RunStore, Waits
 from huton._util.public import public
 from huton.tasks._calls.attempt import Attempt, report_error, running_step
 from huton.tasks._calls.connection import UserChange
-from huton.tasks._calls.replay_log import ReplayLog
+from huton.tasks._calls.replay_log import AWAITED_AGAIN, ReplayLog
 from huton.tasks._calls.retries import DeadlinePassed, StepTries, requested_retry
 from huton.tasks._calls.runtimes import BLOCKING, TRIO, Runtime, complete, current_runtime
 from huton.tasks._calls.unwinding import Suspended, unwind
@@ -101,6 +101,7 @@ class BaseContext:
         self._awaited: Final[set[str]] = set()
         self._children: Final[dict[str, Child[Any]]] = {}
         self._repeats: Final = Counter[str]()  # The calls of ``result`` after the first, by child.
+        self._event_waits: Final[dict[str, RecordedOutcome]] = {}  # The latest wait for each event.
         self._replay_log: Final = ReplayLog(attempt.id, history.find)
         self._blocks: Final = Blocks(attempt, history, self._replay_log, self._timers)
         self._enqueues: Final = Enqueues(attempt, history, self._replay_log, self._blocks)
@@ -267,6 +268,7 @@ class BaseContext:
         if attempt.waits or attempt.is_lost or attempt.is_timed_out:
             return
         self._path.check(None)
+        self._path.check_retry(has_returned=True)
         if self._path.warning is not None and attempt.new_steps is None:
             save = self._replay_log.save
             await attempt.commit_from_task(runtime, lambda store: save(store, attempt.own(store.state(self.id))))
@@ -342,6 +344,7 @@ class BaseContext:
             attempt.failures.append(step)
             attempt.raised.append((error, step))
             raise error
+        self._path.has_new_step |= is_reaction
         return step
 
     def _failure(self, runtime: Runtime, kind: StepKind, name: str, error: list[str]) -> Step:
@@ -556,6 +559,8 @@ class BaseContext:
     async def _wait(self, runtime: Runtime, method: str, name: str, waits: Waits, number: int = 1) -> Step:
         """Return the step among *waits* that was saved first, for the call *number* of *method* with *name*."""
         recorded, blocks = RecordedOutcome(self._attempt, self._replay_log, method, name, number), enclosing.get()
+        if method == "event":
+            self._event_waits[name] = recorded
         order, step = self._history.first(waits)
         if not recorded.was_interrupted:
             recorded.expect(step)
@@ -602,10 +607,17 @@ class BaseContext:
         return subjects.get((step.kind, step.name))
 
     async def _event(self, runtime: Runtime, name: str, kind: Any, timeout: Seconds | datetime | None) -> Any:
-        self._begin(name, advice="each event needs its own name. To wait for one repeatedly, use context.first")
-        step = await self._wait(
-            runtime, "event", name, {("event", name): None if timeout is None else to_deadline("timeout", timeout)}
-        )
+        earlier = self._event_waits.get(check_name("the step's name", name))
+        if earlier is not None and not earlier.is_interrupted:
+            await runtime.sleep(0)  # The task of the earlier wait may have yet to see its cancellation.
+            earlier = self._event_waits[name]
+        advice = "each event needs its own name. To wait for one repeatedly, use context.first"
+        self._begin(name, is_new=earlier is None or not earlier.is_interrupted, advice=advice)
+        deadline = None if timeout is None else to_deadline("timeout", timeout)
+        if earlier is not None and self._replay_log.replace(earlier.key, AWAITED_AGAIN):
+            self._replay_log.set_timer(name, deadline)  # The earlier wait may have left its own.
+        number = 1 if earlier is None else earlier.number + 1
+        step = await self._wait(runtime, "event", name, {("event", name): deadline}, number)
         if step.error is not None:
             raise self._final(EventTimeout(f"the event {name!r} did not arrive in time"), step)
         try:

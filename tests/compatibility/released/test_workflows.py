@@ -74,3 +74,42 @@ def test_expired_and_running_timeouts_hold_after_an_upgrade(tmp_path, commit):
 
     assert before[4:] == ["release expired", "release nested"]
     assert run([sys.executable], edited + AFTER) == ["release overdue", "ship running"]
+
+
+CHECKOUT = f"""
+import time
+from huton.tasks import Tasks
+
+tasks = Tasks("data", shared=False, request_timeout={DEADLINE_S})
+real_time = time.time
+
+@tasks.workflow(strict=True)
+def checkout(context):
+    try:
+        with context.timeout("payment", 1_000):
+            return context.event("paid")
+    except TimeoutError:
+        context.step("remind", print, "remind")
+    return context.event("paid")
+
+run = checkout.using(key="1").enqueue()
+
+def work(event, at):
+    time.time = lambda: real_time() + at
+    run.send(event, "receipt")
+    tasks.work(burst=True)
+"""
+
+
+def test_a_second_wait_for_an_event_is_left_to_new_workers(tmp_path):
+    def run(python, code):
+        command = [*python, "-c", CHECKOUT + code]
+        return subprocess.check_output(command, cwd=tmp_path, text=True, timeout=4 * DEADLINE_S).split()
+
+    old, new = released_python("4fcf740c", tmp_path / "release"), [sys.executable]
+    report = "info = run.info(); print(info.status, *{'ReplayMismatch' in each for each in info.errors})"
+
+    assert run(old, "tasks.work(burst=True); " + report) == ["waiting"]
+    assert run(new, "work('nudge', 2_000); " + report) == ["remind", "waiting"]
+    assert run(old, "work('paid', 2_000); " + report) == ["ready", "True"]
+    assert run(new, "run.cancel(); run.retry(); work('nudge', 2_000); print(run.result(0))") == ["receipt"]
