@@ -103,6 +103,9 @@ After SIGTERM, it waits without a limit, because a draining program must be able
 SUCCESSOR_TIMEOUT_S: Final = 30
 """A successor exits if it takes longer to open the node."""
 
+REOPEN_TIMEOUT_S: Final = 30.0
+"""After a crash with restore on start, how long a process that should exit still opens the node, to back it up."""
+
 SOCKETS: Final = (HANDOVER_FILE, RELEASE_FILE, SOCKET_FILE)
 """The owner's sockets, in the order in which it starts to listen."""
 
@@ -166,7 +169,7 @@ class _SharedNodeProcess:
         # Set once the node has opened or has failed to open.
         self._startup_done = trio.Event()
         self._has_opened = False
-        self._opened_at = 0.0
+        self._opened_at = self._keeps_opening_until = 0.0
         self._refusal: ClientRefusal | None = None
         self._accepting = trio.CancelScope()
         self._running = trio.CancelScope()
@@ -257,6 +260,8 @@ class _SharedNodeProcess:
         nursery.start_soon(self._accept, clients)
         nursery.start_soon(self._monitor)
         if restores_on_start(self._config):
+            if (self._directory.path / STOPPING_FILE).exists():  # The previous owner has written no final backup.
+                self._keeps_opening_until = trio.current_time() + REOPEN_TIMEOUT_S
             nursery.start_soon(self._accept_stopping, for_trio(self._directory.listen(STOPPING_FILE)))
         else:
             self._remove_sockets(STOPPING_FILE)
@@ -350,7 +355,7 @@ class _SharedNodeProcess:
                     await self._startup_done.wait()
             if self._refusal is not None:
                 await stream.send_all(encode_client_frame(self._refusal))
-            elif self._node is not None:
+            elif self._node is not None and not self._shutdown.is_set():  # A later client starts another process.
                 self._check_directory()  # The client may have opened the directory at its new path.
                 await serve_shared_stream(self._node, connection, stream)
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
@@ -437,7 +442,7 @@ class _SharedNodeProcess:
                 await trio.sleep(TICK_NS / 1e9)
             self._check_directory()
             if self._shutdown.is_set():
-                if self._local_node is None:
+                if self._local_node is None and trio.current_time() >= self._keeps_opening_until:
                     self._running.cancel()  # The node may wait forever for an address.
                 continue
             if lifecycle.clients and lifecycle.phase is Phase.SERVING:
