@@ -245,6 +245,11 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
         "python -m tests.guarantees.restore_on_start",
         nightly=Form(lambda number: f"{seeds(400)(number)} --minutes 2", 2.5),
     ),
+    "shared-directory": Check(
+        "Searches for a history in which the programs on a shared directory break a promise.",
+        "python -m tests.guarantees.shared_directory",
+        nightly=Form(lambda number: f"{seeds(400)(number)} --minutes 4", 4.5),
+    ),
     "task-limits": Check(
         "Compares the limits and rates of tasks with a model.",
         "python -m tests.tasks.limits_model",

@@ -161,6 +161,7 @@ SAFEGUARDS = {
     "handover after SIGTERM": (
         "guarantees/restore_on_start/test_services.py::test_draining_program_of_a_stopping_container_loses_no_write"
     ),
+    "final backup after a crash": "guarantees/shared_directory/test_histories.py::test_close_backs_up_while_the_next",
     "cleanup of a stopped program": (
         "guarantees/mode_parity/test_stops.py::test_a_stopped_program_loses_nothing[cancellation-trio-shared]"
     ),

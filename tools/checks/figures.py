@@ -21,6 +21,7 @@ FIGURES: Final = {
     "mutants-stepped": r"^(\d+) mutants, 0 not refuted",
     "power-cuts": r": (\d+) images are correct",
     "histories": r"^\d+ of (\d+) histories failed",
+    "shared-histories": r"^\d+ of (\d+) histories of shared directories failed",
 }
 """For each figure, the pattern of the lines that add to it."""
 

@@ -36,6 +36,7 @@ MEASURES: Final = {
     "Mutants of the Raft core that the comparison with the proof refuted": ("mutants-stepped",),
     "Power cuts of real nodes": ("power-cuts",),
     "Histories of deployments with restore on start": ("histories",),
+    "Histories of programs on a shared directory": ("shared-histories",),
 }
 """The rows of the table of figures. A row with two figures shows "A of B"."""
 

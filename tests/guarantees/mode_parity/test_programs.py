@@ -16,12 +16,12 @@ import trustme
 
 import huton
 from huton._runtime.backend.remote.leave import release_directory
-from huton._runtime.shared.directory import LOG_FILE, SOCKET_FILE, SharedDirectory
+from huton._runtime.shared.directory import LOG_FILE, SharedDirectory
 from huton.config import load_tls, make_directory_config
-from tests.guarantees.mode_parity.cases import PATIENT, address, lose_backups
+from tests.guarantees.mode_parity.cases import PATIENT, address
 from tests.guarantees.mode_parity.other_program import other_program
 from tests.support.shared_nodes import owner_pid
-from tests.support.waiting import DEADLINE_S, sleep_at_least, until, wait_until
+from tests.support.waiting import sleep_at_least, until, wait_until
 from tests.system.web_servers.server import node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -76,53 +76,6 @@ def test_calls_outlast_the_shorter_timeout_of_the_first_program():
                 assert sorted([call.result() for call in calls][:2]) == [2, 3]
 
 
-def test_omitted_backup_target_ends_with_a_final_backup_and_a_warning(caplog):
-    Path("backups").mkdir()
-    with other_program("data", backup_dir="backups") as old, huton.sync.open("data", **PATIENT) as node:
-        wait_until(lambda: node.metrics().backups.file)
-        node.bucket("b").set("k", b"last")
-        first = owner_pid(Path("data"))
-        old.communicate(timeout=DEADLINE_S)
-        wait_until(lambda: owner_pid(Path("data")) != first)
-
-    assert "the node moves to a program without a backup target" in caplog.text
-    with huton.sync.open("restored", restore="backups", shared=False, **PATIENT) as restored:
-        assert restored.bucket("b").get("k") == b"last"
-
-
-def test_second_node_of_the_first_program_learns_that_its_restore_is_ignored(caplog):
-    Path("shop.backup").touch()
-    with huton.sync.open("data", **PATIENT), huton.sync.open("data", restore="shop.backup", **PATIENT):
-        assert "is not restored" in caplog.text
-
-
-def test_restore_on_start_is_refused_only_for_the_backups_of_other_clusters():
-    Path("backups").mkdir()
-    with huton.sync.open("data", backup_dir="backups", **PATIENT) as first:
-        wait_until(lambda: first.metrics().backups.file)
-        huton.sync.open("data", backup_dir="backups", restore="backups", **PATIENT).close()
-
-        Path("backups", "huton-00000000-20260101T000000Z-1.backup").touch()
-        with pytest.raises(huton.ConfigError, match="is not restored"):
-            huton.sync.open("data", backup_dir="backups", restore="backups", **PATIENT)
-
-
-@pytest.mark.skipif(sys.platform == "win32", reason="kills a process group")
-def test_close_backs_up_after_the_node_and_its_standby_were_killed():
-    Path("backups").mkdir()
-    settings = {"backup_dir": "backups", "restore": "backups", **PATIENT}
-
-    async def write():
-        async with huton.open("data", **settings) as node:
-            await node.bucket("b").set("k", b"last")
-            os.killpg(os.getpgid(owner_pid(Path("data"))), signal.SIGKILL)
-
-    trio.run(write)
-    assert not Path("data", SOCKET_FILE).exists()
-    with huton.sync.open("restored", shared=False, **settings) as restored:
-        assert restored.bucket("b").get("k") == b"last"
-
-
 @pytest.mark.skipif(sys.platform == "win32", reason="kills a process group")
 def test_close_raises_if_the_backup_fails_after_the_node_was_killed():
     """The new node starts without its storage, and must apply its log before it knows that a backup is needed."""
@@ -141,29 +94,6 @@ def test_close_raises_if_the_backup_fails_after_the_node_was_killed():
 
     with pytest.raises(huton.StorageError, match=r"the final backup failed.*does not exist"):
         trio.run(write)
-
-
-def test_close_only_logs_a_failed_backup_if_another_program_continues(caplog):
-    Path("backups").mkdir()
-    settings = {"backup_dir": "backups", "restore": "backups", **PATIENT}
-    with huton.sync.open("data", **settings):
-        with huton.sync.open("data", **settings) as script:
-            lose_backups(script)
-        Path("unmounted").rename("backups")
-
-    assert "the final backup failed" in caplog.text
-    with huton.sync.open("restored", shared=False, **settings) as restored:
-        assert restored.bucket("b").get("k") == b"last"
-
-
-@pytest.mark.skipif(sys.platform == "win32", reason="moves an open directory")
-def test_close_reports_that_a_lost_directory_has_no_final_backup(caplog):
-    Path("backups").mkdir()
-    with huton.sync.open("data", backup_dir="backups", restore="backups", **PATIENT) as node:
-        node.bucket("b").set("k", b"last")
-        Path("data").rename("moved")
-
-    assert "there is no final backup" in caplog.text
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="deletes the working directory")

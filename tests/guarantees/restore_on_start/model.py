@@ -25,6 +25,8 @@ SAMPLES = {path.stem: path for path in find_files(Path(__file__).parents[2], "co
 
 WITHOUT_TIMELINES = ("0.4.0", "0.5.0")
 
+HISTORIES = "histories"
+
 TTL_S = 30
 KEEP = 2
 DAY_S = 86_400

@@ -1,33 +1,20 @@
 """Restore on start in the default mode, with several programs and real node processes.
 
-``model`` runs on virtual time, which cannot show what processes inherit from each other, or when they exit.
+``tests/guarantees/shared_directory`` searches such histories on virtual time, where no process really starts or exits.
 """
 
 from __future__ import annotations
 
-import os
 import shutil
-import signal
 from random import Random
 
 import pytest
 
 import huton
-from tests.support.shared_nodes import owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.system.web_servers.server import wait_for_node_exit
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
-
-STEPS = {
-    "open_application": 3,
-    "open_script": 3,
-    "write": 5,
-    "close": 4,
-    "close_first": 1,
-    "kill_node": 1,
-    "replace": 1,
-}
 
 
 class Container:
@@ -39,8 +26,8 @@ class Container:
         is_protected: whether an application has started the node.
     """
 
-    def __init__(self, root, seed, log_interval, caplog):
-        self.root, self.random, self.caplog = root, Random(seed), caplog
+    def __init__(self, root, log_interval, caplog):
+        self.root, self.random, self.caplog = root, Random(0), caplog
         self.data, self.backups = root / "data", root / "backups"
         self.backups.mkdir()
         self.settings = {"restore": self.backups, "backup_dir": self.backups, "backup_log_interval": log_interval}
@@ -86,13 +73,6 @@ class Container:
     def wait(self):
         sleep_at_least(11)  # Longer than the node waits before any handover.
 
-    def kill_node(self):
-        if self.programs:
-            os.kill(killed := owner_pid(self.data), signal.SIGKILL)
-            wait_until(lambda: owner_pid(self.data) != killed)
-            for node in self.programs:
-                node.wait_ready()
-
     def close_first(self):
         self.close(0)
 
@@ -108,7 +88,7 @@ class Container:
         )
         if is_promised and not is_told:
             assert self._restore() == self.keys, "a graceful stop loses nothing, or says so"
-        assert not (is_told and self.is_protected) or "kill_node" in self.history, "a node keeps restore on start"
+        assert not (is_told and self.is_protected), "a node keeps restore on start"
 
     def _restore(self):
         shutil.rmtree(copy := self.root / "copy", ignore_errors=True)
@@ -129,9 +109,8 @@ class Container:
             self.is_restored = False
 
 
-def check_history(tmp_path, caplog, steps, seed=0, log_interval=None):
-    container = Container(tmp_path, seed, log_interval, caplog)
-    container.history = steps
+def check_history(tmp_path, caplog, steps, log_interval):
+    container = Container(tmp_path, log_interval, caplog)
     container.take(steps)
     return container
 
@@ -146,15 +125,4 @@ def check_history(tmp_path, caplog, steps, seed=0, log_interval=None):
     ],
 )
 def test_history_keeps_each_promise(steps, log_interval, tmp_path, caplog):
-    assert check_history(tmp_path, caplog, steps, log_interval=log_interval).keys
-
-
-FIRST_SEED = int(os.environ.get("HUTON_TEST_SEED", "0"))
-
-
-@pytest.mark.parametrize("number", [0, 1, *[pytest.param(each, marks=pytest.mark.long) for each in range(2, 12)]])
-def test_random_history_keeps_each_promise(number, tmp_path, caplog):
-    random = Random(seed := FIRST_SEED + number)
-    steps = ["open_application", "write", *random.choices(list(STEPS), list(STEPS.values()), k=10), "replace"]
-
-    assert check_history(tmp_path, caplog, " ".join(steps), seed, random.choice([30, None])).keys
+    assert check_history(tmp_path, caplog, steps, log_interval).keys

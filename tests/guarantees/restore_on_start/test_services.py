@@ -14,7 +14,7 @@ from huton._runtime.shared.directory import STOPPING_FILE, SharedDirectory
 from huton.cli.agent_process import free_addresses
 from huton.config import make_directory_config
 from tests.guarantees.restore_on_start.services import RESTORE, check_close_in_outage, check_drain, running_host
-from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
+from tests.support.waiting import DEADLINE_S, sleep_at_least
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.skipif(sys.platform != "linux", reason="uses /proc")]
 
@@ -63,29 +63,6 @@ def test_program_without_settings_continues_those_of_the_node(host):
         assert client.incr("visits") == 2
     assert "changed settings: none" in host.node_log()
     assert (worker.write(), worker.close(), host.restore()) == ("1", None, 1)
-
-
-def test_node_waits_for_a_program_that_lacks_its_secret(host):
-    host.start("web", client_token="x" * 20, **RESTORE)
-    worker = host.start("worker")
-    host.terminate("web")
-    sleep_at_least(RESTART_GRACE_S)
-
-    assert (worker.write(), "handing over" in host.node_log()) == ("1", False)
-    worker.close()
-    host.wait_for_stop("web")
-
-
-def test_node_moves_on_if_a_draining_program_of_the_same_service_took_it(host):
-    web = host.start("web", drains=True)
-    host.terminate("web")
-    wait_until(lambda: "stopped" in host.node_log())
-    worker = host.start("worker")
-    assert web.write() == "1"
-    web.close()
-
-    host.wait_for_stop("web")
-    assert worker.write() == "2"
 
 
 @pytest.mark.parametrize("handle_sigterm", [True, False])

@@ -1,0 +1,183 @@
+"""Fixed seeds of the model, and cases that it lacks. ``python -m tests.guarantees.shared_directory`` tries others."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+import trio
+
+import huton
+from huton._runtime.backend.remote.leave import release_directory
+from huton.config import make_directory_config
+from tests.guarantees.shared_directory.host import Host
+from tests.guarantees.shared_directory.model import MOVE_S, check_history, draw_history
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="the simulated host needs Linux")]
+
+
+@pytest.fixture
+def host(tmp_path):
+    return Host(tmp_path, 0)
+
+
+def protected(host):
+    return {"restore": host.backups, "backup_dir": host.backups}
+
+
+def messages(host):
+    """Return what the first program has logged."""
+    return "\n".join(each.getMessage() for each in host.kernel.processes[0].records)
+
+
+async def start_idle(host, service="", **settings):
+    """Return a program that keeps the directory open, and the event that makes it close."""
+    is_open, may_close = trio.Event(), trio.Event()
+
+    async def main():
+        async with host.open(**settings):
+            is_open.set()
+            await may_close.wait()
+
+    program = host.start(main, service=service)
+    await is_open.wait()
+    return program, may_close
+
+
+async def read_restored(host, key):
+    async with host.open(host.root / "restored", restore=host.backups, shared=False) as node:
+        return await node.bucket("b").get(key)
+
+
+@pytest.mark.parametrize("seed", [*range(1, 4), *[pytest.param(each, marks=pytest.mark.long) for each in range(4, 20)]])
+def test_random_history_keeps_each_promise(seed):
+    check_history(*draw_history(seed))
+
+
+@pytest.mark.parametrize("has_standby", [True, False])
+def test_close_backs_up_while_the_next_process_is_still_opening_the_node(host, has_standby):
+    @host.run
+    async def _():
+        async with host.open(**protected(host)) as node:
+            await trio.sleep(1)
+            await node.bucket("b").set("k", b"last")
+            host.machine.latency_s = 0.3
+            host.owner.kill() if has_standby else host.kill_nodes()
+
+        assert await read_restored(host, "k") == b"last"
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_program_that_connects_while_the_node_exits_starts_another(seed, tmp_path):
+    """The node finds the last program's request to exit, and the new program's connection, at the same time."""
+    host = Host(tmp_path, seed)
+
+    async def resume(node):
+        await trio.sleep(0.2)
+        node.resume()
+
+    @host.run
+    async def _():
+        program, _ = await start_idle(host, backup_dir=host.backups)
+        program.kill()
+        await trio.sleep(1)
+        host.machine.latency_s = 0.1
+        host.owner.suspend()
+        host.start(resume, host.owner)
+        host.start(release_directory, make_directory_config(host.data, {}))
+        async with host.open(backup_dir=host.backups) as node:
+            for number in range(1, 20):
+                assert await node.bucket("b").increment("n") == number
+                await trio.sleep(0.02)
+
+
+def test_close_only_logs_a_failed_backup_if_another_program_continues(host):
+    @host.run
+    async def _():
+        other, may_close = await start_idle(host, **protected(host))
+        async with host.open(**protected(host)) as node:
+            await trio.sleep(1)
+            host.machine.requests_left = 0
+            await node.bucket("b").set("k", b"last")
+        host.machine.repair()
+        may_close.set()
+        await other.ended.wait()
+
+        assert "the final backup failed" in messages(host)
+        assert await read_restored(host, "k") == b"last"
+
+
+def test_omitted_backup_target_ends_with_a_final_backup_and_a_warning(host):
+    @host.run
+    async def _():
+        _, may_close = await start_idle(host, backup_dir=host.backups)
+        async with host.open() as node:
+            await trio.sleep(1)
+            await node.bucket("b").set("k", b"last")
+            may_close.set()
+            await trio.sleep(12)
+            assert host.owner.config.backup_dir is None
+
+        assert "the node moves to a program without a backup target" in messages(host)
+        assert await read_restored(host, "k") == b"last"
+
+
+def test_second_node_of_the_first_program_learns_that_its_restore_is_ignored(host):
+    @host.run
+    async def _():
+        (backup := host.root / "shop.backup").touch()
+        async with host.open(), host.open(restore=backup):
+            assert "is not restored" in messages(host)
+
+
+def test_restore_on_start_is_refused_only_for_the_backups_of_other_clusters(host):
+    @host.run
+    async def _():
+        async with host.open(backup_dir=host.backups) as first:
+            await trio.sleep(1)
+            assert (await first.metrics()).backups.file
+            async with host.open(**protected(host)):
+                pass
+
+            (host.backups / "huton-00000000-20260101T000000Z-1.backup").touch()
+            with pytest.raises(huton.ConfigError, match="is not restored"):
+                async with host.open(**protected(host)):
+                    pass
+
+
+def test_close_reports_that_a_lost_directory_has_no_final_backup(host):
+    @host.run
+    async def _():
+        async with host.open(**protected(host)) as node:
+            await node.bucket("b").set("k", b"last")
+            host.data.rename(host.root / "moved")
+
+        assert "there is no final backup" in messages(host)
+
+
+def test_node_waits_for_a_program_that_lacks_its_secret(host):
+    @host.run
+    async def _():
+        _, may_close = await start_idle(host, "web", client_token="x" * 20, **protected(host))
+        async with host.open() as node:
+            (owner := host.owner).terminate()
+            may_close.set()
+            await trio.sleep(MOVE_S)
+
+            assert (await node.bucket("b").increment("n"), host.owner) == (1, owner)
+        assert not host.nodes
+
+
+def test_node_moves_on_if_a_draining_program_of_the_same_service_took_it(host):
+    @host.run
+    async def _():
+        _, may_close = await start_idle(host, "web")
+        (first := host.owner).terminate()
+        await first.ended.wait()
+        async with host.open() as node:
+            assert (await node.bucket("b").increment("n"), host.owner.service) == (1, "web")
+            may_close.set()
+            await trio.sleep(12)
+
+            assert "web" not in [each.service for each in host.nodes]
+            assert await node.bucket("b").increment("n") == 2
