@@ -8,11 +8,14 @@ and its *routes*, the ways in which the caller uses huton:
     async       ``huton.open`` or ``huton.aio.open``, on a simulated member
     threads     ``huton.sync.open``, on a simulated member
     connect     ``huton.connect``, to real nodes on virtual time
+    shared      the default ``huton.open``, with real node processes on a simulated host
     servers     the Redis or the HTTP port of such a node
 """
 
 from __future__ import annotations
 
+import sys
+import tempfile
 import time
 import tomllib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -39,7 +42,9 @@ from huton.testing.faults import make_schedule
 from huton.testing.runtime.cooperative_thread import current
 from huton.testing.runtime.stdlib_patches import patch_stdlib
 from tests.guarantees.promises.real_nodes import CLIENT, CutNetwork, RealCluster
+from tests.guarantees.promises.shared_node import SharedHost
 from tests.guarantees.promises.threads import InThreads
+from tests.guarantees.shared_directory.processes import current_process, in_loop
 
 CONFLICT, UNKNOWN, LOST_LEASE, CANCEL, FAILOVER = CROSSINGS = (
     "conflict",
@@ -53,7 +58,8 @@ TABLE = tomllib.loads(Path(__file__).with_name("table.toml").read_text())
 MARK = b"the crossed write"
 """By default, the first command that contains these bytes is interrupted."""
 
-REAL_ROUTES = ("connect", "servers")
+REAL_ROUTES = ("connect", "shared", "servers")
+NEEDS_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="the simulated host needs Linux")
 DIRECTORY = Path("simulated").absolute()
 REQUEST_TIMEOUT_S = 5
 CUT_S = {UNKNOWN: 6.5, LOST_LEASE: 4.4, FAILOVER: 3.0}
@@ -112,12 +118,15 @@ class Trial:
         self.cut = max(CUT_S.get(crossing, 0) for crossing in example.crossings)
         self._reached: set[str] = set()
         self.downtime, self._leader = 0, cluster.leader
-        self.other, follower = (name for name in cluster.names if name != self._leader)
-        self.caller = self._leader if example.is_leader else follower
+        self.other, self.caller = self._choose_members()
         self._on_interruption: list[Callable[[], object]] = []
         self._stops: list[Callable[[], object]] = []
         self._interrupted_at = self._healed_at = 0.0
         self._scope = self._after_restart = self._start_on_other = None
+
+    def _choose_members(self) -> tuple[str, str]:
+        other, follower = (name for name in self.cluster.names if name != self._leader)
+        return other, self._leader if self.example.is_leader else follower
 
     def has(self, crossing: str) -> bool:
         return crossing in self.example.crossings
@@ -245,11 +254,7 @@ class Trial:
     def _interrupt(self) -> None:
         if self._scope is None or self._interrupted_at:
             return
-        cut = self.cut
-        if self.has(FAILOVER) and not self.example.is_leader:
-            # The short cut loses the request or the reply. During a long one, the quorum needs the old leader back.
-            cut, downtime = (0.3, cut) if cut == CUT_S[FAILOVER] else (cut, 0.5)
-            self._after(0.1, partial(self.cluster.kill, self._leader, back_after=downtime))
+        cut = self._fail_over() if self.has(FAILOVER) else self.cut
         if cut:
             self._cut_off(cut)
         if self.has(CANCEL):
@@ -258,6 +263,15 @@ class Trial:
         self._interrupted_at, self._healed_at = self.cluster.now, self.cluster.now + cut
         for action in self._on_interruption:
             action()
+
+    def _fail_over(self) -> float:
+        """Make another member lead, and return how long to cut the caller off. The cut alone deposes a caller."""
+        if self.example.is_leader:
+            return self.cut
+        # The short cut loses the request or the reply. During a long one, the quorum needs the old leader back.
+        cut, downtime = (0.3, self.cut) if self.cut == CUT_S[FAILOVER] else (self.cut, 0.5)
+        self._after(0.1, partial(self.cluster.kill, self._leader, back_after=downtime))
+        return cut
 
     def _cut_off(self, seconds: float) -> None:
         self.cluster.partition(self.caller, seconds=seconds)
@@ -438,6 +452,67 @@ class RealTrial(Trial):
         self.cluster.partition(self.caller if moves else (self.caller, CLIENT), seconds=seconds)
 
 
+class SharedTrial(RealTrial):
+    """A run on a shared directory. The caller and the second member are two programs, and the node is a third process.
+
+    A cut stalls the caller's connection. A failover kills the node's process if the example ``is_leader``, and is
+    otherwise a handover.
+    """
+
+    cluster: SharedHost
+
+    @classmethod
+    def start_nodes(cls, scenario: Scenario, example: Example) -> frozenset[str]:
+        async def other() -> None:
+            async with host.open() as node:
+                is_open.set()
+                async for run in receive:
+                    current_process.get().start_soon(run, node)
+
+        async def main() -> frozenset[str]:
+            async with trio.open_nursery() as nursery, host.open() as node:
+                host.start(other, service="other")
+                await is_open.wait()
+                if FAILOVER in example.crossings and not example.is_leader:
+                    await host.prepare_handover()
+                trial = cls(host, example)
+                trial.node, trial._nursery, trial._program = node, nursery, current_process.get()
+                trial._start_on_other = partial(in_loop, send.send_nowait)
+                trial._send_to_caller = trial._own_sender()
+                with trio.fail_after(100):
+                    if finish := await scenario(trial):
+                        host.kill_nodes()
+                        await finish()
+                nursery.cancel_scope.cancel()
+            if trial._program in host.timed_out:
+                trial._count(UNKNOWN)
+            return trial.reached
+
+        is_open, (send, receive) = trio.Event(), trio.open_memory_channel(inf)
+        with tempfile.TemporaryDirectory() as root:
+            return (host := SharedHost(Path(root), example.seed)).run(main)
+
+    def _choose_members(self) -> tuple[str, str]:
+        return self.cluster.names
+
+    def open_again(self) -> AbstractAsyncContextManager[Any]:
+        return self.cluster.open()
+
+    def aim(self, marker: bytes = MARK) -> None:
+        def on_stream(program: object, data: bytes, has_arrived: bool) -> None:
+            if program is self._program and has_arrived == self.example.is_replicated and marker in data:
+                self._interrupt()
+
+        self.cluster.on_stream = on_stream
+
+    def _fail_over(self) -> float:
+        self._after(0.1, self.cluster.replace_node)
+        return self.cut
+
+    def _cut_off(self, seconds: float) -> None:
+        self.cluster.stalled_until[self._program] = self.cluster.now + seconds
+
+
 Scenario = Callable[[Trial], Awaitable[Callable[[], Awaitable[None]] | None]]
 """If it returns a function, all members lose power at that instant, and the function runs after the restart."""
 
@@ -468,6 +543,8 @@ def run(scenario: Scenario, example: Example) -> frozenset[str]:
         return attrs.evolve(default, options=attrs.evolve(default.options, **changes))
 
     try:
+        if example.route == "shared":
+            return SharedTrial.start_nodes(scenario, example)
         if example.route in REAL_ROUTES:
             return RealTrial.start_nodes(scenario, example)
         with (
@@ -498,7 +575,8 @@ def example_count(scenario: Scenario) -> int:
 def fixed_examples(scenario: Scenario, route: str, crossing: str) -> Iterator[Example]:
     """Yield examples of *crossing*: before and after replication, on both roles, and in the retry after a conflict.
 
-    A further route gets only the example in which the leader is interrupted after replication.
+    A further route gets only the example in which the leader is interrupted after replication. A shared node has two
+    kinds of failover.
     """
     number, retry = CROSSINGS.index(crossing), {CONFLICT}.intersection(applicable(scenario, route))
     variants = range(example_count(scenario))
@@ -506,7 +584,9 @@ def fixed_examples(scenario: Scenario, route: str, crossing: str) -> Iterator[Ex
         variants = {CONFLICT: [0], CANCEL: [1], FAILOVER: [0]}.get(crossing, variants)
     elif crossing == CONFLICT:
         variants = range(3)
-    for variant in variants if route == routes(scenario)[0] else [1]:
+    if route != routes(scenario)[0]:
+        variants = [1, 4] if (route, crossing) == ("shared", FAILOVER) else [1]
+    for variant in variants:
         yield Example(
             crossings=frozenset({crossing, *(retry if variant in (2, 3) else ())}),
             is_replicated=variant % 3 > 0,
@@ -539,11 +619,16 @@ def crossed(scenario: Scenario) -> Callable[[str, str], None]:
     """Turn *scenario* into a test for each route and each crossing that applies, and one for combinations.
 
     A scenario with fewer than three examples leaves the combinations to the nightly search. On a further route, the
-    gate runs only the unknown outcome.
+    gate runs only the unknown outcome, or the failover of a shared node.
     """
     SCENARIOS[scenario.__name__] = scenario
+
+    def marks(route: str, crossing: str) -> list[Any]:
+        in_gate = route == routes(scenario)[0] or crossing == (FAILOVER if route == "shared" else UNKNOWN)
+        return [pytest.mark.long] * (not in_gate) + [NEEDS_LINUX] * (route == "shared")
+
     cases = [
-        pytest.param(route, crossing, marks=[pytest.mark.long] * (route != routes(scenario)[0] and crossing != UNKNOWN))
+        pytest.param(route, crossing, marks=marks(route, crossing))
         for route in routes(scenario)
         for crossing in applicable(scenario, route)
     ]
