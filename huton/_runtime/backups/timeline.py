@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from contextlib import suppress
+from math import inf
 from typing import Final
 
 import trio
@@ -25,6 +26,9 @@ from huton.core.kv.timeline import TIMELINES_SINCE, BeginTimeline, read_timeline
 from huton.errors import CommandFailed
 
 UPGRADE_HEARTBEATS: Final = 5
+
+HELD_WAIT_S: Final = 0.25
+"""How long a stopping node gives the command that begins its timeline to be applied."""
 
 
 class OwnTimeline:
@@ -96,7 +100,7 @@ class OwnTimeline:
                     await driver.confirm_read()
                 if self._own_command(driver) is None:
                     self._is_new = True
-                    await self._begin()
+                    await self._begin(driver)
                     await driver.confirm_read()
                 if (command := self._own_command(driver)) is None:
                     raise OSError(errno.EAGAIN, "the cluster has not begun its timeline yet")
@@ -110,7 +114,7 @@ class OwnTimeline:
         command = read_timeline(driver.replica.state)
         return command if command is not None and command.cluster_id == self._backend.core.cluster_id else None
 
-    async def _begin(self) -> None:
+    async def _begin(self, driver: ReplicaDriver) -> None:
         await self._guard.require_original()
         backend, origin, cluster_id = self._backend, self._origin, self._backend.status().cluster_id or ""
         survey = await survey_prefix(self._store)
@@ -132,5 +136,7 @@ class OwnTimeline:
         previous = read_timeline(backend.replica.state())
         lost = None if previous is None else decode_history(previous.history)
         command = history_of_cluster(survey, timeline, restored, lost).command(bytes.fromhex(cluster_id))
-        with suppress(CommandFailed):  # Another member was faster.
+        # A stopping node holds each result until its write is shipped, and shipping waits for this timeline.
+        waiting = trio.move_on_after(HELD_WAIT_S if driver.holds else inf)
+        with waiting, suppress(CommandFailed):  # Another member was faster.
             await submit(backend, command, ChangeResult)

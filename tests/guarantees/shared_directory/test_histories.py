@@ -107,6 +107,22 @@ def test_close_only_logs_a_failed_backup_if_another_program_continues(host):
         assert await read_restored(host, "k") == b"last"
 
 
+def test_draining_program_writes_again_if_the_storage_was_down_since_the_first_start(host):
+    settings = protected(host) | {"backup_log_interval": 30}
+
+    @host.run
+    async def _():
+        async with host.open() as node:
+            await node.bucket("b").set("k", b"first")
+        host.machine.requests_left = 0
+        async with host.open(**settings) as node:
+            await host.back_up_on_sigterm(**settings)
+            host.machine.repair()
+            await node.bucket("b").set("k", b"last")
+
+            assert await read_restored(host, "k") == b"last"
+
+
 def test_omitted_backup_target_ends_with_a_final_backup_and_a_warning(host):
     @host.run
     async def _():
