@@ -16,12 +16,8 @@ _calls: Final[list[None]] = []
 
 
 @trio.lowlevel.disable_ki_protection
-async def call_async(
-    function: Callable[..., Any], *args: Any, on_group: Callable[[Exception], None] | None = None
-) -> Any:
+async def call_async(function: Callable[..., Any], *args: Any) -> Any:
     """Call *function* on trio or asyncio, and await its result if that is awaitable.
-
-    *on_group* receives a group of conflicts before it is unwrapped.
 
     Raises:
         InvalidRequest: *function* is not callable, is a generator function, or would run inside another ``transact``.
@@ -32,7 +28,7 @@ async def call_async(
         result = function(*args)
         return await result if isinstance(result, Awaitable) else result
     except ExceptionGroup as group:
-        _raise_conflict(group, on_group)
+        _raise_conflict(group)
         raise
     finally:
         _calls.pop()
@@ -71,11 +67,9 @@ def is_in_transact() -> bool:
     return bool(_calls) and _nesting_depth() > 0
 
 
-def _raise_conflict(group: ExceptionGroup[Exception], on_group: Callable[[Exception], None] | None = None) -> None:
+def _raise_conflict(group: ExceptionGroup[Exception]) -> None:
     """A nursery or task group wraps the conflicts of concurrent reads, which must still cause a retry."""
     if is_only(group, Conflict):
-        if on_group is not None:
-            on_group(group)
         raise leaves(group)[0] from None
 
 

@@ -26,7 +26,6 @@ from huton._api import watch as inner_watch
 from huton._api.arguments import Key, Seconds
 from huton._api.bridge.asyncio import (
     TaskBlock,
-    before_hiding_group,
     call,
     checkpoint,
     commit,
@@ -35,6 +34,7 @@ from huton._api.bridge.asyncio import (
     iterate,
     join,
     leadership_terms,
+    undo_group_cancellation,
     wait_started,
 )
 from huton._api.bridge.asyncio_lifetime import AsyncNodeContext
@@ -208,12 +208,12 @@ class Node(SameRepr):
         retry_policy = self._inner.tries()
         try:
             while True:
-                loop = pin_to_process(self._loop)
-                on_group = partial(before_hiding_group, cancelling=current_task().cancelling())
+                loop, cancelling = pin_to_process(self._loop), current_task().cancelling()
                 try:
                     async with Transaction(retry_policy.new_attempt(holding, finishing), loop) as transaction:
-                        return await call_async(function, transaction, *args, on_group=on_group)
+                        return await call_async(function, transaction, *args)
                 except Conflict as conflict:
+                    undo_group_cancellation(conflict.__context__, cancelling)
                     await call(self._loop, retry_policy.wait_before_retry, conflict)
         finally:
             retry_policy.finish(self._loop.call_soon)

@@ -25,7 +25,6 @@ from huton.errors import WrongProcess, WrongThread
 
 __all__ = [
     "TaskBlock",
-    "before_hiding_group",
     "call",
     "checkpoint",
     "commit",
@@ -34,6 +33,7 @@ __all__ = [
     "iterate",
     "join",
     "leadership_terms",
+    "undo_group_cancellation",
     "wait_started",
 ]
 
@@ -150,21 +150,20 @@ async def commit(transaction: Transaction, loop: Loop) -> None:
     await call(loop, transaction.__aexit__, None, None, None)
 
 
-def before_hiding_group(error: BaseException | None, cancelling: int) -> None:
+def undo_group_cancellation(error: BaseException | None, cancelling: int) -> bool:
     """Call this before huton hides *error* from a task whose ``cancelling()`` was *cancelling* at first.
 
     Before Python 3.13, a ``TaskGroup`` whose child fails mishandles two cancellations. It may not undo its own, so that
     a later ``asyncio.timeout`` raises ``CancelledError``. And its error replaces a cancellation from outside.
 
-    Raises:
-        CancelledError: the task was cancelled from outside.
+    Return False if *error* may have replaced one. An earlier group's own cancellation looks the same.
     """
     if sys.version_info < (3, 13) and isinstance(error, ExceptionGroup):
         task = current_task()
         if task.cancelling() > cancelling and _has_cancelled_waiting_parent(error):
             task.uncancel()
-        if task.cancelling() > cancelling:
-            raise asyncio.CancelledError from error
+        return task.cancelling() <= cancelling
+    return True
 
 
 def _has_cancelled_waiting_parent(group: ExceptionGroup[Exception]) -> bool:
@@ -238,10 +237,7 @@ class TaskBlock(LockBlock):
         except BaseException:
             self.abort()
             raise
-        is_suppressed = self.resolve_exit(error, cancelled=cancelled)
-        if is_suppressed:
-            before_hiding_group(error, self._cancelling)
-        return is_suppressed
+        return self.resolve_exit(error, cancelled=cancelled) and undo_group_cancellation(error, self._cancelling)
 
     def abort(self) -> None:
         self.unregister()
