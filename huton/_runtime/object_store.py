@@ -205,7 +205,8 @@ class ObjectStore:
     async def update(self, name: str, content: bytes, condition: obstore.PutMode) -> bool:
         """Write an object unless it has changed since ``read_for_update``. Return whether it now has *content*.
 
-        A server whose conditional writes are missing or faulty stores the object in any case.
+        A server whose conditional writes are missing or faulty stores the object in any case. The status 409 shows that
+        they work, so the condition then stays.
         """
 
         def put(mode: obstore.PutMode | None, store: obstore.store.ObjectStore) -> None:
@@ -214,17 +215,26 @@ class ObjectStore:
         modes = [condition]
         if isinstance(condition, dict) and '"' in (e_tag := condition.get("e_tag") or ""):
             modes.append({**condition, "e_tag": e_tag.strip('"')})  # Some servers match only this form.
-        for mode in modes:
+        conflicts = 0
+        while modes:
             try:
-                await self._run(partial(put, mode))
+                await self._run(partial(put, modes[0]))
             except OSError as error:
                 if is_temporary(error):
                     raise
                 current, current_condition = await self.read_for_update(name)
                 if current_condition != condition:
                     return current == content  # A repeated request conflicts with its own first attempt.
+                if "replied 409" not in (error.strerror or ""):
+                    del modes[0]
+                elif (conflicts := conflicts + 1) > RETRIES_MAX:
+                    raise OSError(errno.EAGAIN, error.strerror) from None
+                else:  # Another request is in flight, which may still store the object.
+                    await trio.sleep(RETRY_DELAY_S)
             else:
                 return True
+        if conflicts:
+            raise OSError(errno.EAGAIN, "the storage refuses a conditional write after a conflict")
         await self._run(partial(put, None))
         return True
 

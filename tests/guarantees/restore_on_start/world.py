@@ -216,7 +216,7 @@ class Bucket:
     """
 
     def __init__(self, world):
-        self._world = world
+        self._world, self._conflicts = world, [0, 1, 0, 0, 2][len(world.machines) % 5]
 
     @contextmanager
     def _request(self, kind, path=PREFIX):
@@ -257,6 +257,12 @@ class Bucket:
         with self._request("put", path) as file:
             if mode is not None and self._world.storage == "basic-s3":
                 raise OSError("status code: 501 Not Implemented")
+            if mode is not None and self._world.storage == "s3":
+                self._conflicts -= 1
+                if self._conflicts >= 0:  # S3 does so while another request for the object is in flight.
+                    raise AlreadyExistsError("status code: 409 Conflict")
+            is_unguarded = mode is None and self._world.storage == "s3" and file.name == "huton-owner"
+            assert not is_unguarded, "a write keeps its condition after a 409"
             form = "{}" if self._world.storage == "odd-s3" else '"{}"'
             if mode not in (None, {"e_tag": form.format(zlib.crc32(file.read_bytes()))} if file.exists() else "create"):
                 raise PreconditionError
@@ -285,6 +291,10 @@ class Bucket:
 
 class PreconditionError(Exception):
     """huton recognizes obstore's errors by their names."""
+
+
+class AlreadyExistsError(Exception):
+    """obstore raises this for the status 409."""
 
 
 class Clock:
