@@ -202,7 +202,7 @@ async def get_status(context: ServerContext, request: Request) -> Response:
         ],
     }
     details, reports = context.status_details(), {}
-    if status.cluster_id is None and details.not_ready_reason is not None:
+    if (status.cluster_id is None or status.leader is None) and details.not_ready_reason is not None:
         content["waiting_for"] = details.not_ready_reason
     if details.other_cluster_addresses:
         content["other_cluster_addresses"] = details.other_cluster_addresses

@@ -81,6 +81,8 @@ def _print_status(node_status: dict[str, Any], *, is_closed: bool) -> None:
         click.echo(escape_controls(f"{label:<10} {'-' if node_status[field] is None else node_status[field]}"))
     if node_status.get("state") == "joining":  # Agents of version 0.1 omit this field.
         click.echo(escape_controls(f"state      joining: {_join_obstacle(node_status)}"))
+    elif not is_closed and (reason := _copy_obstacle(node_status)):
+        click.echo(escape_controls(f"state      waiting for {reason}"))
     elif node_status["leader"] is None and not is_closed and _lacks_quorum(node_status["members"]):
         click.echo("state      no quorum: restart the voters that do not answer, or repair the network")
         click.echo("           if their disks are lost, stop the remaining members and run huton recover")
@@ -125,6 +127,12 @@ def _print_rollback(node_status: dict[str, Any]) -> None:
 def _join_obstacle(node_status: dict[str, Any]) -> str:
     reason = node_status.get("waiting_for")  # Agents before version 0.5 omit this field.
     return f"waiting for {reason}" if reason else "see its log for the nodes that it is waiting for"
+
+
+def _copy_obstacle(node_status: dict[str, Any]) -> str | None:
+    """Return what the node is waiting for, if a copied data directory keeps it from electing a leader."""
+    reason: str = node_status.get("waiting_for") or ""
+    return reason if "is a copy" in reason else None
 
 
 def _lacks_quorum(members: list[dict[str, Any]]) -> bool:
@@ -191,7 +199,8 @@ def _not_ready_reason(client: NodeClient) -> str | None:
         return f"{node_status['name']} is replacing its data, which differs from the majority's"
     if node_status["cluster_id"] is None:
         return f"{node_status['name']} is not in a cluster yet; {_join_obstacle(node_status)}"
-    if node_status["leader"] and (obstacle := node_status.get("autopilot", {}).get("waiting_for")):
+    obstacle = node_status.get("autopilot", {}).get("waiting_for") if node_status["leader"] else None
+    if obstacle := obstacle or _copy_obstacle(node_status):
         return f"{node_status['name']} is waiting for {obstacle}"
     unreachable = [member["name"] for member in node_status["members"] if not member.get("reachable", True)]
     if unreachable:
