@@ -42,7 +42,7 @@ from huton._util.version import DATA_VERSION, Upgrade, earliest_upgrade
 from huton.config import Config, restores_on_start
 from huton.core.archive.catalog import BASE, FORK, Archived, Catalog, format_time
 from huton.core.archive.lineage import ListedBackup, list_backups
-from huton.core.archive.plan import RestorePlan, backup_before, choices, history_of_start, restore_plan
+from huton.core.archive.plan import RestorePlan, backup_before, choices, conflicts, history_of_start, restore_plan
 from huton.core.archive.prefix import claim_numbers, next_floor, read_old_archive, survey_prefix
 from huton.core.archive.replay import Replay, forked_records, replay_archive
 from huton.core.archive.shipper import ShippingRules
@@ -180,9 +180,9 @@ async def _continue_latest(config: Config, env: Env, store: Store) -> tuple[Init
     if plan and plan.catalog and plan.catalog.last and not plan.catalog.leading_to(plan.catalog.last.last):
         plan = _plan_start(survey := await survey_prefix(store, whole=True))
     now_ms, (data_version, upgrade) = env.clock.utc() // 10**6, _version_of(survey, plan)
-    # A start that writes nothing leaves only its timeline, which therefore passes the time of the upgrade on.
-    latest = survey.timelines[max(survey.described)].upgrade if survey.described else None
-    upgrade = earliest_upgrade(upgrade, latest) or earliest_upgrade((DATA_VERSION, now_ms))
+    idle_upgrade = earliest_upgrade(_upgrade_of_idle_start(survey, plan))
+    now_upgrade = earliest_upgrade((DATA_VERSION, now_ms))
+    upgrade = earliest_upgrade(upgrade, idle_upgrade) or now_upgrade
     if plan is None:
         data_version = max(config.data_version or DATA_VERSION, TIMELINES_SINCE)
         log.warning("%s has no backup yet: starting without data", store.url)
@@ -191,7 +191,8 @@ async def _continue_latest(config: Config, env: Env, store: Store) -> tuple[Init
     elif plan.catalog is None or not plan.timeline:
         path, *_ = await fetch_backup(config, env, store, plan)
     elif replayed_to := await _replay(config, env, store, plan, lambda replay: (replay.fork(), replay.upgrade)):
-        fork, upgrade = replayed_to[0], earliest_upgrade(upgrade, replayed_to[1])
+        # The last object counts instead of its timeline, which an older release may have continued.
+        fork, upgrade = replayed_to[0], earliest_upgrade(replayed_to[1], idle_upgrade) or now_upgrade
         history = history_of_start(
             survey, floor, now_ms, plan.timeline, fork, data_version=fork.data_version, upgrade=upgrade
         )
@@ -217,6 +218,16 @@ async def _continue_latest(config: Config, env: Env, store: Store) -> tuple[Init
         survey, floor, now_ms, plan.timeline if plan else "", None, data_version=data_version, upgrade=upgrade
     )
     return restored_state(path, origin, history, data_version, upgrade), origin
+
+
+def _upgrade_of_idle_start(survey: Survey, plan: RestorePlan | None) -> Upgrade | None:
+    """Return the time of the upgrade from the last start, if that has left only its timeline.
+
+    It does not count if an earlier instance has written since, because that deployment was abandoned.
+    """
+    if not survey.described or (name := max(survey.described)) == (plan and plan.timeline):
+        return None
+    return None if conflicts(survey, survey.timelines[name]) else survey.timelines[name].upgrade
 
 
 def _version_of(survey: Survey | None, plan: RestorePlan | None) -> tuple[int, Upgrade | None]:

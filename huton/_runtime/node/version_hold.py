@@ -58,6 +58,7 @@ class VersionHold:
         self._ask_leader: Callable[[int], Awaitable[object]]
         # The last version that the leader refused, and the time until which it is not asked again.
         self._refused = (0, 0)
+        self._last_version = 0
 
     def begin(self) -> None:
         """Record the time of the upgrade, unless one is known or the version is pinned.
@@ -80,7 +81,15 @@ class VersionHold:
             self.apply()
 
     def apply(self) -> None:
-        """Pass the current limits to the Raft core."""
+        """Pass the current limits to the Raft core, and log a rise of the version."""
+        previous, self._last_version = self._last_version, self._version()
+        if 0 < previous < self._last_version:
+            log.warning(
+                "the data version rose from %d to %d: releases before %s cannot open the data now",
+                previous,
+                self._last_version,
+                oldest_release(self._last_version),
+            )
         if self._driver is not None:
             self._driver.replica.raft.offer_data_version(self._allowed(), self._due())
 
@@ -111,7 +120,6 @@ class VersionHold:
             raise NotUpgraded(REFUSAL)
         if version >= self._refused[0] and self._clock.now() < self._refused[1]:
             raise NotUpgraded(REFUSAL)
-        previous = self._version()
         try:
             with suppress(NotUpgraded):
                 await self._ask_leader(version)
@@ -124,12 +132,6 @@ class VersionHold:
         if driver.replica.revisions.version < version:
             self._refused = version, self._clock.now() + round(self._config.heartbeat_interval * 1e9)
             raise NotUpgraded(REFUSAL)
-        if previous < version and self._due() < version:
-            log.warning(
-                "raised the data version to %d for a call that needs it: releases before %s cannot open the data now",
-                version,
-                oldest_release(version),
-            )
 
     async def run(self) -> None:
         """Raise the version once that is due. Return when it cannot rise any further."""

@@ -35,7 +35,7 @@ async def put_commands(context: ServerContext, request: Request) -> Response:
     """Run the commands in the body. If any of them writes, the first failure undoes them all."""
     request.query.reject_unknown()
     backend, runner, now = context.backend, TaskRunner(), max(context.clock.utc(), 0)
-    calls, rows, is_read_only = await runner.run(lambda: _parse(request, now, backend.value_bytes_max))
+    calls, rows, preferred, is_read_only = await runner.run(lambda: _parse(request, now, backend.value_bytes_max))
     transaction = TransactionCommand((), calls, continue_on_error=is_read_only)
     if is_read_only:
         await linearizable_state(backend)
@@ -44,7 +44,7 @@ async def put_commands(context: ServerContext, request: Request) -> Response:
         cluster_time = backend.cluster_time
         result = await runner.read(backend.state, lambda state: evaluate_reads(transaction, state, cluster_time))
     else:
-        await prefer_version(backend, max([row.revised for row in rows], default=0))
+        await prefer_version(backend, preferred)
         await require_version(backend, max([row.since for row in rows], default=CALLS_SINCE))
         result = await submit_transaction(backend, transaction)
     content = {
@@ -55,12 +55,12 @@ async def put_commands(context: ServerContext, request: Request) -> Response:
     return Response(200, ((b"Content-Type", b"application/msgpack"),), msgspec.msgpack.encode(content))
 
 
-def _parse(request: Request, unix_time: int, bytes_max: int) -> tuple[tuple[Call, ...], list[TableRow], bool]:
-    """Return the calls of *request*, the rows of their commands, and whether they all only read."""
+def _parse(request: Request, unix_time: int, bytes_max: int) -> tuple[tuple[Call, ...], list[TableRow], int, bool]:
+    """Return the calls of *request*, their commands' rows and preferred data version, and whether all only read."""
     bucket = check_bucket_name(request.path_parameters[0])
     calls: list[Call] = []
     rows: dict[bytes, TableRow] = {}
-    is_read_only, word_count = True, 0
+    is_read_only, word_count, preferred = True, 0, 0
     try:
         for encoded in _COMMANDS_DECODER.decode(request.body):
             words = _WORDS_DECODER.decode(encoded)
@@ -72,10 +72,11 @@ def _parse(request: Request, unix_time: int, bytes_max: int) -> tuple[tuple[Call
                 raise InvalidRequest(f"expected a command on keys, got {name.decode()}: send it to the Redis port")
             request.permissions.check(redis_rule(name, row.flags), name.decode(), bucket)
             rows[name], is_read_only = row, is_read_only and row.is_read_only
+            preferred = max(preferred, row.preferred_version(words))
             calls.append(Call(bucket, words, unix_time, bytes_max=bytes_max))
     except (msgspec.DecodeError, RecursionError) as error:
         raise HttpProblem(400, "bad-request", f"expected MessagePack arrays of binary strings: {error}") from None
-    return tuple(calls), list(rows.values()), is_read_only
+    return tuple(calls), list(rows.values()), preferred, is_read_only
 
 
 def _replies(results: Iterable[Any]) -> list[object]:

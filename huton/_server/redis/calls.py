@@ -67,15 +67,15 @@ async def submit_call(session: RedisSession, command: Command) -> Reply:
     """Execute a command of the table through the log. It is submitted before this coroutine first suspends."""
     row = TABLE[command[0].upper()]
     if session.backend.data_version < row.revised:
-        await _request_version(session, row)
+        await _request_version(session, row, command)
     call = make_call(session, command)
     result = await submit(session.backend, call, CallResult)
     return _client_reply(session, call, command, decode_reply(result.reply))
 
 
-async def _request_version(session: RedisSession, row: TableRow) -> None:
-    if row.revised > row.since:
-        await prefer_version(session.backend, row.revised)
+async def _request_version(session: RedisSession, row: TableRow, command: Command) -> None:
+    if (preferred := row.preferred_version(command)) > row.since:
+        await prefer_version(session.backend, preferred)
     await require_version(session.backend, row.since)
 
 
@@ -105,7 +105,7 @@ async def execute_read_calls(session: RedisSession, commands: Sequence[Command])
         try:
             row = TABLE[command[0].upper()]
             if backend.data_version < row.revised:
-                await _request_version(session, row)
+                await _request_version(session, row, command)
             call = make_call(session, command)
             read = partial(_evaluate, call, backend.cluster_time, meters)
             reply = await server.runner.read(backend.state, read)

@@ -4,6 +4,7 @@ import json
 import shutil
 import subprocess
 import sys
+from functools import partial
 from random import SystemRandom
 
 import pytest
@@ -12,7 +13,7 @@ import huton.sync
 from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
 from huton._util.version import DATA_VERSION
 from tests.support.agents import make_agents, stop_on_exit
-from tests.support.releases import LAST_OLDER_FORMAT, LAST_RELEASE, RELEASED, released_python
+from tests.support.releases import LAST_OLDER_FORMAT, LAST_RELEASE, RELEASED, UPGRADE_SOURCES, released_python
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.system.cluster.load import Writer
 from tests.system.cluster.upgrades import check_logs, data_version, replace, start
@@ -103,6 +104,17 @@ def test_program_without_a_disk_goes_back(old, run, tmp_path, interval):
 
 
 @pytest.mark.long
+def test_abandoned_deployment_does_not_begin_the_hold(old, run, tmp_path):
+    settings = "restore='backups', backup_dir='backups', backup_log_interval=0.1, shared=False"
+    check = f"import huton.sync\nwith huton.sync.open('idle', {settings}) as node: print(node.status().held_until)"
+    run(old, restore="backups")
+    abandoned = float(subprocess.check_output([*NEW, "-c", check], cwd=tmp_path))
+    run(old, restore="backups")
+    shutil.rmtree(tmp_path / "data")
+    assert run(NEW, restore="backups") > abandoned
+
+
+@pytest.mark.long
 def test_restored_and_recovered_directories_go_back(old, run, tmp_path):
     run(old)
     first_end = run(NEW)
@@ -116,7 +128,9 @@ def test_restored_and_recovered_directories_go_back(old, run, tmp_path):
 
 
 @pytest.mark.long
-def test_cluster_goes_back_under_writes(old, run, tmp_path):
+@pytest.mark.parametrize("commit", UPGRADE_SOURCES)
+def test_cluster_goes_back_under_writes(commit, run, tmp_path):
+    old, run = released_python(commit, tmp_path / "old"), partial(run, version=RELEASED[commit])
     agents = make_agents(["a", "b", "c"], tmp_path)
     backups = ("/usr/bin/env", f"HUTON_BACKUP_DIR={tmp_path / 'backups'}", "HUTON_BACKUP_LOG_INTERVAL=0.2")
     writer = Writer(agents)
@@ -132,7 +146,7 @@ def test_cluster_goes_back_under_writes(old, run, tmp_path):
                 replace(agent, (*backups, *python, "-m", "huton.demo"))
                 wait_until(lambda: writer.written > before + 20)  # noqa: B023  # called here
                 run(python, str(agent.peer))
-            assert {data_version(agent) for agent in agents} == {VERSION}
+            assert {data_version(agent) for agent in agents} == {RELEASED[commit]}
             assert len({agent.client.status().get("held_until") for agent in agents}) == 1
         writer.stop()
         for agent in agents:

@@ -21,7 +21,7 @@ from huton.errors import ConfigError, NotUpgraded
 from huton.tasks import Tasks
 from tests.compatibility.released.wall_clock import DAY_S, set_wall_clock
 from tests.runtime.node.cluster import free_address, local_cluster, single_node_config
-from tests.support.waiting import DEADLINE_S, until
+from tests.support.waiting import DEADLINE_S, until, wait_until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -209,6 +209,20 @@ def test_calls_that_can_do_without_a_newer_version_keep_the_old_one(held):
 
 
 @pytest.mark.slow
+def test_only_a_bitfield_that_writes_needs_version_12_and_each_rise_is_logged(held, caplog):
+    read = [b"BITFIELD", b"n", b"get", b"u8", b"0", b"GET", b"u8", b"8"]
+    assert held.redis.execute_command(*read) == [0, 0]
+    for is_transaction in (False, True):
+        assert held.redis.pipeline(is_transaction).execute_command(*read).execute() == [[0, 0]]
+    assert held.http.run_commands("b", [read])["replies"] == [[0, 0]]
+    assert held.node.status().data_version == 11
+
+    held.redis.execute_command(*read, "SET", "u8", 0, 1)
+    assert held.node.status().data_version == 12
+    wait_until(lambda: "rose from 10 to 11" in caplog.text and "rose from 11 to 12" in caplog.text)
+
+
+@pytest.mark.slow
 def test_a_revised_command_asks_for_its_version(held, monkeypatch):
     monkeypatch.setitem(TABLE, b"LPUSH", attrs.evolve(TABLE[b"LPUSH"], revised=12))
     assert held.redis.lpush("list", "element") == 1
@@ -221,6 +235,9 @@ def test_a_revised_command_asks_for_its_version(held, monkeypatch):
         (b"return 1", [b"SETBIT"], 0),
         (b"return cmsgpack.pack(1)", [], 10),
         (b"return struct.size('d')", [], 12),
+        (b"-- a struct's 'setbit'\nreturn 1 --[=[ ]]\n struct ]=]", [], 0),
+        (b"local a, b = '\\'--', [[--]]; return struct.size('d')", [], 12),
+        (b"--[[ it's ]] return struct.size('d')", [], 12),
         (b'redis.pcall("BitOp", "NOT", "a", "b")', [], 11),
         (b"redis.call(unpack(ARGV))", [b"setbit", b"k"], 11),
         (b"redis.call([[getbit]], 'k', 1)", [], 11),

@@ -258,8 +258,8 @@ def _abort_reply(cause: ErrorReply) -> ErrorReply:
 async def _request_version(session: RedisSession, queued: Sequence[tuple[object, Command]]) -> None:
     """Ask for the data version that the *queued* commands need."""
     if HELD_VERSION_MIN <= session.backend.data_version < DATA_VERSION:
-        names = {command[0].upper() for _, command in queued}
-        await prefer_version(session.backend, max([TABLE[name].revised for name in names & TABLE.keys()], default=0))
+        versions = [row.preferred_version(command) for _, command in queued if (row := TABLE.get(command[0].upper()))]
+        await prefer_version(session.backend, max(versions, default=0))
         for _, command in queued:
             if command[0].upper() in SCRIPT_COMMANDS:
                 await request_script_version(session, command)

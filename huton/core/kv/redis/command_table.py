@@ -78,6 +78,13 @@ class TableRow:
         """Whether the command never writes."""
         return "readonly" in self.flags
 
+    def preferred_version(self, words: Sequence[bytes]) -> int:
+        """Return the data version for which a server asks before it runs the command *words*."""
+        if self.revised > self.since and words[0].upper() == b"BITFIELD":
+            actions = {word.upper() for word in words[2::3]}
+            return self.since if actions == {b"GET"} else self.revised  # Only the effect of a write has changed.
+        return self.revised
+
     def longest_value(self, words: Words) -> int:
         """Return the length of the longest of *words* that is not a key. The limit for values may be the lower one."""
         if words[0].upper().endswith((b"MPOP", b"STORE")):

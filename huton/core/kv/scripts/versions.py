@@ -19,10 +19,13 @@ GLOBALS_SINCE: Final = {b"cmsgpack": EXTENDED_API_SINCE, b"struct": STRUCT_SINCE
 _NAME: Final = re.compile(rb"\w+")
 _QUOTED_NAME: Final = re.compile(rb"(?<=['\"\[])\w+(?=['\"\]])")
 _COMPUTED_COMMAND: Final = re.compile(rb"redis\.p?call\b(?!\s*\(\s*['\"])")
+_STRING_OR_COMMENT: Final = re.compile(
+    rb"""(?:--)?\[(=*)\[.*?(?:\]\1\]|\Z)|--[^\r\n]*|"(?:[^"\\]+|\\.)*"?|'(?:[^'\\]+|\\.)*'?""", re.DOTALL
+)
 
 
 def script_version(text: bytes, arguments: Sequence[bytes]) -> int:
-    """Return the newest data version of the libraries and commands that the script *text* names.
+    """Return the newest data version of the libraries and commands that the script *text* names outside comments.
 
     Its *arguments* count too if it computes the name of a command. A name that it builds from parts is not found.
     """
@@ -32,6 +35,7 @@ def script_version(text: bytes, arguments: Sequence[bytes]) -> int:
 
 @lru_cache(maxsize=64)
 def _scan(text: bytes) -> tuple[int, bool]:
+    text = _STRING_OR_COMMENT.sub(lambda match: b" " if match[0].startswith(b"--") else match[0], text)
     libraries = max([GLOBALS_SINCE.get(name, 0) for name in _NAME.findall(text)], default=0)
     return max(libraries, _commands_version(_QUOTED_NAME.findall(text))), _COMPUTED_COMMAND.search(text) is not None
 
