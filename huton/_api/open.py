@@ -26,7 +26,6 @@ from huton._runtime.rpc.client_config import ClientConfig, load_key_tls
 from huton._runtime.shared.config import check_cluster, check_name
 from huton._runtime.shared.deployments import ON_START
 from huton._util.durations import Seconds, to_seconds
-from huton._util.object_url import archive_name
 from huton._util.security.keys import hide_keys
 from huton._util.security.tls import warning_of_custom_contexts
 from huton._util.system.loggers import get_logger
@@ -239,8 +238,10 @@ async def _open_shared_node(config: Config, *, release: bool) -> AsyncIterator[N
 
     if not _is_read_only(config):
         async with _without_sigpipe(), open_shared(config, release=release) as (backend, running):
-            if restores_on_start(config) and running.get("restore") != ON_START and running.get("is_unused") == "true":
-                await _refuse_skipped_restore(config, backend.connection.client.welcome.cluster_id)
+            if restores_on_start(config) and running.get("restore") != ON_START:
+                from huton._runtime.backups.outdated import check_shared_node
+
+                await check_shared_node(config, backend, running)
             allow_pickling(backend, config)
             with warning_of_custom_contexts(config.tls, config.data_dir):
                 yield Node(backend)
@@ -259,21 +260,6 @@ async def _open_shared_node(config: Config, *, release: bool) -> AsyncIterator[N
 
 def _is_read_only(config: Config) -> bool:
     return isinstance(config, DirectoryConfig) and config.read_only
-
-
-async def _refuse_skipped_restore(config: Config, cluster_id: str | None) -> None:
-    """Raise ``ConfigError`` unless the target has only backups of *cluster_id*, so that there is nothing to restore."""
-    from huton._runtime.backups.archive_store import open_target
-
-    store = open_target(config)
-    own = (f"huton-{cluster_id[:8]}-", archive_name(cluster_id)) if cluster_id else ()
-    with suppress(OSError):
-        if not any(name.startswith("huton-") and not name.startswith(own) for name in await store.names()):
-            return
-    raise ConfigError(
-        f"restore: {store.url} is not restored, because another program has started the node in {config.data_dir} "
-        "without restore on start: close that program, or give it the same settings"
-    )
 
 
 # Remote clients: ``async with connect("h1:7420,h2:7420") as node``.

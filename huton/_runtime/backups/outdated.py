@@ -6,7 +6,8 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Awaitable, Callable
+import json
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -16,6 +17,7 @@ import trio
 
 from huton._lmdb.directory import PREVIOUS_DIRECTORY
 from huton._runtime.backend.local import LocalBackend
+from huton._runtime.backend.remote.backend import RpcBackend
 from huton._runtime.backups.archive_store import Store, open_target
 from huton._runtime.eventloop.env import Env
 from huton._runtime.node.driver import ReplicaDriver
@@ -30,14 +32,14 @@ from huton.core.archive.catalog import SEGMENTS
 from huton.core.archive.history import TIMELINES, History, decode_history
 from huton.core.archive.plan import choices
 from huton.core.archive.prefix import survey_prefix
-from huton.core.archive.standing import LocalData, Standing, find_standing
+from huton.core.archive.standing import LocalData, Standing, find_standing, has_skipped_restore
 from huton.core.archive.survey import Position, Survey
 from huton.core.kv.timeline import read_timeline
 from huton.core.raft.types import Entry, Index
 from huton.core.replica.revisions import Revisions
 from huton.core.statemachine import StateReader
 from huton.core.storage.interface import Storage
-from huton.errors import ConfigError, CorruptRecord, FormatTooNew, HutonError
+from huton.errors import ConfigError, CorruptRecord, FormatTooNew, HutonError, RequestError
 
 log: Final = get_logger("huton.backup")
 
@@ -64,18 +66,20 @@ class StartCheck:
     Attributes:
         unconfirmed: the ``LocalData.highest`` of a sole member that is outdated, or could not be compared.
         is_state_verified: whether the storage has passed ``verify_state``, which the node then need not repeat.
+        is_target_empty: whether a sole member has found no backups at all.
     """
 
     is_reachable: bool = True
     unconfirmed: int | None = None
     is_state_verified: bool = False
+    is_target_empty: bool = False
 
 
 async def check_at_start(config: Config, env: Env, storage: Storage) -> tuple[Storage, StartCheck]:
     """Compare a sole member with its backups. Return *storage*, or an empty one if a restore must replace it.
 
     Raises:
-        ConfigError: the node has restore on start, and its directory is outdated but cannot be replaced.
+        ConfigError: the node has restore on start, and its directory lacks their data but cannot be replaced.
         StorageError: the disk failed.
     """
     local, is_verified = None, False
@@ -106,12 +110,17 @@ async def _check(config: Config, env: Env, storage: Storage, local: LocalData | 
             is_reachable = True
             survey, standing = await _compare(store, local)
     except (OSError, FormatTooNew, trio.TooSlowError) as error:
-        reason = getattr(error, "strerror", None) or str(error) or "the storage did not respond in time"
-        log.warning("cannot check whether %s is older than its backups in %s: %s", config.data_dir, store.url, reason)
+        _warn_of_unchecked(config, store, error)
         return storage, StartCheck(is_reachable, unconfirmed=None if local is None else local.highest)
     if local.has_diverged and not standing.is_copy:
         await _forget_alias(config, env)
     if not standing.is_outdated:
+        if restores_on_start(config) and has_skipped_restore(survey, local):
+            raise ConfigError(
+                f"restore: {store.url} is not restored, because a program without restore on start has written to "
+                f"{config.data_dir} first. To continue from the backups, start with an empty data directory, and give "
+                "all programs the same settings. To keep the directory's data instead, use a new place for its backups"
+            )
         if local.is_restored and origin is not None and _has_source_continued(survey, local, origin):
             log.warning(
                 "%s was restored from cluster %s, which has stored further writes in %s. The node keeps its own data, "
@@ -120,7 +129,7 @@ async def _check(config: Config, env: Env, storage: Storage, local: LocalData | 
                 origin.cluster,
                 store.url,
             )
-        return storage, StartCheck()
+        return storage, StartCheck(is_target_empty=not choices(survey))
     outdated = f"{config.data_dir} is outdated, because the backups in {store.url} have writes that it lacks"
     if not restores_on_start(config):
         log.warning("%s. The node serves the old data: restore the backups unless you want that", outdated)
@@ -133,6 +142,60 @@ async def _check(config: Config, env: Env, storage: Storage, local: LocalData | 
     log.warning("%s. They are restored, and the old files move to %s", outdated, config.data_dir / PREVIOUS_DIRECTORY)
     replace = partial(set_data_aside, env, config.data_dir, storage, env.random.randbytes(16), rejoins=False)
     return await env.offload.run_sync(replace), StartCheck()
+
+
+async def check_shared_node(config: Config, backend: RpcBackend, running: Mapping[str, str]) -> None:
+    """Compare a shared node that another program has started without restore on start with the backups of *config*.
+
+    Args:
+        running: see ``describe_node``.
+
+    Raises:
+        ConfigError: the backups have data that the node lacks, or they are unreachable and the node has no writes.
+    """
+    store, cluster_id = open_target(config), backend.connection.client.welcome.cluster_id or ""
+    is_unused = running.get("is_unused") == "true"
+    try:
+        with trio.fail_after(RESPONSE_WAIT_S + SURVEY_WAIT_S * is_unused) as scope:
+            if not any(name.startswith("huton-") for name in await store.names()):
+                return
+            scope.deadline += SURVEY_WAIT_S
+            survey = await survey_prefix(store)
+            # The node may be writing backups itself, so its state must not be older than the survey.
+            local = await _read_shared(config, backend)
+            if local is None:
+                lacks_data = is_unused and any(each.cluster != cluster_id[:8] for each in choices(survey))
+            else:
+                if local.history is not None:
+                    survey.add_history(local.history.timeline.name, local.history)
+                lacks_data = has_skipped_restore(survey, local) or (await find_standing(survey, local)).is_outdated
+    except (OSError, FormatTooNew, trio.TooSlowError) as error:
+        _warn_of_unchecked(config, store, error)
+        lacks_data = is_unused
+    if lacks_data:
+        raise ConfigError(
+            f"restore: {store.url} is not restored, because another program has started the node in {config.data_dir} "
+            "without restore on start: close that program, and give it the same settings. If it has written, also "
+            "start with an empty data directory"
+        )
+
+
+async def _read_shared(config: Config, backend: RpcBackend) -> LocalData | None:
+    """Return what the shared node has, or None if it has other members, or does not say so, as before huton 0.8."""
+    with trio.move_on_after(config.request_timeout), suppress(RequestError):
+        await backend.wait_ready()  # It may still be applying its log.
+        if described := (await backend.settings()).get("local_data"):
+            cluster_id, encoded, last_write, highest = json.loads(described)
+            history = decode_history(bytes.fromhex(encoded)) if encoded else None
+            origin = read_origin(config.data_dir)
+            is_restored = origin is not None and origin.epoch_ns is None
+            return LocalData(cluster_id, history, last_write, highest, _assume_entry, is_restored=is_restored)
+    return None
+
+
+def _warn_of_unchecked(config: Config, store: Store, error: Exception) -> None:
+    reason = getattr(error, "strerror", None) or str(error) or "the storage did not respond in time"
+    log.warning("cannot check whether %s is older than its backups in %s: %s", config.data_dir, store.url, reason)
 
 
 def _has_source_continued(survey: Survey, local: LocalData, origin: Origin) -> bool:

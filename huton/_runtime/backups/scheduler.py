@@ -66,6 +66,8 @@ class BackupTarget(Protocol):
 
     async def has(self, revision: int) -> bool: ...
 
+    async def has_lost(self, revision: int) -> bool: ...
+
     async def save(self, blocks: AsyncIterable[bytes], confirm: Callable[[], Awaitable[None]]) -> BackupFile: ...
 
     async def prune(self, newest: BackupFile) -> None: ...
@@ -201,7 +203,8 @@ class BackupScheduler:
         """Back up the local state, if no backup has it. This needs no quorum, so nothing is claimed or recorded."""
         replica = self._backend.replica
         writes, last = self._backend.last_write, read_schedule(replica.state()).last
-        if writes <= max(self._saved, 0 if last is None else last.revision):
+        is_recorded = writes <= max(self._saved, 0 if last is None else last.revision)
+        if is_recorded and not (writes and await self._target.has_lost(writes)):
             return None
         for revision in sorted({writes, replica.revision}):
             if await self._target.has(revision):

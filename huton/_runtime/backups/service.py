@@ -58,6 +58,8 @@ class NodeBackups:
         is_latest = origin is not None and origin.latest_of == str(target)
         # The cluster's first revision, if the target already has its data at that revision.
         self._restored = origin.first_revision if origin is not None and is_latest else None
+        if self._restored and start.is_target_empty:
+            self._restored = None
         self._scheduler: BackupScheduler | None = None
         self._has_been_ready = False
         # The number of stopping programs that need the shipper to ship at once.

@@ -158,6 +158,12 @@ def is_forgotten(survey: Survey, timeline: Timeline) -> bool:
     return _may_be_forgotten(survey, timeline.floor)
 
 
+def lacks_write(survey: Survey, timeline: Timeline, revision: int) -> bool:
+    """Return whether the prefix has never had the write *revision* of *timeline*, for example because it is new."""
+    is_known = _known_writes(survey).get(timeline.cluster, -1) >= revision or is_forgotten(survey, timeline)
+    return not (is_known and choices(survey))
+
+
 def _may_be_forgotten(survey: Survey, revision: int) -> bool:
     """Return whether *revision* lies among those ancestors of the head that no history has any more."""
     timeline = head(survey)

@@ -15,6 +15,7 @@ from huton.core.archive.catalog import BASE
 from huton.core.archive.history import History
 from huton.core.archive.plan import choices, conflicts
 from huton.core.archive.survey import TRIPWIRE_CLUSTER, Survey
+from huton.core.bootstrap.force_new_cluster import REVISION_BUMP
 
 
 @attrs.frozen
@@ -68,6 +69,14 @@ async def find_standing(survey: Survey, local: LocalData) -> Standing:
     if _is_superseded(survey, local, writer):
         return Standing(is_outdated=True, is_backed_up=is_idle or stored >= local.last_write)
     return Standing()
+
+
+def has_skipped_restore(survey: Survey, local: LocalData) -> bool:
+    """Return whether *local* began empty and without backups, although the prefix has the data of another cluster."""
+    # Each restore and each recovery raises the revisions, even in the releases without timelines.
+    is_original = local.history is None and local.highest < REVISION_BUMP
+    is_unknown = local.cluster_id[:8] not in survey.last_writes()
+    return is_original and is_unknown and any(each.revision for each in choices(survey))
 
 
 async def _compare_own_objects(survey: Survey, local: LocalData) -> tuple[bool, int]:

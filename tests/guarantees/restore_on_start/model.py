@@ -498,6 +498,34 @@ class Deployment:
         await self.machine.stop()
         await self.start()
 
+    @step(2)
+    async def start_after_worker(self):
+        """A worker without settings writes to a new disk before the application starts."""
+        await self.write()
+        await self.stop()
+        await (machine := Machine(self.world)).start()
+        await machine.node.bucket("schedules").set("tidy", b"")
+        await machine.stop()
+        with suppress(huton.ConfigError):
+            await machine.start(**self.settings)
+            await self.expect(machine, self.states, "a worker does not cancel the restore")
+            await machine.stop()
+
+    @step(1)
+    async def move_backups(self):
+        """The service gets an empty place for its backups, and stops without another write."""
+        await self.random.choice([self.write, self.replace])()
+        await trio.sleep(self.random.choice([0, 5]))
+        await self.stop()
+        shutil.rmtree(self.world.backups)
+        self.world.backups.mkdir()
+        self.moments, self.retired, self.crashed, self.copies, self.protected = [], [], [], [], set()
+        await self.start()
+        await trio.sleep(self.random.choice([0, 2]))
+        await self.stop()
+        self.highest = {}  # The claims of the instances that stored nothing are in the old place.
+        await self.lose_disk()
+
     @step(1)
     async def start_twice_at_once(self):
         async def try_start():

@@ -47,6 +47,7 @@ def test_random_history_keeps_each_promise(seed):
         "roll_back:90 take_numbers replace",
         "run_scripts:1 run_scripts:2 replace",
         "recover write replace",
+        "start_after_worker replace",
         "write_on_two_instances replace",
         "start_twice_at_once write replace",
         "write start_from_copy:1 start_from_copy:2 return_to_crashed_disk return_to_retired_disk replace",
@@ -54,6 +55,11 @@ def test_random_history_keeps_each_promise(seed):
 )
 def test_history_keeps_each_promise(steps, log_interval):
     check_history(Setup(log_interval=log_interval, interval=4), steps)
+
+
+@with_and_without_log
+def test_a_new_place_gets_the_data_without_another_write(log_interval):
+    check_history(Setup("directory", log_interval), "write wait " + " ".join(f"move_backups:{n}" for n in range(6)))
 
 
 @with_and_without_log
@@ -164,8 +170,10 @@ def test_directory_that_took_a_write_is_never_restored_over():
         await (machine := Machine(deployment.world)).start()
         await machine.node.bucket("keys").set("own", b"")
         await machine.stop()
-        await machine.start(**deployment.settings)
+        with pytest.raises(huton.ConfigError, match="is not restored"):
+            await machine.start(**deployment.settings)
 
+        await machine.start()
         assert (await read_state(machine.node)).keys == {"own"}
 
 

@@ -401,12 +401,15 @@ def test_a_cluster_without_a_timeline_can_continue_the_backups_of_one_that_has_i
         assert (await read_state(old.node)).keys == {"a", *keys, "c"}
 
 
-def test_a_directory_that_began_beside_unrelated_backups_keeps_opening():
+def test_a_directory_that_began_beside_unrelated_backups_opens_only_once_it_has_backups_there():
     @Setup().run
     async def _(deployment):
         for key in "ab":
             await run_job(Machine(deployment.world), deployment.settings, key)
         await run_job(other := Machine(deployment.world), {}, "x")
+        with pytest.raises(huton.ConfigError, match="without restore on start has written"):
+            await other.start(**deployment.settings)
+        await run_job(other, deployment.settings | {"restore": None})
         for _ in range(2):
             await run_job(other, deployment.settings, "y")
         assert await choices(deployment) == {frozenset("ab"), frozenset("xy")}

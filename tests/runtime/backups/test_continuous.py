@@ -290,7 +290,10 @@ def test_a_start_restores_over_a_directory_only_if_it_never_took_a_write(has_wri
         if has_written:
             db.bucket("b").set("k", b"own")
 
-    with start("data") as db:
+    if has_written:
+        with pytest.raises(huton.ConfigError, match="is not restored"):
+            start("data")
+    with (open_node if has_written else start)("data") as db:
         assert db.bucket("b").get("k") == (b"own" if has_written else b"backed up")
 
 

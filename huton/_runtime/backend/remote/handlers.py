@@ -7,6 +7,7 @@ closes, the node closes all of its handles.
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import AsyncGenerator, Callable
 from contextlib import nullcontext
@@ -469,7 +470,16 @@ def _describe(node: LocalNode) -> dict[str, str]:
         is_unused = len(replica.status().configuration.members) == 1 and read_timeline(replica.state) is None
     # In this config, a restore on start names its download.
     restore = describe_restore(node.config) if node.prepare_for_kill is None else ON_START
-    return describe_node(node.config, restore, is_unused=is_unused)
+    described = describe_node(node.config, restore, is_unused=is_unused)
+    if restore != ON_START and node.driver is not None and node.cluster_id is not None:
+        replica = node.driver.replica
+        if len(replica.status().configuration.members) == 1:
+            # A program with restore on start compares this with its backups; see ``check_shared_node``.
+            timeline, revisions = read_timeline(replica.state), replica.revisions
+            history = timeline.history if timeline is not None and timeline.cluster_id == node.cluster_id else b""
+            highest = revisions.last_write if history else revisions.last
+            described["local_data"] = json.dumps([node.cluster_id.hex(), history.hex(), revisions.last_write, highest])
+    return described
 
 
 def _build_welcome(node: LocalNode, admin: NodeAdmin) -> ClientWelcome:

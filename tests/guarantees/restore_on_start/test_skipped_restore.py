@@ -1,0 +1,50 @@
+"""A program with restore on start opens a directory whose node a worker without backup settings is running."""
+
+import pytest
+
+import huton
+from tests.support.waiting import DEADLINE_S
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+
+
+@pytest.fixture
+def backups(tmp_path, monkeypatch):
+    monkeypatch.setattr("huton._runtime.backups.outdated.RESPONSE_WAIT_S", DEADLINE_S)
+    (folder := tmp_path / "backups").mkdir()
+    return folder
+
+
+def order(disk, backups, **settings):
+    settings |= {"restore": backups, "backup_dir": backups, "request_timeout": DEADLINE_S, "handle_sigterm": False}
+    with huton.sync.open(backups.parent / disk, **settings) as node:
+        return node.bucket("shop").increment("orders")
+
+
+def order_beside_worker(disk, backups):
+    with huton.sync.open(backups.parent / disk, request_timeout=DEADLINE_S) as worker:
+        worker.bucket("schedules").set("tidy", b"")
+        return order(disk, backups)
+
+
+@pytest.mark.parametrize("disk", ["new", pytest.param("first", marks=pytest.mark.long)])
+def test_a_new_or_outdated_directory_is_refused(backups, disk):
+    order("first", backups, shared=False)
+    order("second", backups, shared=False)
+    with pytest.raises(huton.ConfigError, match="is not restored"):
+        order_beside_worker(disk, backups)
+
+
+@pytest.mark.long
+def test_a_first_deployment_opens(backups):
+    assert order_beside_worker("first", backups) == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_down", [False, True])
+def test_a_restored_directory_opens(backups, is_down):
+    order("first", backups, shared=False)
+    order("second", backups, shared=False)
+    if is_down:
+        backups.rename(backups.with_name("unmounted"))
+    assert order_beside_worker("second", backups) == 3
