@@ -399,7 +399,8 @@ class Directory:
             if not program.has_restore and self.had(program.opened_at, "crash", "handover"):
                 is_promised = False  # It may not have learned of the node's settings, and cannot restart it.
         else:
-            is_promised = program.has_restore and not program.was_told("restore: ignoring")
+            is_told = program.was_told("restore: ignoring") or program.was_told("has no final backup", first_record)
+            is_promised = program.has_restore and not is_told
         if is_promised and not has_failed:
             self.promise(keys, f"close of {program}")
 
