@@ -662,7 +662,7 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
         default=QUICK,
     ),
     "cost": Check(
-        "Counts the bytecodes of requests, a task and a contended lock.",
+        "Counts the bytecodes of requests, a task, a contended lock and a simulated test.",
         "python -m tests.system.cost",
         gate=Form("", 0.5),
     ),

@@ -1,4 +1,4 @@
-"""Count the bytecodes of one request to a single node, in all threads and processes. Exit with 1 above a budget.
+"""Count the bytecodes of one request or simulated test, in all threads and processes. Exit with 1 above a budget.
 
 A sample is one request with all the work that follows it, such as a turn of the event loop. Timers and checkpoints
 only add to a sample, so the figure is a low quantile, which repeats on a busy machine. This needs Linux.
@@ -32,10 +32,13 @@ BUDGETS = {
     "shared": {"set": 6_100, "get": 266},
     "worker": {"task": 65_000},
     "locks": {"handover": 34_600},
+    "testing": {"example": 1_820_000},
 }
 """For Python 3.15: about 5 % above the counts. Raise a budget only for a gain that is worth the time of every user."""
 
 SAMPLES = 24
+EXAMPLE_SAMPLES = 2
+"""A simulated test is long, but has no real timers."""
 
 PROGRAM = """
 import contextlib, itertools, os, queue, sys, threading, huton.sync
@@ -78,7 +81,36 @@ with huton.sync.open(directory, election_timeout=60, heartbeat_interval=15, requ
         os._exit(0)  # Their threads still use the node.
 """
 
-ORDERS = {"set": b"s", "set with ttl": b"t", "get": b"g", "task": b"w", "handover": b"h", "nothing": b"n"}
+EXAMPLE = """
+import contextlib, io, os, huton, huton.testing
+
+async def save(node, note):
+    await node.bucket("notes").set("ada", note)
+
+@huton.testing.simulate(seeds=1, faults="crash partition")
+async def test_a_saved_note_outlives_its_node(cluster, note, seed):
+    await cluster.start(save, note, on="n1")
+    cluster.kill("n1")
+    assert await cluster.bucket("notes").get("ada") == note
+
+with contextlib.redirect_stderr(io.StringIO()):  # Hides the summary of each run.
+    test_a_saved_note_outlives_its_node(note=b"note", seed=1)
+    while order := os.read(0, 1):
+        if order == b"e":
+            test_a_saved_note_outlives_its_node(note=b"note", seed=1)
+        os.write(1, b".")
+"""
+"""The README's simulated test. Hypothesis calls it once for each example."""
+
+ORDERS = {
+    "example": b"e",
+    "set": b"s",
+    "set with ttl": b"t",
+    "get": b"g",
+    "task": b"w",
+    "handover": b"h",
+    "nothing": b"n",
+}
 """A task is enqueued, run and awaited. In a handover, a lock passes to a waiting thread, and its holder waits again."""
 
 
@@ -101,7 +133,14 @@ class Program:
         shutil.copy(Path(__file__).with_name("counter.py"), self.directory / "sitecustomize.py")
         with socket.create_server(("127.0.0.1", 0)) as probe:
             port = probe.getsockname()[1]
-        command = [sys.executable, "-c", PROGRAM, mode, str(self.directory / "data"), str(port)]
+        command = [
+            sys.executable,
+            "-c",
+            EXAMPLE if mode == "testing" else PROGRAM,
+            mode,
+            str(self.directory / "data"),
+            str(port),
+        ]
         environment = {**os.environ, "PYTHONPATH": str(self.directory)}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
         self.process = stack.enter_context(subprocess.Popen(command, env=environment, **pipes))
@@ -137,11 +176,11 @@ class Program:
 
     def cost(self, case: str) -> int:
         samples, before = [], self.total()
-        for _ in range(SAMPLES):
+        for _ in range(EXAMPLE_SAMPLES if case == "example" else SAMPLES):
             self.request(case)
             samples.append((after := self.total()) - before)
             before = after
-        return sorted(samples)[SAMPLES // 6]
+        return sorted(samples)[len(samples) // 6]
 
 
 def main() -> int:
