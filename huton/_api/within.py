@@ -42,7 +42,7 @@ class AwaitedTransaction:
         query_at: like ``TransactionBackend.query_at``, but awaited.
     """
 
-    is_remote: Final = False  # So that no caller reads the node's files instead of the transaction.
+    has_direct_queries: Final = False  # So that no caller reads the node's state instead of the transaction.
 
     def __init__(
         self,

@@ -15,6 +15,7 @@ from huton.core.kv.limits import check_revision
 from huton.core.kv.queries import Query
 
 if TYPE_CHECKING:
+    from huton._runtime.backend.local import LocalBackend
     from huton._runtime.backend.remote.backend import RpcBackend
 
 
@@ -39,7 +40,7 @@ def try_in_caller(method: Any, args: Any, kwargs: Any) -> Any:
         return DECLINED
     owner = method.__self__
     backend: Any = owner.backend if type(owner) is AsyncAccess else owner._backend
-    if not backend.is_remote or backend.connection.mapped_reader is None or backend.held_leases.write_behind.sets:
+    if not backend.has_direct_queries or backend.held_leases.write_behind.sets:
         return DECLINED
     try:
         function(copy(owner, _DirectBackend(backend)), *args, **kwargs).send(None)
@@ -59,7 +60,7 @@ class _DirectBackend:
 
     try_get: Final = None  # A bucket looks this method up when it is created.
 
-    def __init__(self, backend: RpcBackend) -> None:
+    def __init__(self, backend: LocalBackend | RpcBackend) -> None:
         self._backend = backend
 
     async def checkpoint(self) -> None:

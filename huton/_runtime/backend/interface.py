@@ -117,6 +117,11 @@ class NodeBackend(Backend, Protocol):
         ...
 
     @property
+    def has_direct_queries(self) -> bool:
+        """Whether the backend has a method ``try_query``, which is like ``try_get`` and may answer a small query."""
+        ...
+
+    @property
     def guard(self) -> ThreadGuard:
         """The check that rejects calls from outside the backend's event loop, and calls on a closed backend."""
         ...

@@ -39,10 +39,11 @@ from huton._runtime.node.interface import LocalNodeProtocol
 from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.read_snapshots import ReadSnapshot
 from huton._runtime.node.thread_writes import WriteInbox
-from huton._util.declined import Declined
+from huton._util.declined import DECLINED, Declined
 from huton._util.log_limiter import RateLimitedLog
 from huton.config import Address, parse_address
 from huton.core.kv.commands import Acquire
+from huton.core.kv.limits import check_revision
 from huton.core.kv.queries import Query, ReadContext, ReadPoint
 from huton.core.statemachine import StateReader
 from huton.errors import NoLeader, Overloaded
@@ -54,6 +55,7 @@ class InProcessBackend(ReplicaBackend, ABC):
     """The part of ``NodeBackend`` that a real and a simulated node have in common."""
 
     is_remote: Final = False
+    has_direct_queries = False
 
     def __init__(self, node: LocalNodeProtocol, replica: LocalReplica) -> None:
         super().__init__(replica)
@@ -184,6 +186,8 @@ class LocalBackend(InProcessBackend):
         warning_log, connection_stats, certificates: used by the node's Redis and HTTP servers, if there are any.
     """
 
+    has_direct_queries = True
+
     def __init__(self, node: LocalNode) -> None:
         super().__init__(node, TaskBackend(node))
         self._runner = TaskRunner()
@@ -193,6 +197,14 @@ class LocalBackend(InProcessBackend):
         self.connection_stats: Final[dict[str, ConnectionStats]] = {}
         self.certificates: Certificates | None = None
         self.try_get = node.direct_reads.try_get  # type: ignore[method-assign]  # a wrapper would add a call
+        self.try_query: Final = node.direct_reads.try_query
+
+    async def query(self, query: Query[R], min_revision: int | None = None) -> R:
+        result = self.try_query(query, None if min_revision is None else check_revision(min_revision))
+        if result is DECLINED:
+            return await super().query(query, min_revision)
+        await self.checkpoint()
+        return result
 
     def try_read_point(self) -> ReadPoint | None:
         """Return the point of the latest committed state, or None if only the event loop can. For any thread."""

@@ -1,22 +1,23 @@
-"""Answer reads of single keys in the caller's thread or process; see docs/reference/reads.md.
+"""Answer lookups of keys in the caller's thread or process; see docs/reference/reads.md.
 
 A linearizable read may be direct only while the Raft core's ``may_read_alone`` is true. That permission does not depend
 on a clock. The node re-evaluates it after each event, before the resulting disk writes and sends, so it ends before a
 membership change leaves the node. It is also withdrawn during an event, and when the node closes, fails or refuses
 requests.
 
-A thread of the node's process checks the permission before and after its lookup. Another process checks it only before,
-because it reads a copy that later writes do not change.
+A thread of the node's process checks the permission before and after each lookup. Another process checks it only
+before, because it reads a copy that later writes do not change.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import msgspec
 
+from huton._runtime.eventloop.env import Clock
 from huton._runtime.eventloop.thread_guard import ThreadGuard
 from huton._util.declined import DECLINED, Declined
 from huton._util.system.boot_clock import boot_clock_ns
@@ -29,13 +30,16 @@ from huton.core.kv.keyspace import (
     record_expiry,
     record_value,
 )
+from huton.core.kv.queries import DirectQueryState, NeedsNode, Query, ReadContext
 from huton.core.replica import Replica
 from huton.core.storage.interface import LiveState
 from huton.core.storage.overlay import Overlay
+from huton.errors import RequestError
 
 if TYPE_CHECKING:
     from huton._lmdb.mapped.publisher import ChangePublisher
 
+R = TypeVar("R")
 
 CACHED_BUCKETS_MAX: Final = 1024
 """The maximum number of key prefixes that are cached for one state."""
@@ -72,10 +76,10 @@ class _Grant(msgspec.Struct, eq=False):
 
 
 class DirectReads:
-    """Controls direct reads, which look up a key in a node's state without sending a request to its Raft replica.
+    """Controls direct reads, which look up keys in a node's state without sending a request to its Raft replica.
 
-    This class decides when such reads are allowed. Threads of the node's process perform them with ``try_get``. All
-    other methods must be called from the node's own thread.
+    This class decides when such reads are allowed. Threads of the node's process perform them with ``try_get``,
+    ``try_query`` and ``look_up``. All other methods must be called from the node's own thread.
 
     Attributes:
         grant: the current permission to read, or None. ``ReplicaDriver`` sets it to None before the replica processes
@@ -83,8 +87,9 @@ class DirectReads:
             that the replica has requested.
     """
 
-    def __init__(self, guard: ThreadGuard) -> None:
+    def __init__(self, guard: ThreadGuard, clock: Clock) -> None:
         self.grant: _Grant | None = None
+        self._clock = clock
         self._thread_id = guard.thread_id
         self._read_lock = guard.read_lock
         self._replica: Replica | None = None
@@ -132,6 +137,32 @@ class DirectReads:
         if expiry and grant.clock_offset and expiry <= boot_clock_ns() + grant.clock_offset:
             return DECLINED  # The node has yet to record the time, for example after a suspend.
         return record_value(record)
+
+    def try_query(self, query: Query[R], min_revision: int | None) -> R | Declined:
+        """Like ``try_get``, for the result of a small *query* that scans no range."""
+        grant = self.grant
+        if (
+            grant is None
+            or (not grant.is_linearizable if min_revision is None else grant.revision < min_revision)
+            or not self._thread_id[0]
+            or query.direct_shape() is None
+        ):
+            return DECLINED
+        state = _GrantedState(self, grant, self._clock.now() + grant.clock_offset if grant.clock_offset else 0)
+        try:
+            return query.evaluate(ReadContext(state, state.now, grant.revision))
+        except (NeedsNode, RequestError):  # The node reports errors itself, such as a wrong type.
+            return DECLINED
+
+    def look_up(self, grant: _Grant, key: bytes) -> bytes | None:
+        """Return the record of *key* in the state of *grant*, or raise ``NeedsNode`` if that state is gone."""
+        with self._read_lock:
+            if self.grant is not grant:
+                raise NeedsNode  # The storage may have been closed.
+            record = grant.overlay.get(key)
+        if self.grant is not grant:
+            raise NeedsNode  # The lookup may have seen half of a write.
+        return record
 
     def _find_prefix(self, grant: _Grant, bucket: bytes) -> bytes | None:
         """Return the prefix under which the keys of *bucket* are stored.
@@ -226,3 +257,23 @@ class DirectReads:
             self._publisher = None
         if self._replica is not None:
             self.update(self._replica)
+
+
+class _GrantedState(DirectQueryState):
+    """The ``StateReader`` of one query. Each lookup checks *grant*, so the query never sees two states."""
+
+    def __init__(self, reads: DirectReads, grant: _Grant, now: int) -> None:
+        super().__init__(grant.cluster_time, now)
+        self._reads, self._grant = reads, grant
+        self._cache: dict[bytes, bytes | None] = {}  # Only the node's thread may use the overlay's cache.
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._checked(key, self._reads.look_up(self._grant, key))
+
+    def get_cached(self, key: bytes) -> bytes | None:
+        if key not in self._cache:
+            self._cache[key] = self._reads.look_up(self._grant, key)
+        return self._cache[key]
+
+    def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> NoReturn:
+        raise NeedsNode  # Only the node's thread may use the overlay's sorted keys.

@@ -134,7 +134,7 @@ class LocalNode:
         self._address = address
         self.bootstrapped: Final = trio.Event()
         self.guard: Final = ThreadGuard()
-        self.direct_reads: Final = DirectReads(self.guard)
+        self.direct_reads: Final = DirectReads(self.guard, env.clock)
         self.reactor: Final = Reactor(env.network.poller(), lambda: env.offload.may_run_inline)
         self.env: Final = env
         self.credentials: Credentials | None = None

@@ -13,7 +13,6 @@ import weakref
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
 from itertools import islice
-from math import inf
 from pathlib import Path
 from threading import Lock, current_thread, main_thread  # noqa: TID251  # starts no thread; the callers may be threads
 from typing import Final, NoReturn, TypeVar
@@ -38,8 +37,8 @@ from huton._util.system import files
 from huton._util.system.boot_clock import boot_clock_ns
 from huton._util.system.forks import process_local_int, register_at_fork
 from huton._util.system.locks import HAS_PROCESS_LOCKS, process_lock_probe
-from huton.core.kv.keyspace import get_value, is_expired, record_expiry
-from huton.core.kv.queries import DIRECT_RECORDS_MAX, Query, ReadContext
+from huton.core.kv.keyspace import get_value, is_expired
+from huton.core.kv.queries import DIRECT_RECORDS_MAX, DirectQueryState, NeedsNode, Query, QueryTooLarge, ReadContext
 from huton.core.storage.sorted_keys import KeyChange, SortedKeys, merge_changes
 from huton.errors import RequestError, WrongType
 
@@ -55,9 +54,6 @@ CATCH_UP_WAIT_S: Final = 0.02
 
 CACHED_KEYS_MAX: Final = 1024
 """The maximum number of bucket records that are cached for one state."""
-
-DIRECT_BYTES_MAX: Final = 2 << 20
-"""A query that has read this much may not read a further record. See also ``DIRECT_RECORDS_MAX``."""
 
 DIRECT_PAGE_KEYS: Final = DIRECT_RECORDS_MAX // 2
 """The keys in an iterator's page. The other half of the limit is left for deleted and expired keys."""
@@ -78,10 +74,6 @@ _decode_changes: Final[Callable[[bytes], Records]] = msgspec.msgpack.Decoder().d
 
 class _Superseded(Unreadable):
     """Another thread has copied newer changes into the state that is being read."""
-
-
-class _TooLarge(Unreadable):
-    """A query has exceeded ``DIRECT_RECORDS_MAX`` or ``DIRECT_BYTES_MAX``."""
 
 
 class MappedReader:
@@ -148,7 +140,7 @@ class MappedReader:
         reader = _QueryState(state, self._lock)
         try:
             return query.evaluate(ReadContext(reader, reader.now, state.revision, page_keys=DIRECT_PAGE_KEYS))
-        except _TooLarge:
+        except QueryTooLarge:
             if len(self._skips_left) >= LARGE_SHAPES_MAX:
                 self._skips_left.clear()
             self._skips_left[shape] = SKIPPED_QUERIES, state.first_sequence if reader.passed_deletions else 0
@@ -174,7 +166,7 @@ class MappedReader:
                 return read(state, first, second)
             except _Superseded:
                 continue
-            except (Unreadable, OSError, RequestError):
+            except (Unreadable, NeedsNode, OSError, RequestError):
                 break  # The node reports errors itself, such as a wrong type.
         return DECLINED
 
@@ -454,18 +446,13 @@ class _PublishedState:
         raise Unreadable
 
 
-class _QueryState:
-    """The ``StateReader`` of one query on *state*. It adds scans, and limits the work. *lock* is the reader's lock.
-
-    Attributes:
-        now: the current cluster time, or 0 if only the node knows it.
-    """
+class _QueryState(DirectQueryState):
+    """The ``StateReader`` of one query on *state*. It adds scans. *lock* is the reader's lock."""
 
     def __init__(self, state: _PublishedState, lock: Lock) -> None:
-        self.cluster_time = state.cluster_time
-        self.now: Final = boot_clock_ns() + state.clock_offset if state.clock_offset else 0
+        super().__init__(state.cluster_time, boot_clock_ns() + state.clock_offset if state.clock_offset else 0)
         self._state, self._lock = state, lock
-        self._records = self._bytes = self._deletions = 0
+        self._deletions = 0
 
     @property
     def passed_deletions(self) -> bool:
@@ -490,14 +477,3 @@ class _QueryState:
                 yield key, record
             else:
                 self._deletions += 1
-
-    def _checked(self, key: bytes, record: bytes | None) -> bytes | None:
-        self._records += 1
-        if self._records > DIRECT_RECORDS_MAX or self._bytes > DIRECT_BYTES_MAX:
-            raise _TooLarge
-        if record:
-            self._bytes += len(record)
-            # A remaining TTL needs the time, and only the node can record that a user's key has expired.
-            if key.startswith(b"k") and self.cluster_time < record_expiry(record) <= (self.now or inf):
-                raise Unreadable
-        return record

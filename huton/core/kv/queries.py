@@ -29,6 +29,7 @@ from huton.core.kv.keyspace import (
     get_record,
     get_value,
     list_buckets,
+    record_expiry,
     record_kind,
     record_revisions,
     record_value,
@@ -69,6 +70,9 @@ QUERY_BYTES_MAX: int = 128 << 20
 
 DIRECT_RECORDS_MAX: Final = 128
 """The most records that a query reads in its caller's process. The node evaluates larger queries, in slices."""
+
+DIRECT_BYTES_MAX: Final = 2 << 20
+"""Such a query may not read a further record once it has read this much."""
 
 PAGE_KEYS: int = 1_000
 """The most keys in a ``Page``. A remote client's scan also reads this many keys between checks of the result size."""
@@ -121,6 +125,40 @@ class ReadContext(msgspec.Struct, frozen=True):
     is_remote: bool = False
     strings_only: bool = False
     page_keys: float = inf
+
+
+class NeedsNode(Exception):
+    """Ends the direct evaluation of a query. The caller must then ask the node."""
+
+
+class QueryTooLarge(NeedsNode):
+    """A query has exceeded ``DIRECT_RECORDS_MAX`` or ``DIRECT_BYTES_MAX``."""
+
+
+class DirectQueryState:
+    """The base of the ``StateReader`` of one query that its caller evaluates. It checks limits and expiry.
+
+    Attributes:
+        cluster_time: the time of the state.
+        now: the current cluster time, or 0 if only the node knows it.
+    """
+
+    def __init__(self, cluster_time: int, now: int) -> None:
+        self.cluster_time = cluster_time
+        self.now: Final = now
+        self._records = self._bytes = 0
+
+    def _checked(self, key: bytes, record: bytes | None) -> bytes | None:
+        """Count *record* and return it, or raise ``NeedsNode``."""
+        self._records += 1
+        if self._records > DIRECT_RECORDS_MAX or self._bytes > DIRECT_BYTES_MAX:
+            raise QueryTooLarge
+        if record:
+            self._bytes += len(record)
+            # A remaining TTL needs the time, and only the node can record that a user's key has expired.
+            if key.startswith(b"k") and self.cluster_time < record_expiry(record) <= (self.now or inf):
+                raise NeedsNode
+        return record
 
 
 class Query(msgspec.Struct, Generic[R], frozen=True, array_like=True, forbid_unknown_fields=True):

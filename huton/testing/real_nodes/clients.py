@@ -13,6 +13,7 @@ import attrs
 
 from huton import sync
 from huton._runtime.eventloop.thread_guard import Closed
+from huton._runtime.node.direct_reads import DirectReads
 from huton._runtime.rpc.mapped_reader import MappedReader
 from huton._util.declined import DECLINED, Declined
 from huton.core.kv.keyspace import numbered_prefix
@@ -158,6 +159,19 @@ class Client:
     def get(self, key: bytes, min_revision: int | None) -> bytes | Declined | None:
         raise NotImplementedError
 
+    def _query_for(
+        self, reader: MappedReader | DirectReads, key: bytes, min_revision: int | None
+    ) -> bytes | Declined | None:
+        """Like ``get``, with a direct query of several keys."""
+        keys = (key, *self.history.recent_keys, key)
+        found = reader.try_query(TransactionQuery(query=EntriesQuery(BUCKET, keys)), min_revision)
+        if found is DECLINED:
+            return DECLINED
+        (revision, _), _, entries = found
+        if entries[0] != entries[-1] or any(entry.mod_revision > revision for entry in entries if entry):
+            raise Violation("stale-read", f"{self.name} read {keys} from several states at revision {revision}")
+        return None if entries[0] is None else entries[0].value
+
     @property
     def is_published(self) -> bool:
         """Whether worker processes can already see what a local read of this client sees."""
@@ -196,14 +210,7 @@ class WorkerClient(Client):
             return self._reader.try_get(BUCKET, key, min_revision)
         if draw < 0.7:
             return self._scan_for(key, min_revision)
-        keys = (key, *self.history.recent_keys, key)
-        found = self._reader.try_query(TransactionQuery(query=EntriesQuery(BUCKET, keys)), min_revision)
-        if found is DECLINED:
-            return DECLINED
-        (revision, _), _, entries = found
-        if entries[0] != entries[-1] or any(entry.mod_revision > revision for entry in entries if entry):
-            raise Violation("stale-read", f"{self.name} read {keys} from several states at revision {revision}")
-        return None if entries[0] is None else entries[0].value
+        return self._query_for(self._reader, key, min_revision)
 
     def _scan_for(self, key: bytes, min_revision: int | None) -> bytes | Declined | None:
         scan = ScanQuery(BUCKET, b"", None, key + b"\0", None, self.random.random() < 0.5)
@@ -234,6 +241,8 @@ class ThreadClient(Client):
     def get(self, key: bytes, min_revision: int | None) -> bytes | Declined | None:
         if min_revision == 0:
             return self._bucket.get_local(key)
+        if self.is_direct and self.random.random() < 0.4:
+            return self._query_for(self._direct_reads, key, min_revision)
         if self.is_direct:
             return self._bucket._inner._try_get(key, min_revision)
         return self._bucket.get(key, min_revision=min_revision, timeout=CALL_TIMEOUT_S)

@@ -14,6 +14,7 @@ from typing import Final
 
 from huton._lmdb.mapped.layout import CHANGES_FILE
 from huton._lmdb.mapped.tree import MappedTree, Unreadable
+from huton._runtime.node.direct_reads import DirectReads
 from huton._runtime.rpc.mapped_reader import MappedReader
 from huton._util.declined import DECLINED
 from huton.core.kv.keyspace import get_entry, get_expiry
@@ -94,7 +95,8 @@ class Inspector:
         assert process.local_node.driver is not None
         replica, history = process.local_node.driver.replica, self._history
         keys = [*history.recent_keys, history.expiring_key, *self._scheduler.random.sample(KEYS, 3)]
-        reads: list[_Read] = [process.local_node.direct_reads.try_get]
+        direct_reads = process.local_node.direct_reads
+        reads: list[_Read] = [direct_reads.try_get, partial(self._read_entry, direct_reads, replica)]
         if self._host.disk.has_failed_publication:
             for key in keys:
                 self._check_unpublished(replica, key)
@@ -105,7 +107,7 @@ class Inspector:
             self._catch_up(replica, keys[0])
             self._check_scan(replica)
             self._check_paused_scan()
-            reads += [self.reader.try_get, partial(self._read_entry, replica)]
+            reads += [self.reader.try_get, partial(self._read_entry, self.reader, replica)]
         for key in keys:
             for read in reads:
                 self._check_key(replica, key, read)
@@ -113,7 +115,7 @@ class Inspector:
     def _check_unpublished(self, replica: Replica, key: bytes) -> None:
         """After a failed publication, a worker may decline a read, but must not return an old value."""
         entry = get_entry(replica.state, BUCKET, key)
-        for found in (self.reader.try_get(BUCKET, key, 0), self._read_entry(replica, BUCKET, key, 0)):
+        for found in (self.reader.try_get(BUCKET, key, 0), self._read_entry(self.reader, replica, BUCKET, key, 0)):
             if found is DECLINED:
                 self._history.exemptions["publication_failed"] += 1
             else:
@@ -142,13 +144,15 @@ class Inspector:
         offset = replica.raft.trusted_clock_offset
         return ReadContext(replica.state, self._scheduler.now + offset if offset else 0, replica.revision)
 
-    def _read_entry(self, replica: Replica, bucket: bytes, key: bytes, min_revision: int | None) -> object:
+    def _read_entry(
+        self, reader: MappedReader | DirectReads, replica: Replica, bucket: bytes, key: bytes, min_revision: int | None
+    ) -> object:
         """Read *key* as a transaction does, or with ``try_get`` if its remaining TTL is unknown."""
         query, context = TransactionQuery(query=EntryQuery(bucket, (key,))), self._context(replica)
-        found = self.reader.try_query(query, min_revision)
+        found = reader.try_query(query, min_revision)
         if get_expiry(replica.state, bucket, key) and not context.now:
             self._expect(found, DECLINED, "only the node knows a remaining TTL")
-            return self.reader.try_get(bucket, key, min_revision)
+            return reader.try_get(bucket, key, min_revision)
         if found is DECLINED:
             return DECLINED
         [entry], expected = found[2], query.evaluate(context)

@@ -64,6 +64,8 @@ PAUSE_POINTS = {
     "file locked": PausePoint(ChangePublisher, "_create_file", is_after=True),
     "failure noticed": PausePoint(LocalNode, "_fail", is_after=True),
     "thread has permission": PausePoint(DirectReads, "_find_prefix", is_after=True),
+    "query wants the lock": PausePoint(DirectReads, "look_up"),
+    "query reads the last key": PausePoint(Overlay, "get", lambda _, key: key.endswith(b"last")),
     "worker has header": PausePoint(_PublishedState, "get_cached"),
     "worker copies changes": PausePoint(_Subscription, "latest_state"),
     "worker searches checkpoint": PausePoint(MappedTree, "get"),
@@ -88,8 +90,8 @@ class Program:
         self._stack = ExitStack()
         self._pauses: dict[str, tuple[threading.Event, threading.Event]] = {}
         self._thread = threading.local()
-        for reader in (MappedReader, DirectReads):
-            self._observe_answers(reader)
+        for reader, method in ((MappedReader, "try_get"), (DirectReads, "try_get"), (DirectReads, "try_query")):
+            self._observe_answers(reader, method)
         # A paused disk must not block the node's event loop.
         _ThreadOffload.may_run_inline = False
 
@@ -117,15 +119,15 @@ class Program:
         finally:
             os._exit(1)
 
-    def _observe_answers(self, reader: Any) -> None:
-        try_get = reader.try_get
+    def _observe_answers(self, reader: type, method: str) -> None:
+        read = getattr(reader, method)
 
         def observed(*arguments: object) -> object:
-            value = try_get(*arguments)
+            value = read(*arguments)
             self._thread.is_direct = value is not DECLINED
             return value
 
-        reader.try_get = observed
+        setattr(reader, method, observed)
 
     # ------------------------------------------------------------------ the public API
 
@@ -150,14 +152,21 @@ class Program:
     def wait_for_voters(self, voters: int) -> None:
         wait_until(lambda: sum(member.role == "voter" for member in self._node.members()) == voters, "the voters")
 
-    def set(self, key: bytes, value: bytes, ttl: float | None = None) -> None:
-        self._bucket.set(key, value, ttl=ttl)
+    def set(self, key: bytes, value: bytes, ttl: float | None = None) -> int:
+        return self._bucket.set(key, value, ttl=ttl)
 
     def set_many(self, items: dict[bytes, bytes]) -> None:
         self._bucket.set_many(items)
 
     def get(self, key: bytes) -> bytes | None:
         return self._bucket.get(key)
+
+    def get_entry(self, key: bytes, min_revision: int | None = None) -> bytes | None:
+        entry = self._bucket.get_entry(key, min_revision=min_revision)
+        return entry and entry.value
+
+    def get_many(self, *keys: bytes) -> list[bytes | None]:
+        return [entry and entry.value for entry in self._bucket.get_many(keys)]
 
     def get_local(self, key: bytes) -> bytes | None:
         return self._bucket.get_local(key)

@@ -97,7 +97,10 @@ def read_forever(bucket: huton.sync.Bucket, history: History) -> None:
         for key in KEYS:
             with suppress(RequestError, TimeoutError):
                 call = time.monotonic_ns()
-                value = bucket.get(key, timeout=READ_TIMEOUT_S)
+                if rng.random() < 0.7:
+                    value = bucket.get(key, timeout=READ_TIMEOUT_S)
+                else:
+                    value = (entry := bucket.get_entry(key, timeout=READ_TIMEOUT_S)) and entry.value
                 read = ("get", key, value and value.decode().rstrip(), call, time.monotonic_ns())
                 if key in latest and latest[key][2] != read[2]:
                     history.add(*latest[key])
@@ -106,6 +109,9 @@ def read_forever(bucket: huton.sync.Bucket, history: History) -> None:
                 first = int(bucket.get(f"{name}-first", 0, timeout=READ_TIMEOUT_S))
                 if first > (last := int(bucket.get(f"{name}-last", 0, timeout=READ_TIMEOUT_S))):
                     history.add_violation(f"{name} saw half of a write: first {first}, and then {last}")
+                entries = bucket.get_many([f"{name}-first", f"{name}-last"], timeout=READ_TIMEOUT_S)
+                if len({entry and entry.value for entry in entries}) > 1:
+                    history.add_violation(f"{name} saw half of a write in one query: {entries}")
         if time.monotonic_ns() > flushed_at + FLUSH_INTERVAL_NS:
             flushed_at = time.monotonic_ns()
             for read in latest.values():

@@ -38,6 +38,7 @@ def start_node_and_worker(stage: Stage, *, checkpoint: bool = False) -> tuple[Ac
     if checkpoint:
         node.checkpoint()
     stage.read_directly(node)
+    stage.read_directly(node, "get_many")
     stage.read_directly(worker)
     return node, worker
 
@@ -74,6 +75,18 @@ def deposed_leader(stage: Stage) -> None:
     second.set(KEY, b"value 3")
     stage.attempt(worker, "get", KEY)
     stage.attempt(node, "get", KEY)
+    stage.attempt(node, "get_many", KEY)
+
+
+@scenario
+def learner_behind(stage: Stage) -> None:
+    """A stalled learner gets a query that requires the revision of the latest write."""
+    stage.allow_members()
+    node, learner = stage.node(), stage.member("n2", learner=True)
+    revision = node.set(KEY, b"value 1")
+    wait_until(lambda: learner.start("get_entry", KEY, revision).wait().is_direct, "a direct query on the learner")
+    learner.start_until("next batch of events", "get", b"other")
+    stage.attempt(learner, "get_entry", KEY, node.set(KEY, b"value 2"))
 
 
 @scenario
@@ -104,6 +117,7 @@ def unpublished_write(stage: Stage) -> None:
     node, worker = start_node_and_worker(stage)
     node.start_until("change publication", "set", KEY, b"value 2").poll(GRACE_S)
     stage.attempt(node, "get", KEY)
+    stage.attempt(node, "get_many", KEY)
     stage.read_directly(worker)
 
 
@@ -117,6 +131,19 @@ def write_during_thread_read(stage: Stage) -> None:
     node.resume("thread has permission")
     read.poll(GRACE_S)
     stage.read_directly(worker)
+
+
+@scenario
+def write_during_thread_query(stage: Stage) -> None:
+    """The node applies a write of two keys, and saves it in a checkpoint, between a query's lookups of those keys."""
+    node, _ = start_node_and_worker(stage)
+    node.set_many({KEY: b"value 2", b"last": b"value 2"})
+    read = node.start_until("query reads the last key", "get_many", KEY, b"last")
+    node.set_many({KEY: b"value 3", b"last": b"value 3"})
+    node.checkpoint()
+    node.resume()
+    first, last = read.result()
+    stage.expect(first == last, f"a query saw half of a write: {first!r} and {last!r}")
 
 
 @scenario
@@ -187,6 +214,19 @@ def closed_node(stage: Stage) -> None:
 
 
 @scenario
+def close_during_thread_query(stage: Stage) -> None:
+    """The node closes its storage after a query has checked the permission."""
+    node = stage.node()
+    node.set(KEY, b"value 1")
+    node.checkpoint()
+    read = node.start_until("query wants the lock", "get_many", KEY)
+    node.close()
+    node.resume()
+    error = read.wait().error
+    stage.expect(str(error).startswith("Closed"), f"a query on a closed node ended with {error}")
+
+
+@scenario
 def reused_pages(stage: Stage) -> None:
     """A worker is stopped in the middle of a lookup, while the node's successor overwrites the checkpoint's pages."""
     node, worker = start_node_and_worker(stage)
@@ -224,8 +264,8 @@ def failing_node(stage: Stage) -> None:
     node, worker = start_node_and_worker(stage)
 
     def expect_no_direct_reads(situation: str) -> None:
-        for actor in (node, worker):
-            reply = stage.attempt(actor, "get", KEY).reply
+        for actor, method in ((node, "get"), (node, "get_many"), (worker, "get")):
+            reply = stage.attempt(actor, method, KEY).reply
             stage.expect(reply is None or not reply.is_direct, f"{actor.name} read directly from {situation}")
 
     node.refuse_requests("not now")
@@ -304,6 +344,7 @@ def expired_key(stage: Stage) -> None:
     node.set(b"other", b"value")
     stage.read_directly(worker)
     stage.read_directly(node)
+    stage.read_directly(node, "get_many")
 
 
 @scenario
@@ -328,6 +369,7 @@ def forked_node(stage: Stage) -> None:
     child = stage.process("child", parent=node)
     node.set(KEY, b"value 2")
     child.start("get", KEY).wait()
+    child.start("get_many", KEY).wait()
 
 
 @scenario

@@ -123,8 +123,11 @@ def _operations(call: Call) -> Iterator[Operation]:
     if call.method in ("set", "set_many"):
         for key, value in call.arguments[0].items() if call.method == "set_many" else [call.arguments[:2]]:
             yield Operation(kind="set", key=key, value=value, output=None, **common)
-    elif call.method in ("get", "get_local") and reply is not None:
+    elif call.method in ("get", "get_entry", "get_local") and reply is not None:
         yield Operation(kind="get", key=call.arguments[0], value=None, output=reply.value, **common)
+    elif call.method == "get_many" and reply is not None:
+        for key, value in zip(call.arguments, reply.value, strict=True):
+            yield Operation(kind="get", key=key, value=None, output=value, **common)
 
 
 def _expirations(calls: list[Call]) -> Iterator[Operation]:

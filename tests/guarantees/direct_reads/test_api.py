@@ -17,6 +17,7 @@ import trio
 import huton
 import huton.aio
 import huton.sync
+from huton._api.bridge.write_behind import BackgroundSets
 from huton._runtime.backend.remote.backend import RpcBackend
 from huton._runtime.rpc.client import RpcClient
 from huton._runtime.rpc.client_protocol import PendingCalls
@@ -64,6 +65,36 @@ def test_get_on_asyncio_yields_once(tmp_path: Path) -> None:
                     call.send(None)
 
     asyncio.run(main())
+
+
+def test_small_queries_of_an_embedded_node_run_in_the_calling_thread(tmp_path: Path) -> None:
+    with huton.sync.open_node(single_node_config(tmp_path)) as node:
+        bucket = node.bucket("b")
+        bucket.set("a", b"1", ttl=3600)
+        bucket.as_dict("dict")["field"] = b"2"
+
+        def needs_no_loop() -> bool:
+            with patch.object(node._loop, "submit", wraps=node._loop.submit) as submit:
+                assert 0 < bucket.ttl("a") < 3600
+                assert (len(bucket), bucket.get_many(["missing"]), bucket.as_dict("dict")["field"]) == (2, [None], b"2")
+                assert asyncio.run(huton.aio.Node.from_sync(node).bucket("b").get_entry("a")).value == b"1"
+            return not submit.called
+
+        wait_until(needs_no_loop, "direct reads in a thread and on asyncio")  # The node answers during an event.
+        assert [entry.key for entry in bucket.scan()] == [b"a", b"dict"]
+    with pytest.raises(huton.Closed):
+        len(bucket)
+
+
+def test_query_of_an_embedded_node_waits_for_background_writes(tmp_path: Path) -> None:
+    with huton.sync.open_node(single_node_config(tmp_path)) as node:
+        bucket = node.bucket("b")
+        bucket.set("a", b"1")
+        with trio_thread_blocked(node):
+            assert BackgroundSets(bucket).add(b"a", b"2", None, print)
+            with pytest.raises(TimeoutError):
+                bucket.get_entry("a", timeout=0.01)
+        assert bucket.get_entry("a").value == b"2"
 
 
 def test_mapped_and_socket_reads_respect_each_other() -> None:

@@ -1,4 +1,4 @@
-"""When a node lets callers read single keys without asking its replica."""
+"""When a node lets callers look up keys without asking its replica."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ import huton
 from huton._lmdb.mapped.layout import CHANGES_FILE
 from huton._runtime.node.local_node import LocalNode
 from huton._util.declined import DECLINED
-from huton.errors import InvalidRequest, NameTaken
+from huton.core.kv.queries import DIRECT_BYTES_MAX, DIRECT_RECORDS_MAX, EntriesQuery
+from huton.errors import InvalidRequest, NameTaken, WrongType
 from tests.runtime.node.cluster import free_address, local_cluster, single_node_config
 from tests.support.waiting import until
 
@@ -52,6 +53,40 @@ async def test_only_voter_answers_get_without_its_replica_and_yields(tmp_path: P
         assert await node.bucket("missing").get("a") is None
         with pytest.raises(InvalidRequest):
             await bucket.get("a", min_revision=-1)
+
+
+async def test_only_voter_answers_small_queries_without_its_replica_and_yields(tmp_path: Path) -> None:
+    async with huton.open_node(single_node_config(tmp_path)) as node:
+        bucket, fields = node.bucket("b"), node.bucket("b").as_dict("dict")
+        await bucket.set("a", b"1", ttl=3600)
+        await fields.set("field", b"2")
+        with pytest.raises(WrongType):
+            await bucket.as_dict("a").get("field")
+        core_of(node).driver.confirm_read = None
+
+        assert 0 < await bucket.ttl("a") < 3600
+        assert (await bucket.get_entry("a")).value == b"1"
+        for read, expected in (
+            (bucket.count, 2),
+            (partial(bucket.get_many, ["missing"]), [None]),
+            (partial(fields.get, "field"), b"2"),
+        ):
+            with trio.testing.assert_checkpoints():
+                assert await read() == expected
+        with pytest.raises(InvalidRequest):
+            await bucket.count(min_revision=-1)
+
+
+@pytest.mark.parametrize(("count", "size"), [(DIRECT_RECORDS_MAX + 1, 1), (3, DIRECT_BYTES_MAX // 2)])
+async def test_node_answers_a_query_beyond_the_limits(tmp_path: Path, count: int, size: int) -> None:
+    async with huton.open_node(single_node_config(tmp_path)) as node:
+        keys = tuple(b"%d" % number for number in range(count))
+        await node.bucket("b").set_many(dict.fromkeys(keys, b"x" * size))
+        try_query = core_of(node).direct_reads.try_query
+
+        assert len(try_query(EntriesQuery(b"b", keys[1:]), None)) == count - 1
+        assert try_query(EntriesQuery(b"b", keys), None) is DECLINED
+        assert [len(entry.value) for entry in await node.bucket("b").get_many(keys)] == [size] * count
 
 
 async def test_cleared_and_expired_keys_are_not_returned(tmp_path: Path) -> None:

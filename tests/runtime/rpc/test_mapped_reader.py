@@ -25,7 +25,7 @@ from huton._runtime.rpc import mapped_reader
 from huton._runtime.rpc.mapped_reader import MappedReader
 from huton._util.declined import DECLINED, Declined
 from huton.core.kv.keyspace import BUCKET_COUNT, bucket_key, numbered_prefix, pack_header
-from huton.core.kv.queries import DIRECT_RECORDS_MAX, EntriesQuery, PageQuery, ReadContext, ScanQuery
+from huton.core.kv.queries import DIRECT_BYTES_MAX, DIRECT_RECORDS_MAX, EntriesQuery, PageQuery, ReadContext, ScanQuery
 from huton.core.raft.types import DATA_VERSION, Index, Snapshot, Term
 from huton.core.storage.overlay import Overlay
 from tests.core.storage.harness import CLUSTER_INFO
@@ -363,7 +363,7 @@ def test_queries_equal_those_of_the_node(store: Store, seed: int) -> None:
             assert store.reader.try_query(query, None) == query.evaluate(ReadContext(store.overlay, 0))
 
 
-@pytest.mark.parametrize(("count", "size"), [(DIRECT_RECORDS_MAX + 1, 1), (3, mapped_reader.DIRECT_BYTES_MAX // 2)])
+@pytest.mark.parametrize(("count", "size"), [(DIRECT_RECORDS_MAX + 1, 1), (3, DIRECT_BYTES_MAX // 2)])
 def test_large_scan_is_not_attempted_again_for_a_while(store: Store, count: int, size: int) -> None:
     store.write({b"%03d" % number: bytes(size) for number in range(count)})
     assert store.reader.try_query(scan(), None) is DECLINED
@@ -401,7 +401,7 @@ def test_scan_sees_one_state(store: Store, monkeypatch: pytest.MonkeyPatch, even
             actions.pop()()
         return 0
 
-    monkeypatch.setattr(mapped_reader, "record_expiry", after_record)
+    monkeypatch.setattr("huton.core.kv.queries.record_expiry", after_record)
     found = store.reader.try_query(scan(), None)
 
     assert found is DECLINED if expected is None else [entry.value for entry in found] == [expected] * 4

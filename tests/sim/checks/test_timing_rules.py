@@ -16,7 +16,7 @@ from huton.sim.runner import simulate
 BUGS = [
     # function, original, replacement, profile, evidence
     ("node.direct_reads:DirectReads.try_get", "revision < min", "revision <= min", "real-node", "required revision"),
-    ("rpc.mapped_reader:_QueryState._checked", " or inf", "", "real-node", "remaining TTL"),
+    ("kv.queries:DirectQueryState._checked", " or inf", "", "real-node", "remaining TTL"),
     ("replica.watchers:Watchers.add", "since <= self", "since < self", "long-commands", "within the history"),
     ("replica.applier:AppliedState.is_checkpoint_due", "size > 0", "size >= 0", "full-disks", "new entries"),
     ("raft.membership:_start_confirmation", "min(", "max(", "reconfigurations", "must not wait long"),

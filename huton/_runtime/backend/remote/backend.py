@@ -159,6 +159,10 @@ class RpcBackend:
     def try_get_recent(self, bucket: bytes, key: bytes, staleness_ns: int) -> bytes | Declined | None:
         return self.try_get(bucket, key, self._confirmation.min_revision(self.clock.now() - staleness_ns))
 
+    @property
+    def has_direct_queries(self) -> bool:
+        return self.connection.mapped_reader is not None
+
     def try_query(self, query: Query[R], min_revision: int | None) -> R | Declined:
         """Like ``try_get``, for the result of *query*."""
         connection = self.connection
