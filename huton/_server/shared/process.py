@@ -249,7 +249,9 @@ class _SharedNodeProcess:
                 self._stop_standby()
                 if self._successor is None:
                     # Few tools can copy a directory that contains a socket. Until now, closing programs needed two.
-                    self._remove_sockets(*SOCKETS, STOPPING_FILE)
+                    self._remove_sockets(*SOCKETS)
+                    if self._has_opened or not self._keeps_opening_until:  # Otherwise a final backup is still due.
+                        self._remove_sockets(STOPPING_FILE)
                 nursery.cancel_scope.cancel()
         log.info("stopped")
 

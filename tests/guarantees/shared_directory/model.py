@@ -386,6 +386,7 @@ class Directory:
         since = program.leaving_at
         has_failed = error is not None or program.was_told("final backup failed", first_record)
         has_cause = self.had(since, "outage", "hang") or program.kind == "broken"
+        has_cause |= not program.has_restore and self.had(since, "crash")  # It cannot start the node with its backups.
         assert has_cause or not has_failed, f"a backup fails only with a cause: {program} {error}"
         others = self._others(program, since)
         if error is not None and not self.had(since, "crash", "hang"):
