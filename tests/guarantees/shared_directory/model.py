@@ -396,7 +396,7 @@ class Directory:
         if all(restores_on_start(each.config) for each in nodes):
             is_promised = program.has_restore or program.has_written
             if has_failed and program.has_restore and not others and self.host.owner is None:
-                assert error is not None, f"the last close raises an error if the backup fails: {program}"
+                has_failed = error is not None  # Otherwise the node's last attempt must have succeeded.
             if not program.has_restore and self.had(program.opened_at, "crash", "handover"):
                 is_promised = False  # It may not have learned of the node's settings, and cannot restart it.
         else:

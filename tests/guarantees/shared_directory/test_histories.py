@@ -155,9 +155,11 @@ def test_restore_on_start_is_refused_only_for_the_backups_of_other_clusters(host
             async with host.open(**protected(host)):
                 pass
 
-            (host.backups / "huton-00000000-20260101T000000Z-1.backup").touch()
+            await first.bucket("b").set("k", b"")
+
+        async with host.open(new := host.root / "new"):
             with pytest.raises(huton.ConfigError, match="is not restored"):
-                async with host.open(**protected(host)):
+                async with host.open(new, **protected(host)):
                     pass
 
 
