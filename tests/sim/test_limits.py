@@ -62,8 +62,8 @@ NOT_LOWERED: Final = {
     "SAMPLE_BYTES_MAX",
     # This limit only shortens the list of a queue's limits.
     "LIMITS_MAX",
-    # Only real processes read the state directly. tests/runtime/rpc/test_mapped_reader.py exceeds this limit.
-    "DIRECT_RECORDS_MAX",
+    # Only real processes read the state directly. tests/runtime/rpc/test_mapped_reader.py exceeds these limits.
+    *("DIRECT_RECORDS_MAX", "DIRECT_BYTES_MAX"),
 }
 
 
