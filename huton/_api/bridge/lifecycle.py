@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar, cast
@@ -47,6 +47,7 @@ class NodeRunner:
         on_failure: called in the trio thread if the node fails.
 
     Attributes:
+        suspend_own_reads: that method of the node's ``ThreadGuard``.
         failure: the error that stopped the node, if any.
         loop: the trio thread.
     """
@@ -59,6 +60,7 @@ class NodeRunner:
         on_failure: Callable[[], None] = lambda: None,
     ) -> None:
         self.failure: BaseException | None = None
+        self.suspend_own_reads: Callable[[], AbstractContextManager[None]] = nullcontext
         self._opener = opener
         self._config = config
         self.loop = loop
@@ -98,7 +100,7 @@ class NodeRunner:
         env = attrs.evolve(env, offload=_ExitSafeOffload(env.offload))
         try:
             async with self._opener(self._config, env) as node:
-                opened = True
+                opened, self.suspend_own_reads = True, node._backend.guard.suspend_own_reads
                 if isinstance(self._config, ClientConfig) and node._backend.is_remote:
                     connection = cast("RpcBackend", node._backend).connection
                     connection.blocking_client.when_busy = partial(self._query_in_loop, connection.client)

@@ -166,7 +166,7 @@ def close_and_release(attachment: Attachment) -> None:
 def _close(runner: NodeRunner) -> None:
     """Close the node and wait until it is closed. Do nothing if the trio loop has ended, which closes all nodes."""
     if runner.loop.guard.is_open:
-        with suppress(Closed, WrongProcess):
+        with suppress(Closed, WrongProcess), runner.suspend_own_reads():
             from_threads.call(runner.loop, None, runner.close)
 
 

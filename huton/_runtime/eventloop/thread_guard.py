@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager, suppress
 from threading import RLock, current_thread, get_ident  # noqa: TID251  # starts no thread; only identifies the caller
 from typing import Final, NoReturn
 
@@ -46,7 +46,7 @@ class ThreadGuard:
 
     def __init__(self) -> None:
         self.thread_id: Final[ProcessLocalInt] = process_local_int(get_ident())
-        self.read_lock: Final[AbstractContextManager[object]] = RLock()
+        self.read_lock: Final = RLock()
         self._thread: Final = current_thread()
         self._closed = False
         self._loss: str | None = None
@@ -61,6 +61,23 @@ class ThreadGuard:
         self.thread_id[0] = NO_THREAD
         with self.read_lock:
             pass
+
+    @contextmanager
+    def suspend_own_reads(self) -> Iterator[None]:
+        """Release ``read_lock`` during the block, if the calling thread holds it.
+
+        A signal handler may close the node while its own thread is in a read, for which ``close`` would wait forever.
+        """
+        depth = 0
+        try:
+            with suppress(RuntimeError):  # This thread does not hold the lock.
+                while True:
+                    self.read_lock.release()
+                    depth += 1
+            yield
+        finally:
+            for _ in range(depth):
+                self.read_lock.acquire()
 
     @property
     def in_loop_thread(self) -> bool:

@@ -92,6 +92,7 @@ class DirectReads:
         self._clock = clock
         self._thread_id = guard.thread_id
         self._read_lock = guard.read_lock
+        self._check_usable = guard.check_usable
         self._replica: Replica | None = None
         self._last_grant: _Grant | None = None
         self._is_paused = self._is_closed = False
@@ -127,7 +128,11 @@ class DirectReads:
             with self._read_lock:
                 if self.grant is not grant:
                     return DECLINED  # The storage may have been closed while this thread waited for the lock.
-                record = grant.base.get(key)
+                try:
+                    record = grant.base.get(key)
+                except ValueError:
+                    self._check_usable()  # A signal handler may have closed the node during the lookup.
+                    raise
         if self.grant is not grant:
             return DECLINED  # The read may have seen half of a write.
         if record is not None and record[0] == _NO_TTL_HEADER_BYTES and not record[1]:
@@ -159,10 +164,17 @@ class DirectReads:
         with self._read_lock:
             if self.grant is not grant:
                 raise NeedsNode  # The storage may have been closed.
-            record = grant.overlay.get(key)
+            record = self._get(grant, key)
         if self.grant is not grant:
             raise NeedsNode  # The lookup may have seen half of a write.
         return record
+
+    def _get(self, grant: _Grant, key: bytes) -> bytes | None:
+        try:
+            return grant.overlay.get(key)
+        except ValueError:
+            self._check_usable()  # A signal handler may have closed the node during the lookup.
+            raise
 
     def _find_prefix(self, grant: _Grant, bucket: bytes) -> bytes | None:
         """Return the prefix under which the keys of *bucket* are stored.
@@ -172,7 +184,7 @@ class DirectReads:
         with self._read_lock:
             if self.grant is not grant:
                 return None
-            record = grant.overlay.get(bucket_key(bucket))
+            record = self._get(grant, bucket_key(bucket))
         prefix = _MISSING_BUCKET_PREFIX if record is None else bucket_prefix(record, bucket)
         if len(grant.prefixes) < CACHED_BUCKETS_MAX:
             grant.prefixes[bucket] = prefix

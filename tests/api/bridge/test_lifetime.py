@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack
+from operator import methodcaller
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import huton
+from huton._lmdb.state import LmdbStateReader
 from tests.runtime.node.cluster import free_address
 from tests.support.shared_nodes import make_config
 from tests.support.waiting import wait_until
@@ -119,6 +122,36 @@ def test_last_reference_may_be_dropped_in_the_loop_thread(tmp_path: Path) -> Non
         other._loop.run_sync(nodes.clear)
 
     wait_until(lambda: is_closed(tmp_path))
+
+
+@pytest.mark.parametrize("bucket_is_known", [False, True])
+@pytest.mark.parametrize("read", [methodcaller("get", "missing"), methodcaller("get_many", ["missing"])], ids=repr)
+def test_a_signal_handler_may_close_the_node_during_a_direct_read(read, bucket_is_known, tmp_path, monkeypatch):
+    """The handler runs in the thread that reads, so ``close`` must not wait for that read."""
+    get = LmdbStateReader.get
+
+    def interrupted_get(reader, key):
+        if threading.current_thread() is caller:
+            node.close()
+        return get(reader, key)
+
+    def call():
+        with pytest.raises(huton.Closed):
+            while True:
+                read(bucket)
+        has_ended.set()
+
+    caller, has_ended = threading.Thread(target=call, daemon=True), threading.Event()
+    monkeypatch.setattr(LmdbStateReader, "get", interrupted_get)
+    node = huton.sync.open_node(make_config(tmp_path, shared=False)).__enter__()
+    bucket = node.bucket("a")
+    if bucket_is_known:
+        bucket.set("key", b"value")
+        read(bucket)
+    caller.start()
+
+    wait_until(has_ended.is_set)
+    assert is_closed(tmp_path)
 
 
 def test_a_context_manager_is_entered_once_at_a_time(tmp_path: Path) -> None:
