@@ -398,3 +398,17 @@ def test_other_arguments_that_do_not_fit_fail_the_run(tasks, parameters, style, 
     work(declare_order(parameters, style, strict=strict)[0], "plain")
 
     assert run.info().status == "failed"
+
+
+@slow
+@pytest.mark.parametrize(("args", "kwargs"), [([], {"session": 1}), ([1], {})], ids=str)
+@simulated
+def test_an_argument_that_a_decorator_adds_by_mistake_fails_the_run(tasks, args, kwargs):
+    def order(context):
+        return "done"
+
+    wrapper = wraps(order)(lambda *given: order(*given, *args, **kwargs))
+    run = tasks.workflow(wrapper, name="order", strict=True, tries=1).enqueue()
+    work(tasks, "plain")
+
+    assert run.info().status == "failed"

@@ -86,8 +86,10 @@ class Parameters:
             return True
         # Only the call shows which arguments a wrapper passes on.
         name = re.escape(getattr(_layers(self._function)[-1], "__qualname__", ""))
-        refusal = rf"{name}\(\) (got an unexpected keyword argument|takes .* given)"
-        return type(error) is TypeError and re.match(refusal, str(error)) is not None
+        refusals = [f"got an unexpected keyword argument {re.escape(repr(each))}" for each in kwargs]
+        if args:
+            refusals.append("takes .* given")
+        return type(error) is TypeError and any(re.match(rf"{name}\(\) {each}", str(error)) for each in refusals)
 
     def has(self, name: str) -> bool:
         return any(name in each.parameters for each in (self._inner, self._outer) if each is not None)
