@@ -127,8 +127,8 @@ async def run_in_background(run: Callable[..., Awaitable[object]]) -> AsyncItera
                 raise
             raise unwrapped from unwrapped.__cause__
         # If the block raised an error, raise the original exception object, because trio copies exception groups.
-        # Otherwise raise the node's error.
-        unwrapped = body_errors[0] if body_errors else _unwrap_group(group)
+        # Otherwise raise the node's error, without a cancellation that coincides with it.
+        unwrapped = body_errors[0] if body_errors else _unwrap_group(group.split(trio.Cancelled)[1] or group)
         raise unwrapped from unwrapped.__cause__
 
 

@@ -61,8 +61,12 @@ A node that is merely slow to start sends a keep-alive every second.
 EXPIRY_POLL_S: Final = 0.1
 """How often pending calls are checked for timeouts."""
 
-REFUSAL_RETRY_S: Final = 0.5
-"""The delay before reconnecting after the node refused the client."""
+REFUSAL_RETRY_S: Final = 0.75
+"""The delay before reconnecting after the node refused the client.
+
+A process that has failed to start exits after a second. No attempt may coincide with that exit: a program with bad
+settings would start the next process each time, ahead of the programs that wait with good ones.
+"""
 
 CLOSE_TIMEOUT_S: Final = 0.5
 """The timeout for sending the final messages when the client closes."""

@@ -54,6 +54,17 @@ def test_random_history_keeps_each_promise(seed):
     check_history(*draw_history(seed))
 
 
+@pytest.mark.parametrize(
+    ("seed", "steps"),
+    [
+        pytest.param(600802, "replace_disk:790 kill_nodes:253 start:663 start:542", id="refused and cancelled"),
+        pytest.param(600900, "start:243 start:522 disturb_close:854 start:326", id="beside failing starts"),
+    ],
+)
+def test_history_that_a_search_has_found(seed, steps):
+    check_history(draw_history(seed)[0], steps)
+
+
 @pytest.mark.parametrize("has_standby", [True, False])
 def test_close_backs_up_while_the_next_process_is_still_opening_the_node(host, has_standby):
     @host.run
