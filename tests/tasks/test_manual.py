@@ -11,6 +11,7 @@ import pytest
 
 import huton
 from huton.tasks import Context, Fail, Tasks
+from tests.support.files import find_files
 from tests.support.pages import ROOT, blocks_of
 from tests.support.waiting import DEADLINE_S
 from tests.tasks.simulated import simulated, work
@@ -28,7 +29,7 @@ AWAITED = ("step", "transact", "sleep", "event", "start", "result", "first")
 
 def modules():
     """Yield the source of each example that declares a workflow. The tutorial writes its module in several parts."""
-    for page in sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]):
+    for page in [ROOT / "README.md", *find_files(ROOT / "docs", "**/*.md")]:
         files = Counter()
         for block in blocks_of(str(page.relative_to(ROOT))):
             source = block.text

@@ -45,8 +45,7 @@ pytestmark = pytest.mark.real_time
 @pytest.fixture
 def nodes(tmp_path: Path, steady_clock: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
     """Clients run on a steady clock too, so that a stall does not move them to another member."""
-    for module in ("open", "run"):
-        monkeypatch.setattr(f"huton._runtime.backend.remote.{module}.system_clock", SteadyClock)
+    monkeypatch.setattr("huton._runtime.backend.remote.open.system_clock", SteadyClock)
     with closing(Nodes(tmp_path)) as started:
         yield started
 
