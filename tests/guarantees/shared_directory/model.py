@@ -353,6 +353,9 @@ class Directory:
         since = program.process.started_at
         if isinstance(error, huton.NoLeader) or "has not finished" in str(error):
             is_expected = self.had(since, "hang")
+        elif program.kind == "broken" and program.asked_at < inf and "the final backup failed" in str(error):
+            # It has joined a running node, and was stopped before its block began.
+            is_expected = program.has_restore and self.had(since - 2, "outage")
         elif program.kind in ("broken", "stranger"):
             is_expected = isinstance(error, huton.ConfigError | huton.WrongCluster)
         elif "is not restored" in str(error):
