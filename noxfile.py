@@ -139,6 +139,7 @@ ARGUMENTS = "tests/api/test_arguments.py -k 'each_parameter and embedded'"
 RARE_SCHEDULES = "sim/schedules/7-full-follower.jsonl specs/schedules"
 TLC = "--require-hashes --requirement specs/requirements.txt"
 Z3 = "--requirement specs/proof/requirements.txt"
+MUTATION = "cosmic-ray>=8.9 uv"
 TASKS = "tests/contrib/django_tasks/tasks_check.py"
 PROMISES = "tests/guarantees/promises"
 ROUTES = f"{' '.join(files(f'{PROMISES}/test_*.py'))} {PROMISES}/search_check.py -k search_check"
@@ -665,6 +666,12 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
         "Counts the bytecodes of requests, a task, a contended lock and a simulated test.",
         "python -m tests.system.cost",
         gate=Form("", 0.5),
+    ),
+    "mutants": Check(
+        "Draws random mutants, and prints those that the gate misses.", "python -m tools.mutation", needs=MUTATION,
+    ),
+    "mutation-tool": Check(
+        "Tests that tool.", "pytest", nightly=Form("tests/repository/mutation_check.py", 1.5), needs=MUTATION,
     ),
     "project": Check(
         "Tests and type-checks a sample project that uses huton's fixtures.",
