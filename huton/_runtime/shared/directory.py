@@ -3,6 +3,7 @@
     DIR/shared.socket   the socket of the owner: the process that runs the node
     DIR/shared.release  the socket on which a client that has closed asks the owner to exit if no client is left
     DIR/shared.stopping with restore on start, the socket on which a stopping program asks for a backup
+    DIR/shared.saved    with restore on start, the id of the last owner that has exited with all writes backed up
     DIR/shared.handover the socket through which the node moves to other code or settings: see ``handover``
     DIR/shared.new      locked by a successor, the process that takes over in a handover, while it starts
     DIR/shared.owner    locked while the owner is alive; contains its process id
@@ -52,6 +53,7 @@ from huton.errors import DirectoryLocked, StorageError
 SOCKET_FILE: Final = "shared.socket"
 RELEASE_FILE: Final = "shared.release"
 STOPPING_FILE: Final = "shared.stopping"
+SAVED_FILE: Final = "shared.saved"
 HANDOVER_FILE: Final = "shared.handover"
 SUCCESSOR_FILE: Final = "shared.new"
 OWNER_FILE: Final = SHARED_MARKER_FILE
@@ -120,15 +122,23 @@ class SharedDirectory:
             raise StorageError(f"{self.path / name}: {error.strerror or error}") from error
         if connection is None:
             return None
-        self._launches = 0
-        if name == SOCKET_FILE and not self.is_agent_owned:
-            reap_peer(connection)
+        if name == SOCKET_FILE:
+            self._launches = 0
+            if not self.is_agent_owned:
+                reap_peer(connection)
         return connection
 
     def owner_pid(self) -> int | None:
         """Return the id of the process that runs the directory's node, or that last ran it."""
+        return self._read_pid(OWNER_FILE)
+
+    def saved_pid(self) -> int | None:
+        """Return the id of the last owner that has confirmed its final backup. Owners before huton 0.8 never do."""
+        return self._read_pid(SAVED_FILE)
+
+    def _read_pid(self, name: str) -> int | None:
         try:
-            return int((self.path / OWNER_FILE).read_bytes())
+            return int((self.path / name).read_bytes())
         except (OSError, ValueError):
             return None
 
@@ -303,6 +313,15 @@ class SharedDirectory:
     def record_owner(self, lock_fd: int) -> None:
         """Write this process's id to the owner's file, whose lock *lock_fd* it holds."""
         os.ftruncate(lock_fd, pwrite(lock_fd, b"%d\n" % os.getpid(), 0))
+
+    def confirm_final_backup(self) -> None:
+        """Record that the backups have all writes of this process, which has closed the node."""
+        path = self.path / SAVED_FILE
+        with suppress(OSError):  # A closing program then starts another process, and asks that one.
+            path.unlink(missing_ok=True)
+            with os.fdopen(open_file(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL), "wb") as file:
+                _share_file(path)
+                file.write(b"%d\n" % os.getpid())
 
     def listen(self, name: str = SOCKET_FILE) -> local_sockets.Listener:
         """Listen on the socket *name*. Only users with write access to the directory can connect."""

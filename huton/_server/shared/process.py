@@ -41,6 +41,7 @@ from huton._runtime.shared.directory import (
     HEIR_VARIABLE,
     LOG_FILE,
     RELEASE_FILE,
+    SAVED_FILE,
     SOCKET_FILE,
     STOPPING_FILE,
     Role,
@@ -169,6 +170,8 @@ class _SharedNodeProcess:
         # Set once the node has opened or has failed to open.
         self._startup_done = trio.Event()
         self._has_opened = False
+        # Whether the previous owner had restore on start, and has crashed.
+        self._is_backup_due = False
         self._opened_at = self._keeps_opening_until = 0.0
         self._refusal: ClientRefusal | None = None
         self._accepting = trio.CancelScope()
@@ -228,7 +231,10 @@ class _SharedNodeProcess:
         return None
 
     def _listen(self) -> None:
-        self._sockets = [self._directory.listen(name) for name in SOCKETS]
+        self._is_backup_due = (self._directory.path / STOPPING_FILE).exists()
+        # A closing program that finds only the other sockets concludes that the node lacks restore on start.
+        names = (STOPPING_FILE, *SOCKETS) if restores_on_start(self._config) else SOCKETS
+        self._sockets = [self._directory.listen(name) for name in names]
 
     async def run(self) -> None:
         """Serve clients until the node is no longer needed, or a successor has taken it over."""
@@ -249,24 +255,22 @@ class _SharedNodeProcess:
                 self._stop_standby()
                 if self._successor is None:
                     # Few tools can copy a directory that contains a socket. Until now, closing programs needed two.
-                    self._remove_sockets(*SOCKETS)
-                    if self._has_opened or not self._keeps_opening_until:  # Otherwise a final backup is still due.
-                        self._remove_sockets(STOPPING_FILE)
+                    self._remove_files(*SOCKETS)
+                    if self._has_opened or not self._is_backup_due:
+                        self._remove_files(STOPPING_FILE)
                 nursery.cancel_scope.cancel()
         log.info("stopped")
 
     def _start_serving(self, nursery: trio.Nursery) -> None:
-        handovers, releases, clients = map(for_trio, self._sockets)
+        *stopping, handovers, releases, clients = map(for_trio, self._sockets)
         nursery.start_soon(self._programs.serve, handovers)
         nursery.start_soon(self._accept_releases, releases)
         nursery.start_soon(self._accept, clients)
         nursery.start_soon(self._monitor)
-        if restores_on_start(self._config):
-            if (self._directory.path / STOPPING_FILE).exists():  # The previous owner has written no final backup.
+        if stopping:
+            nursery.start_soon(self._accept_stopping, stopping[0])
+            if self._is_backup_due:
                 self._keeps_opening_until = trio.current_time() + REOPEN_TIMEOUT_S
-            nursery.start_soon(self._accept_stopping, for_trio(self._directory.listen(STOPPING_FILE)))
-        else:
-            self._remove_sockets(STOPPING_FILE)
 
     async def _run_node(self, nursery: trio.Nursery) -> None:
         """Open the node, and close it for a shutdown or a handover."""
@@ -280,6 +284,10 @@ class _SharedNodeProcess:
                     log.info("%s opened %s", node, config.data_dir)
                     retry_until = trio.current_time()
                     self._replace_predecessor(nursery)
+                    if not restores_on_start(config):
+                        self._remove_files(STOPPING_FILE)
+                    if self._directory.saved_pid() == os.getpid():  # A container reuses its process ids.
+                        self._remove_files(SAVED_FILE)
                     self._node, self._has_opened, self._opened_at = node, True, trio.current_time()
                     self._lifecycle.opened()
                     self._startup_done.set()
@@ -475,19 +483,23 @@ class _SharedNodeProcess:
                     # The client waits for the end of this connection, which now comes when this process exits.
                     self._releases.append(socket.socket(fileno=request.detach()))
                     self._shutdown.set()
-                    self._remove_sockets(SOCKET_FILE, HANDOVER_FILE)
+                    self._remove_files(SOCKET_FILE, HANDOVER_FILE)
 
-    def _remove_sockets(self, *names: str) -> None:
+    def _remove_files(self, *names: str) -> None:
         if self._directory.owner_pid() == os.getpid():
             for name in names:
                 with suppress(OSError):
                     remove_file(self._directory.path / name)
 
     def _report_final_backup(self) -> None:
-        if self._local_node is not None and (failure := self._local_node.final_backup_error):
+        if (node := self._local_node) is None:
+            return
+        if node.final_backup_error:
             for request in self._releases:
                 with suppress(OSError):
-                    request.send(failure.encode())
+                    request.send(node.final_backup_error.encode())
+        elif restores_on_start(self._config) and self._node is not None:  # Otherwise it has handed over.
+            self._directory.confirm_final_backup()
 
     async def _accept_stopping(self, listening: trio.socket.SocketType) -> None:
         async with trio.open_nursery() as nursery:

@@ -9,6 +9,7 @@ import trio
 
 import huton
 from huton._runtime.backend.remote.leave import release_directory
+from huton._runtime.shared.directory import SAVED_FILE, STOPPING_FILE, SharedDirectory
 from huton.config import make_directory_config
 from tests.guarantees.shared_directory.host import Host
 from tests.guarantees.shared_directory.model import MOVE_S, check_history, draw_history
@@ -59,6 +60,12 @@ def test_random_history_keeps_each_promise(seed):
     [
         pytest.param(600802, "replace_disk:790 kill_nodes:253 start:663 start:542", id="refused and cancelled"),
         pytest.param(600900, "start:243 start:522 disturb_close:854 start:326", id="beside failing starts"),
+        pytest.param(
+            730098,
+            "start:782 reboot:633 reboot:382 kill_nodes:757 replace_disk:238 start:171 kill_nodes:96",
+            id="a worker has started the last node",
+        ),
+        pytest.param(730315, "close_all:846 stop_service:62 disturb_close:593", id="after a failed final backup"),
     ],
 )
 def test_history_that_a_search_has_found(seed, steps):
@@ -76,6 +83,61 @@ def test_close_backs_up_while_the_next_process_is_still_opening_the_node(host, h
             host.owner.kill() if has_standby else host.kill_nodes()
 
         assert await read_restored(host, "k") == b"last"
+
+
+@pytest.mark.parametrize("has_restore", [True, False])
+def test_close_backs_up_although_the_next_process_fails_to_start(host, has_restore):
+    broken = (protected(host) if has_restore else {}) | {"credentials_file": host.root / "missing"}
+    has_socket = []
+
+    async def check_socket(process):
+        await process.ended.wait()
+        has_socket.append((host.data / STOPPING_FILE).exists())
+
+    @host.run
+    async def _():
+        async with host.open(**protected(host)) as node:
+            await trio.sleep(1)
+            await node.bucket("b").set("k", b"last")
+            host.kill_nodes()
+            assert SharedDirectory(host.data).ensure_process(make_directory_config(host.data, broken))
+            host.start(check_socket, *host.nodes)
+
+        assert await read_restored(host, "k") == b"last"
+        assert has_socket == [True], "a program of huton 0.7 takes a missing socket for a final backup"
+
+
+def test_close_reports_that_its_own_settings_cannot_start_the_node(host):
+    @host.run
+    async def _():
+        other, _ = await start_idle(host, **protected(host))
+        with pytest.raises(huton.StorageError, match=r"the final backup failed.*keeps exiting at startup"):
+            async with host.open(**protected(host), credentials_file=host.root / "missing"):
+                other.kill()
+                host.kill_nodes()
+
+
+def test_close_ignores_the_confirmation_of_an_earlier_process_with_the_same_id(host):
+    @host.run
+    async def _():
+        SharedDirectory(host.data).ensure_process(make_directory_config(host.data, protected(host)))
+        (host.data / SAVED_FILE).write_text(str(host.nodes[0].pid))
+        async with host.open(**protected(host)) as node:
+            await trio.sleep(1)
+            await node.bucket("b").set("k", b"last")
+            host.kill_nodes()
+
+        assert await read_restored(host, "k") == b"last"
+
+
+def test_last_close_starts_no_further_process(host):
+    @host.run
+    async def _():
+        async with host.open(**protected(host)) as node:
+            await node.bucket("b").set("k", b"last")
+            count = len(host.kernel.processes)
+
+        assert len(host.kernel.processes) == count
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -39,24 +39,29 @@ async def release_directory(config: Config) -> None:
     Raises:
         StorageError: *config* has restore on start, and the final backup failed.
     """
-    await leave_directory(config, SharedDirectory(config.data_dir), {}, release=True, flush=False)
+    await leave_directory(config, SharedDirectory(config.data_dir), {}, release=True, flush=False, confirm=False)
 
 
 async def leave_directory(
-    config: Config, directory: SharedDirectory, running: Mapping[str, str], *, release: bool, flush: bool
+    config: Config, directory: SharedDirectory, running: Mapping[str, str], *, release: bool, flush: bool, confirm: bool
 ) -> None:
     """Release the directory. With *flush*, make a node that has restore on start and continues back up its writes.
 
     If that backup fails, only log an error, because the node still has the writes, and tries again.
+
+    With *confirm* too, start a node for the backup if the last one has ended without confirming its own.
     """
     has_backups = config.backup_dir or config.backup_url or find_backup_target(running)
     seconds, failure, reason = RELEASE_TIMEOUT_S + (FINAL_BACKUP_TIMEOUT_S if has_backups else 0), "", ""
-    continues = False
-    with trio.move_on_after(seconds, shield=True) as waiting, suppress(HutonError, OSError):
-        if release:
-            failure = await _request(directory, RELEASE_FILE)  # The node has logged this failure.
-        if continues := flush and not failure and not directory.is_agent_owned:
-            reason, continues = await _flush(config, directory, release=release)
+    continues, owner = False, directory.owner_pid()
+    with trio.move_on_after(seconds, shield=True) as waiting:
+        try:
+            if release:
+                failure = await _request(directory, RELEASE_FILE)  # The node has logged this failure.
+            if continues := flush and not failure:
+                reason, continues = await _flush(config, directory, owner, release=release, confirm=confirm)
+        except (HutonError, OSError) as error:
+            reason, continues = str(error) if flush else "", False
     if waiting.cancelled_caught and (restores_on_start(config) or running.get("restore") == ON_START):
         reason = f"it has not finished within {seconds:g} seconds: see {directory.path / LOG_FILE}"
     if reason:
@@ -66,32 +71,44 @@ async def leave_directory(
         raise StorageError(failure)
 
 
-async def _flush(config: Config, directory: SharedDirectory, *, release: bool) -> tuple[str, bool]:
-    """Return the reason for a failure or "", and whether the node can try again later.
+async def _flush(
+    config: Config, directory: SharedDirectory, first_owner: int | None, *, release: bool, confirm: bool
+) -> tuple[str, bool]:
+    """Return the reason for a failure or "", and whether a node may try again later.
 
-    The socket remains in a handover or a crash, but not after an exit.
+    A node confirms the backup with its reply, or with ``saved_pid`` if it exits. Its socket remains in a handover or a
+    crash. A missing socket proves nothing: the final backup may have failed, or a node may have lacked the setting.
     """
-    has_crashed, path = False, directory.path / STOPPING_FILE
-    while path.exists():
+    has_launched, path = False, directory.path / STOPPING_FILE
+    while not directory.is_agent_owned:
         if reply := await _request(directory, STOPPING_FILE, CLOSING_PREFACE):
             reason = reply.strip()
-            # After a crash, this node has missed the first release. It replies only if it exits without a final backup.
-            if release and (has_crashed or reason) and await _request(directory, RELEASE_FILE):
+            # A new process has missed the first release. It replies only if it exits without a final backup.
+            if release and (has_launched or reason) and await _request(directory, RELEASE_FILE):
                 return reason or f"see {directory.path / LOG_FILE}", False
             return reason, True
-        if (connection := directory.connect(STOPPING_FILE)) is not None:
-            connection.close()
-        elif path.exists() and restores_on_start(config):  # The standby may have been killed too.
-            try:
-                has_crashed |= directory.ensure_process(config)
-            except HutonError as error:
-                return str(error), False
+        if not _is_listening(directory, STOPPING_FILE):
+            if (saved := directory.saved_pid()) is not None and saved in (first_owner, directory.owner_pid()):
+                break
+            if not path.exists():
+                if restores_on_start(config) and _is_listening(directory, SOCKET_FILE) and not path.exists():
+                    message = "%s has no final backup, because its node continues without restore on start"
+                    log.warning(message, directory.path)
+                    break
+                if not (confirm or has_launched):
+                    break
+                if directory.owner_pid() is None:  # A new node would create the directory again.
+                    return f"{directory.path} is gone", True
+            if restores_on_start(config):
+                has_launched |= directory.ensure_process(config)
         await trio.sleep(FLUSH_RETRY_S)
-    if has_crashed:
-        return f"the node has crashed, and did not start again: see {directory.path / LOG_FILE}", False
-    if restores_on_start(config) and (directory.path / SOCKET_FILE).exists():
-        log.warning("%s has no final backup, because its node continues without restore on start", directory.path)
     return "", False
+
+
+def _is_listening(directory: SharedDirectory, name: str) -> bool:
+    if (connection := directory.connect(name)) is not None:
+        connection.close()
+    return connection is not None
 
 
 async def _request(directory: SharedDirectory, name: str, preface: bytes = b"") -> str:

@@ -97,11 +97,14 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
             running = {} if settings is None else settings.running
             # A pool's worker leaves the backup to the program that has sent it the node.
             has_written = settings is not None and client.calls.has_written and not is_from_handle
-            flush = restores_on_start(config) or (has_written and running.get("restore") == ON_START)
+            node_restores = running.get("restore") == ON_START
+            flush = restores_on_start(config) or (has_written and node_restores)
             if flush and loss:
                 log.error("there is no final backup, so the last writes may be lost: %s", loss)
             flush = flush and settings is not None and not loss
-            await leave_directory(config, directory, running, release=release, flush=flush)
+            # A program that was refused by a node without restore on start has nothing to lose.
+            confirm = restores_on_start(config) and (has_written or node_restores)
+            await leave_directory(config, directory, running, release=release, flush=flush, confirm=confirm)
 
 
 @asynccontextmanager
