@@ -22,6 +22,7 @@ from huton.sim.cli.show import show
 from huton.sim.cli.shrink import shrink
 from huton.sim.cli.single import replay, run
 from huton.sim.exhaust.commands import exhaust, exhaust_mutants
+from huton.sim.interrupts import interruptible
 from huton.sim.mutation.fresh_mutation import BUDGET_EVENTS, run_fresh, sample_mutants, summarize
 from huton.sim.mutation.mutants import Mutant, NoCheckout, find_mutants
 from huton.sim.mutation.score import BUDGET_S, MutantResult, MutationResults, mutant_runner, run_mutants
@@ -29,7 +30,17 @@ from huton.sim.profile import PROFILE_NAMES, load_profile
 from huton.sim.shrink.benchmark import PASS_FRACTION_MIN, ShrinkScore, shrink_mutants
 
 
-@click.group(cls=OutputCheckedGroup, output_error_code=EXIT_OUTPUT_FAILED, epilog=EPILOG)
+class _InterruptibleGroup(click.Group):
+    def invoke(self, ctx: click.Context) -> object:
+        with interruptible():
+            return super().invoke(ctx)
+
+
+class _Commands(OutputCheckedGroup, _InterruptibleGroup):
+    """After Ctrl-C, a command exits as interrupted, even if the signal has made it or a child process fail."""
+
+
+@click.group(cls=_Commands, output_error_code=EXIT_OUTPUT_FAILED, epilog=EPILOG)
 def main() -> None:
     """Simulate a huton cluster on virtual time, under faults generated from a seed.
 

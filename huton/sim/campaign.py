@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import gc
 import json
+import signal
+import tempfile
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor
+from contextlib import contextmanager
+from functools import partial
 from hashlib import blake2b
+from multiprocessing import active_children
 from pathlib import Path
 from typing import Final
 
@@ -155,16 +160,36 @@ def run_schedules(schedules: Sequence[Schedule], *, jobs: int) -> Iterator[RunRe
         yield from map(simulate, schedules)
         return
     with create_pool(jobs) as pool:
-        try:
-            yield from pool.map(simulate, schedules)
-        finally:
-            pool.shutdown(cancel_futures=True)
+        for future in [pool.submit(simulate, schedule) for schedule in schedules]:
+            yield future.result()
 
 
-def create_pool(jobs: int) -> ProcessPoolExecutor:
-    """Return a pool of *jobs* worker processes, which exit if the current process dies."""
+@contextmanager
+def create_pool(jobs: int) -> Iterator[ProcessPoolExecutor]:
+    """Provide a pool of *jobs* worker processes, which end if the block raises or the current process dies.
+
+    Use ``submit``. ``map`` cancels futures, and on Python 3.11 those break a pool whose workers were terminated.
+    """
+    others = active_children()
     # Spawn rather than fork, so that a worker inherits no state and behaves like a run on another machine.
-    return spawn_pool(jobs, reduce_gc_frequency)
+    with (
+        tempfile.TemporaryDirectory(prefix="huton-sim-", ignore_cleanup_errors=True) as directory,
+        spawn_pool(jobs, partial(_start_worker, directory)) as pool,
+    ):
+        try:
+            yield pool
+        except BaseException:
+            # After a failure or an interrupt, the pool would still wait for the work that it has queued.
+            for worker in active_children():
+                if worker not in others:
+                    worker.terminate()
+            raise
+
+
+def _start_worker(directory: str) -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the parent too, which ends the workers.
+    tempfile.tempdir = directory  # A terminated worker cannot delete its files.
+    reduce_gc_frequency()
 
 
 def run_seeds(seeds: Sequence[int], config: CampaignConfig, *, jobs: int) -> Iterator[RunReport]:
@@ -184,11 +209,8 @@ def run_seeds(seeds: Sequence[int], config: CampaignConfig, *, jobs: int) -> Ite
     with create_pool(jobs) as pool:
         chunks = [seeds[first : first + SEEDS_PER_CHUNK] for first in range(0, len(seeds), SEEDS_PER_CHUNK)]
         futures: list[Future[list[RunReport]]] = [pool.submit(_run_chunk, chunk, config) for chunk in chunks]
-        try:
-            for future in futures:
-                yield from future.result()
-        finally:
-            pool.shutdown(cancel_futures=True)
+        for future in futures:
+            yield from future.result()
 
 
 def _run_chunk(seeds: Sequence[int], config: CampaignConfig) -> list[RunReport]:

@@ -14,6 +14,7 @@ from typing import Final
 from huton._util.system import IS_WINDOWS
 from huton.errors import SafetyViolation
 from huton.sim.checks import CHECKS, Check, Violation
+from huton.sim.interrupts import interruptible
 from huton.sim.limits import lowered_limits
 from huton.sim.liveness import format_pending_work
 from huton.sim.report import FailureKind, RunReport, describe_failure
@@ -47,7 +48,7 @@ def simulate(
     checks: Sequence[type[Check]] = CHECKS,
     until: int | None = None,
 ) -> RunReport:
-    """Run *schedule* and return its report. Any exception inside the run is reported as a failure.
+    """Run *schedule* and return its report. Any exception inside the run is reported as a failure, except Ctrl-C.
 
     Args:
         trace: receives every event of the run.
@@ -59,7 +60,9 @@ def simulate(
             from click import UsageError  # Only the command line selects this profile.
 
             raise UsageError(f"the profile {schedule.profile} simulates POSIX files: run it on Linux or macOS")
-        report: RunReport = import_module(REAL_NODE_MODULE).simulate(schedule, trace)
+        # The run's cleanup would race with the node's thread that is running at the time of the interrupt.
+        with interruptible(defer=True):
+            report: RunReport = import_module(REAL_NODE_MODULE).simulate(schedule, trace)
         return report
     return run_world(World(schedule, trace, checks), trace=trace, until=until)
 
@@ -87,7 +90,7 @@ def run_world(
     if until is not None:
         world.call_later(until, stop)
     try:
-        with lowered_limits(world.options.limits):  # Once here, instead of in each call to ``run``.
+        with interruptible(), lowered_limits(world.options.limits):  # Once here, instead of in each call to ``run``.
             for events in range(EVENTS_PER_TIME_CHECK, events_max + EVENTS_PER_TIME_CHECK, EVENTS_PER_TIME_CHECK):
                 if world.run(min(events, events_max)) or out_of_time():
                     break

@@ -7,7 +7,6 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from multiprocessing import active_children
 from typing import Final
 
 import click
@@ -95,17 +94,9 @@ def _results(names: Sequence[str], states_max: int, jobs: int) -> Iterator[tuple
     if jobs == 1 or len(names) == 1:
         yield from map(search, names)
         return
-    others = active_children()
     with create_pool(min(jobs, len(names))) as pool:
-        try:
-            futures = [pool.submit(search, name) for name in names]
-            for future in futures:
-                yield future.result()
-        finally:
-            # After a violation or an interrupt, the pool would still wait for the searches that it has queued.
-            for worker in active_children():
-                if worker not in others:
-                    worker.terminate()
+        for future in [pool.submit(search, name) for name in names]:
+            yield future.result()
 
 
 def _search_scope(name: str, states_max: int) -> tuple[str | None, str]:

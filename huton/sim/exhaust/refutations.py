@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from huton.sim.campaign import reduce_gc_frequency
 from huton.sim.exhaust.scopes import SCOPES
 from huton.sim.exhaust.search import Search
+from huton.sim.interrupts import run_python
 from huton.sim.mutation.mutants import MUTANTS_DIR, Mutant, mutated_package
 
 RECORD: Final = MUTANTS_DIR / "exhaust.txt"
@@ -65,14 +66,8 @@ def run_mutated(
     # Disable coverage: it would measure only the copy, and would double the run time.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}
     with mutated_package(mutant) as directory:
-        return subprocess.run(
-            [sys.executable, "-m", module, *arguments],
-            cwd=directory,
-            env=environment | {"PYTHONPATH": str(directory)},
-            capture_output=capture,
-            encoding="utf-8",
-            check=False,
-        )
+        environment["PYTHONPATH"] = str(directory)
+        return run_python(["-m", module, *arguments], directory, environment, capture=capture)
 
 
 def refute(mutant: Mutant, scopes: Sequence[str], states_max: int) -> list[Refutation]:

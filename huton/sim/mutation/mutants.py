@@ -33,6 +33,7 @@ from typing import Final, Literal
 import attrs
 import msgspec
 
+from huton.sim.interrupts import raise_if_interrupted
 from huton.sim.mix import ROTATIONS
 
 PACKAGE_DIR: Final = Path(__file__).parents[2]
@@ -202,6 +203,7 @@ def mutated_package(mutant: Mutant) -> AbstractContextManager[Path]:
 @contextmanager
 def package_copy(sources: Mapping[Path, str]) -> Iterator[Path]:
     """Yield a temporary directory that contains a copy of the package, with *sources* in place of the real files."""
+    raise_if_interrupted()  # A pool of threads may have hundreds of mutants in its queue.
     with tempfile.TemporaryDirectory(prefix="huton-mutant-") as name:
         directory = Path(name)
         # Bytecode is copied too, so only the edited files are compiled again. The extension modules of a compiled

@@ -23,6 +23,7 @@ import attrs
 from huton._util.system.boot_clock import process_time
 from huton._util.user_files import read_text
 from huton.sim.campaign import CampaignConfig, reduce_gc_frequency
+from huton.sim.interrupts import run_python
 from huton.sim.mix import fresh_schedule, fresh_settings
 from huton.sim.mutation.mutants import PACKAGE_DIR, Mutant, mutated_package, read_mutant
 from huton.sim.options import SECOND
@@ -172,15 +173,7 @@ def run_in_copy(directory: Path, *arguments: str, stdin: str = "") -> str:
     # Disable coverage: it would measure only the copy, and would double the run time.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}
     environment["PYTHONPATH"] = str(directory)
-    process = subprocess.run(
-        [sys.executable, *arguments],
-        cwd=directory,
-        env=environment,
-        input=stdin,
-        capture_output=True,
-        encoding="utf-8",
-        check=False,
-    )
+    process = run_python(arguments, directory, environment, stdin=stdin)
     if process.returncode:
         raise CopyFailed(process)
     return process.stdout

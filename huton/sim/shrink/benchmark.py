@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +19,7 @@ import attrs
 
 from huton.sim.campaign import reduce_gc_frequency
 from huton.sim.explain import explain_run, record_run
+from huton.sim.interrupts import run_python
 from huton.sim.mutation.mutants import Mutant, mutated_package
 from huton.sim.mutation.score import MutantResult, failing_schedule
 from huton.sim.runner import REAL_NODE_PROFILES, simulate
@@ -99,14 +99,8 @@ def _shrink_in_subprocess(result: MutantResult) -> ShrinkScore:
     with mutated_package(result.mutant) as directory:
         file = directory / "failure.jsonl"
         file.write_text(write_schedule(failing_schedule(result)), encoding="utf-8")
-        process = subprocess.run(
-            [sys.executable, "-m", "huton.sim.shrink.benchmark", str(file)],
-            cwd=directory,
-            env={**os.environ, "PYTHONPATH": str(directory)},
-            capture_output=True,
-            encoding="utf-8",
-            check=False,
-        )
+        environment = {**os.environ, "PYTHONPATH": str(directory)}
+        process = run_python(["-m", "huton.sim.shrink.benchmark", str(file)], directory, environment)
     if process.returncode:
         raise RuntimeError(f"shrinking the failure of {result.mutant.name} failed:\n{process.stderr}")
     found = json.loads(process.stdout)
