@@ -25,19 +25,22 @@ VARIABLES
 vars == <<server, led, committed, copied>>
 
 Terms == 1..MaxTerm
-NoContact == -1
+NoIndex == -1
 
 Follower(term, vote, log, unconfirmed) == [
   term |-> term, vote |-> vote, log |-> log, unconfirmed |-> unconfirmed,   \* on disk
   role |-> "follower",
-  confirm_at |-> NoContact,         \* unconfirmed follower: the first commit index that its leader sent
+  read_index |-> NoIndex,           \* unconfirmed server: the index that a leader has returned for its CatchUp
   votes |-> {},                     \* candidate: the servers that voted for it
   unconfirmed_voters |-> {},        \* candidate: those of them that were unconfirmed
   match |-> [m \in Servers |-> 0],  \* leader: what each server has acknowledged
-  commit |-> 0]                     \* leader: its commit index, once that is in its own term
+  commit |-> 0,                     \* leader: its commit index, once that is in its own term
+  announced |-> 0]                  \* leader: announced_durable_index
 
-StepDown(s) == IF s.role = "follower" THEN s ELSE Follower(s.term, s.vote, s.log, s.unconfirmed)
-InTerm(s, term) == IF term > s.term THEN Follower(term, None, s.log, s.unconfirmed) ELSE StepDown(s)
+\* A pending read outlasts changes of role and term.
+Becomes(s, term, vote) == [Follower(term, vote, s.log, s.unconfirmed) EXCEPT !.read_index = s.read_index]
+StepDown(s) == IF s.role = "follower" THEN s ELSE Becomes(s, s.term, s.vote)
+InTerm(s, term) == IF term > s.term THEN Becomes(s, term, None) ELSE StepDown(s)
 
 Unconfirmed == {n \in Servers : server[n].unconfirmed}
 IsLeader(n) == server[n].role = "leader"
@@ -86,7 +89,8 @@ Appends(n, s) == \E log \in {Append(s.log, <<s.term>>)} :
   /\ UNCHANGED <<committed, copied>>
 
 \* A win confirms the winner.
-init_leader(n) == HasWon(n) /\ Appends(n, [StepDown(server[n]) EXCEPT !.role = "leader", !.unconfirmed = FALSE])
+Confirmed(s) == [s EXCEPT !.unconfirmed = FALSE, !.read_index = NoIndex]
+init_leader(n) == HasWon(n) /\ Appends(n, [Confirmed(StepDown(server[n])) EXCEPT !.role = "leader"])
 
 -----------------------------------------------------------------------------
 (* Replication. The leader is n, and the follower is m. *)
@@ -104,9 +108,7 @@ handle_append_entries(m, n) ==
   /\ \E s \in {InTerm(server[m], server[n].term)}, matched \in {Matched(m, n)} : \E i \in {matched, matched + 1} :
        /\ i <= Len(server[n].log)
        /\ server' = [server EXCEPT
-            ![m] = [s EXCEPT
-              !.log = IF i > matched THEN SubSeq(server[n].log, 1, i) ELSE @,
-              !.confirm_at = IF s.unconfirmed /\ @ = NoContact THEN server[n].commit ELSE @],
+            ![m] = [s EXCEPT !.log = IF i > matched THEN SubSeq(server[n].log, 1, i) ELSE @],
             ![n].match[m] = i]
   /\ UNCHANGED <<led, committed, copied>>
 
@@ -123,31 +125,46 @@ maybe_commit(n) ==
   /\ UNCHANGED <<led, copied>>
 
 \* A follower that forms a majority with the leader commits without telling it: huton/core/raft/follower_commit.py.
-FollowersCommit == TRUE
-CommitsAlone(m, n, i) == FollowersCommit /\ Majority({m, n}) /\ IsOwn(n, i)
-
+\* The leader knows only that it has announced the entry.
 commit_with_leader(m, n) ==
-  /\ Follows(m, n)
-  /\ \E i \in 1..Matched(m, n) : CommitsAlone(m, n, i) /\ Commits(n, i)
-  /\ UNCHANGED <<server, led, copied>>
+  /\ Follows(m, n) /\ Majority({m, n})
+  /\ \E i \in Max(server[n].commit, server[n].announced) + 1 .. Matched(m, n) :
+       /\ IsOwn(n, i)
+       /\ server' = [server EXCEPT ![n].announced = i]
+       /\ Commits(n, i)
+  /\ UNCHANGED <<led, copied>>
 
-\* Entry i covers what was committed in earlier terms, and in this term before the first contact.
-IsCaughtUp(m, n, i) == i >= server[m].confirm_at /\ IsOwn(n, i)
+-----------------------------------------------------------------------------
+(* Confirmation: a copy performs a linearizable read, as in Reads.tla. The *)
+(* leader's round of heartbeats is left out, which only allows more.       *)
 
-confirm_if_caught_up(m, n) ==
-  /\ Follows(m, n) /\ server[m].confirm_at # NoContact
-  /\ \E i \in 0..Matched(m, n) :
-       /\ i <= server[n].commit \/ CommitsAlone(m, n, i)
-       /\ IsCaughtUp(m, n, i)
-  /\ server' = [server EXCEPT ![m].unconfirmed = FALSE, ![m].confirm_at = NoContact]
+MayAnswerRead(n) == server[n].commit > 0
+ReadIndex(n) == Max(server[n].commit, server[n].announced)
+
+\* The leader has dropped the acknowledgements of m's former process before it handles a request of the new one.
+read_index(m, n) ==
+  /\ Follows(m, n) /\ server[m].unconfirmed /\ server[m].read_index = NoIndex
+  /\ server[n].match[m] <= Matched(m, n)
+  /\ MayAnswerRead(n)
+  /\ server' = [server EXCEPT ![m].read_index = ReadIndex(n)]
+  /\ UNCHANGED <<led, committed, copied>>
+
+\* The leader of any term that m has seen may have told it of the commit.
+MayApply(m, i) == \E t \in 1..server[m].term : i <= committed[t] /\ Begins(SubSeq(led[t], 1, i), server[m].log)
+
+confirm_if_caught_up(m) ==
+  /\ server[m].role = "follower" /\ server[m].read_index # NoIndex
+  /\ MayApply(m, server[m].read_index)
+  /\ server' = [server EXCEPT ![m] = Confirmed(@)]
   /\ UNCHANGED <<led, committed, copied>>
 
 -----------------------------------------------------------------------------
 (* Copies, and what the rule assumes about them. *)
 
-\* The assumption: whoever led or campaigned before the copy starts has stepped down. The leader of the latest term may
-\* stay only if followers do not commit; see the models Copies-leader and Copies-follower-commit.
-KeepsRole(m) == FALSE
+IsLatest(m) == \A other \in Servers : server[other].term <= server[m].term
+
+\* The assumption: candidates and deposed leaders have stepped down when the copy starts.
+KeepsRole(m) == IsLeader(m) /\ IsLatest(m)
 
 \* No rule could save an entry if all the disks that hold it were replaced.
 MayReplace(n) == ~Majority(Unconfirmed \cup {n})
@@ -179,12 +196,13 @@ Next == \E n \in Servers :
   \/ init_leader(n)
   \/ handle_propose(n)
   \/ maybe_commit(n)
+  \/ confirm_if_caught_up(n)
   \/ RestartFromCopy(n)
   \/ \E m \in Servers :
        \/ handle_request_vote(m, n)
        \/ handle_append_entries(m, n)
        \/ commit_with_leader(m, n)
-       \/ confirm_if_caught_up(m, n)
+       \/ read_index(m, n)
 
 Spec == Init /\ [][Next]_vars
 

@@ -5,22 +5,20 @@
 (***************************************************************************)
 EXTENDS Copies
 
-IsLatest(m) == \A other \in Servers : server[other].term <= server[m].term
-
 \* Plain Raft: the vote of a copy counts like any other.
 AnyMajority(votes, unconfirmed) == Majority(votes)
 
 \* A copy campaigns without a pre-vote.
 NoPreVote(n, term) == TRUE
 
-\* A copy is confirmed although its leader has not committed an entry of its own term.
-AnyTerm(m, n, i) == i >= server[m].confirm_at
+\* A leader answers the copy although it has not committed an entry of its own term.
+AnyTerm(n) == TRUE
 
-\* A copy is confirmed by any committed entry of the leader's term.
-AnyIndex(m, n, i) == IsOwn(n, i)
+\* A copy is confirmed as soon as it has the read index.
+AnyIndex(m, i) == TRUE
 
-\* The leader of the latest term keeps leading while the copy starts.
-LatestLeader(m) == IsLeader(m) /\ IsLatest(m)
+\* The rule of release 0.7.0: a copy only needs the leader's commit index.
+CommitIndex(n) == server[n].commit
 
 \* A deposed leader keeps leading too.
 AnyLeader(m) == IsLeader(m)
@@ -30,6 +28,4 @@ LatestCandidate(m) == server[m].role = "candidate" /\ IsLatest(m)
 
 \* A majority of the servers can be unconfirmed at once.
 AnyServer(n) == TRUE
-
-No == FALSE
 =============================================================================

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from huton.core.raft.copies import confirm_if_caught_up
 from huton.core.raft.effects import Apply, ReadLog
 from huton.core.raft.events import Applied
 from huton.core.raft.state import RaftState
@@ -60,8 +59,6 @@ def apply_loaded_entries(state: RaftState, first: Index, entries: tuple[Entry, .
 def handle_applied(state: RaftState, now: int, event: Applied) -> None:
     """Record that the state machine has applied a batch of entries, and send it the next batch."""
     state.applied = event.index
-    if state.is_unconfirmed:
-        confirm_if_caught_up(state)  # The member reports readiness from now on, so the operator may stop the next one.
     if state.log.can_evict:
         matched = [progress.match_index for progress in state.progress.values()]
         state.log.evict(state.applied, min(matched, default=state.applied))

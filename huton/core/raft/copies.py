@@ -3,21 +3,22 @@
 Raft assumes that a member keeps every entry that it has acknowledged. An old copy does not, and can help to elect a
 leader that lacks committed entries. There are two defences:
 
-- If the driver knows that the disk is a copy, the member is *unconfirmed* until it has caught up with a leader. Its
-  vote then counts only if all voters agree. Such an election is still a Raft election.
+- If the driver knows that the disk is a copy, the member is *unconfirmed* until it wins an election or completes a
+  linearizable read. Meanwhile its vote counts only if all voters agree. Such an election is still a Raft election.
 - Every member remembers an entry that it has applied, its *commit mark*. It stops rather than follow a leader whose log
   contradicts that entry.
 
-The first defence assumes that all leaders and candidates have stepped down when the copy starts, and that no majority
-is unconfirmed at once. ``specs/Copies.tla`` shows what can happen otherwise.
+The first defence assumes that candidates and deposed leaders have stepped down when the copy starts, and that no
+majority is unconfirmed at once. ``specs/Copies.tla`` shows what can happen otherwise.
 """
 
 from __future__ import annotations
 
+from huton.core.raft.events import CaughtUp
 from huton.core.raft.messages import AppendEntries
 from huton.core.raft.quorum import vote_result
 from huton.core.raft.state import RaftState
-from huton.core.raft.types import Index, NodeId, Snapshot
+from huton.core.raft.types import Index, NodeId, Role, Snapshot
 from huton.errors import SafetyViolation
 
 
@@ -46,13 +47,14 @@ def election_result(state: RaftState) -> bool | None:
     return True
 
 
-def confirm_if_caught_up(state: RaftState) -> None:
-    """Follower: confirm this member once it has stored all that the leader had committed at their first contact.
+def confirm_if_caught_up(state: RaftState, event: CaughtUp) -> None:
+    """Confirm this member if it has completed a linearizable read. After a timeout, its leader's next message retries.
 
-    A leader's commit index covers the earlier terms only once it has reached an entry of the leader's own term.
+    The read began after this process started, so the member has stored and applied every entry that was committed
+    before. The leader's commit index would not suffice: the former process may have committed more with the leader
+    alone (``huton.core.raft.follower_commit``), which only the read index covers.
     """
-    index = min(state.commit_index, state.durability.index)
-    if state.confirm_at is not None and index >= state.confirm_at and state.log.term_at(index) == state.current_term:
+    if event.in_time and state.role is Role.FOLLOWER:  # An election counts this member's vote in one way throughout.
         state.is_unconfirmed = False
 
 

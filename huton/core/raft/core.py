@@ -15,7 +15,7 @@ import attr
 
 from huton.core.raft.apply import apply_committed, handle_applied
 from huton.core.raft.cluster_clock import GAP_NS_MIN, ClusterClock
-from huton.core.raft.copies import unconfirmed_voters
+from huton.core.raft.copies import confirm_if_caught_up, unconfirmed_voters
 from huton.core.raft.data_version import handle_change
 from huton.core.raft.disk_full import defer, handle_disk_space_changed
 from huton.core.raft.effects import ConfigurationChanged, DropSnapshot, Effect, MessageRefused, RoleChanged
@@ -153,6 +153,13 @@ def persisted(state: RaftState, now: int, event: Persisted) -> None:
         apply_committed(state)
 
 
+def caught_up(state: RaftState, now: int, event: CaughtUp) -> None:
+    """Handle the end of a ``CatchUp``, for which a copied disk and removal notices may be waiting."""
+    state.is_catching_up = False
+    confirm_if_caught_up(state, event)
+    notify_non_members(state, now, event)
+
+
 def halt(state: RaftState, now: int, event: PersistFailed) -> None:
     """Fail all pending requests and stop permanently, because the disk's contents are unknown after a failed sync.
 
@@ -176,7 +183,7 @@ HANDLERS: Final[Mapping[type, tuple[Handler, Handler, Handler, Handler]]] = {
     DiskSpaceChanged:   (handle_disk_space_changed,) * 4,
     Applied:            (handle_applied,        handle_applied,        handle_applied,        handle_applied),
     CommitLearned:      (handle_commit_learned, ignore,                ignore,                ignore),
-    CaughtUp:           (notify_non_members,    notify_non_members,    notify_non_members,    notify_non_members),
+    CaughtUp:           (caught_up,             caught_up,             caught_up,             caught_up),
     LogRead:            (handle_log_read,       handle_log_read,       handle_log_read,       handle_log_read),
     Checkpointed:       (handle_checkpointed,   handle_checkpointed,   handle_checkpointed,   handle_checkpointed),
     SnapshotReceived:   (handle_snapshot,       handle_snapshot,       handle_snapshot,       fail_duplicate_leader),

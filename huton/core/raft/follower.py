@@ -6,7 +6,7 @@ Source: Raft paper §5.3, Figure 2 "AppendEntries RPC"; thesis §3.5.
 from __future__ import annotations
 
 from huton.core.raft.apply import commit
-from huton.core.raft.copies import check_entries, confirm_if_caught_up
+from huton.core.raft.copies import check_entries
 from huton.core.raft.events import CommitLearned, Receive, SnapshotReceived
 from huton.core.raft.messages import AppendEntries, AppendEntriesReply, Message
 from huton.core.raft.state import RaftState
@@ -24,6 +24,8 @@ def handle_append_entries(state: RaftState, now: int, event: Receive[Message]) -
     if message.stamp > state.cluster_time or message.term > state.cluster_time_term:
         state.cluster_time, state.cluster_time_term = message.stamp, message.term
         state.clock.observe(now, message.term, message.stamp)
+    if state.is_unconfirmed:
+        state.request_catch_up()  # See ``huton.core.raft.copies``.
     prev, entries = message.prev_log_index, message.entries
     if entries and state.disk_full:
         # Treat the remaining entries as lost. The leader retries at most once per heartbeat.
@@ -45,10 +47,6 @@ def handle_append_entries(state: RaftState, now: int, event: Receive[Message]) -
         state.matched = matched
     if message.leader_commit > state.commit_index:
         commit(state, min(message.leader_commit, matched))
-    if state.is_unconfirmed:
-        if state.confirm_at is None:
-            state.confirm_at = message.leader_commit
-        confirm_if_caught_up(state)
     if appended or (entries and matched > state.durability.index):
         state.ack_pending = True
     else:

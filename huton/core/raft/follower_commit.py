@@ -9,7 +9,8 @@ the copies.
 
 A follower may therefore know of a commit before the leader does. Later reads must see that write. So the leader delays
 reads until it has itself committed the highest index that it has sent in a ``Stored`` message
-(``announced_durable_index``; see ``huton.core.raft.reads``).
+(``announced_durable_index``; see ``huton.core.raft.reads``). A member that restarts from an old copy of its disk relies
+on such a read to recover the writes that it has committed (``huton.core.raft.copies``).
 
 Source: Paxos learners, which count acceptors themselves (Lamport, "Paxos Made Simple", §2.3).
 """

@@ -20,7 +20,7 @@ from typing import Final
 import attrs
 
 from huton.core.raft.configurations import AUTOPILOT_SINCE, BANNED_MAX, DECISIONS_MAX, encode_configuration
-from huton.core.raft.effects import CatchUp, ChangeFinished, FailureReason, Removed
+from huton.core.raft.effects import ChangeFinished, FailureReason, Removed
 from huton.core.raft.events import CaughtUp, ChangeMembers, Receive
 from huton.core.raft.leader_transfer import step_down_as_non_voter
 from huton.core.raft.messages import Message, PreVoteReply
@@ -377,9 +377,9 @@ def _request_catch_up(state: RaftState) -> None:
 
     Do nothing if a catch-up is already in progress.
     """
-    if state.non_members and not any(state.non_members.values()):
+    if state.non_members and not state.is_catching_up:
         state.non_members = dict.fromkeys(state.non_members, True)
-        state.effects.append(CatchUp())
+        state.request_catch_up()
 
 
 def handle_removal_notice(state: RaftState, now: int, event: Receive[Message]) -> None:

@@ -14,6 +14,7 @@ import attr
 from huton.core.raft.cluster_clock import DOWNTIME_SINCE, ClusterClock
 from huton.core.raft.durability import Durability
 from huton.core.raft.effects import (
+    CatchUp,
     ChangeFinished,
     Effect,
     FailureReason,
@@ -116,7 +117,7 @@ class RaftState:
         commit_index: highest entry known to be committed. Not persistent (rule R9 in docs/internals/disk.md).
         commit_mark: the highest entry that this or an earlier process is known to have passed to the state machine.
         is_unconfirmed: whether the disk is a copy, and the member has neither caught up with a leader nor led since.
-        confirm_at: while unconfirmed, the first commit index that this term's leader has sent, or None.
+        is_catching_up: whether a ``CatchUp`` is in progress.
         applied: highest entry that the state machine has applied.
         applying_index: highest entry passed to the state machine with ``Apply``.
         checkpoint_index: highest entry in a durable checkpoint.
@@ -174,7 +175,7 @@ class RaftState:
     checkpoint_index: Index
     commit_mark: CommitMark = NO_COMMIT_MARK
     is_unconfirmed: bool = False
-    confirm_at: Index | None = None
+    is_catching_up: bool = False
     restoring: Snapshot | None = None
     apply_reading_from: Index | None = None
     role: Role = Role.FOLLOWER
@@ -276,6 +277,12 @@ class RaftState:
         else:
             self.durability.defer_until_durable(Send(to, message))
 
+    def request_catch_up(self) -> None:
+        """Ask the driver for a linearizable read (``CatchUp``), unless one is in progress."""
+        if not self.is_catching_up:
+            self.is_catching_up = True
+            self.effects.append(CatchUp())
+
     def has_recent_leader(self, now: int) -> bool:
         """Return whether this node has heard from a leader recently, and so denies votes (leader stickiness).
 
@@ -345,7 +352,6 @@ class RaftState:
         self.matched = Index(0)
         self.ack_pending = False
         self.round_seen = 0
-        self.confirm_at = None
         self.leader_durable_index = Index(0)
 
     def abort_requests(self, leader: NodeId | None) -> None:

@@ -67,7 +67,8 @@ FIELDS: Final[Mapping[type, Fields]] = {
         "read_rounds non_members transfer effects",
         omitted={
             "config": "It never changes.",
-            "commit_mark is_unconfirmed confirm_at unconfirmed_voters": "They only matter if a disk is a copy.",
+            "commit_mark is_unconfirmed unconfirmed_voters": "They only matter if a disk is a copy.",
+            "is_catching_up": "Unless a disk is a copy, it follows from ``non_members``.",
             "election_deadline heartbeat_deadline quorum_deadline heartbeat_timeout_ns stepped_at": (
                 "Any timer can expire at any moment."
             ),
