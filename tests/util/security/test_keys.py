@@ -22,11 +22,16 @@ from huton._util.security.key_certificates import authorities_of, issue_client_k
 from huton._util.security.keys import (
     CLIENT_KEY,
     CLUSTER_KEY,
+    KEYS_MAX,
     _unpack,
+    check_keys,
     client_context,
     decode_keys,
+    encode_key,
     explain_key_failure,
+    find_in_environment,
     hide_keys,
+    hide_keys_in,
     load_identity,
     load_keys,
     mutual_context,
@@ -90,6 +95,61 @@ def test_an_invalid_key_is_explained_but_not_shown(message: str) -> None:
     assert "horse" not in report
 
 
+@pytest.mark.parametrize(
+    ("kind", "text", "message"),
+    [
+        (CLIENT_KEY, OLD, "only members should have"),
+        (CLIENT_KEY, CLIENT[:-2], "wrong checksum"),
+        (CLUSTER_KEY, encode_key(CLUSTER_KEY, b"x" * 31), "wrong checksum"),
+        (CLUSTER_KEY, OLD.removeprefix("huton-cluster1-"), "other text"),
+        (CLUSTER_KEY, f"{OLD} pässword", "other text"),
+    ],
+    ids=["kind", "truncated", "short", "no prefix", "not ASCII"],
+)
+def test_text_that_resembles_a_key_is_refused(kind: str, text: str, message: str) -> None:
+    with pytest.raises(huton.ConfigError, match=message):
+        check_keys(kind, hide_keys(text), "here")
+
+
+def test_keys_may_be_text_bytes_or_a_list_with_unset_variables() -> None:
+    settings = {CLUSTER_KEY: (NEW.encode(), None, *[str(OLD)] * (KEYS_MAX - 1)), CLIENT_KEY: None, "name": "a"}
+    hide_keys_in(settings)
+
+    assert repr(settings) == "{'cluster_key': <hidden>, 'client_key': None, 'name': 'a'}"
+    keys = check_keys(CLUSTER_KEY, settings[CLUSTER_KEY], "here")
+    assert decode_keys(CLUSTER_KEY, keys) == [b"y" * 32, *[b"x" * 32] * (KEYS_MAX - 1)]
+    assert hide_keys([OLD, 7]) == [OLD, 7]
+
+
+@pytest.mark.parametrize(
+    ("content", "message"), [(None, "No such file"), (b"\xff\xff", "expected a text file"), (b"# Keys\n", "nothing")]
+)
+def test_an_unusable_file_is_named(tmp_path: Path, content: bytes | None, message: str) -> None:
+    if content is not None:
+        (tmp_path / "key").write_bytes(content)
+
+    with pytest.raises(
+        huton.ConfigError, match=f"^cluster_key_file: {tmp_path / 'key'}: (expected a cluster.*)?{message}"
+    ):
+        load_keys(CLUSTER_KEY, tmp_path / "key")
+
+
+def test_a_variable_names_a_file_or_holds_valid_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HUTON_CLIENT_KEY", ' "" ')
+    assert find_in_environment(CLIENT_KEY) is None
+    monkeypatch.setenv("HUTON_CLIENT_KEY_FILE", "key")
+    assert find_in_environment(CLIENT_KEY) == Path.cwd() / "key"
+    monkeypatch.setenv("HUTON_CLIENT_KEY_FILE", CLIENT)
+    with pytest.raises(huton.ConfigError, match="got a key"):
+        find_in_environment(CLIENT_KEY)
+    monkeypatch.setenv("HUTON_CLIENT_KEY_FILE", "two\nlines")
+    with pytest.raises(huton.ConfigError, match=r"^HUTON_CLIENT_KEY_FILE: .*control character"):
+        find_in_environment(CLIENT_KEY)
+    monkeypatch.setenv("HUTON_CLUSTER_KEY", CLIENT)
+    with pytest.raises(huton.ConfigError, match=r"^HUTON_CLUSTER_KEY: .*a client key"):
+        find_in_environment(CLUSTER_KEY)
+
+
 def test_a_key_in_place_of_its_path_is_not_shown() -> None:
     for command in ("agent --name a --data-dir unused --check", "keygen --ca"):
         result = CliRunner().invoke(main, [*command.split(), "--cluster-key-file", OLD])
@@ -124,8 +184,12 @@ def test_a_config_shows_its_key_only_to_its_node_process(monkeypatch: pytest.Mon
     with pytest.raises(TypeError, match="cannot pickle a key"):
         pickle.dumps(keyed)
     monkeypatch.setenv("HUTON_CLUSTER_KEY", OLD)
-    assert OLD.encode() not in pickle.dumps(keyed)
-    assert pickle.loads(pickle.dumps(keyed)) == keyed
+    pickled = pickle.dumps(keyed)
+    assert OLD.encode() not in pickled
+    assert pickle.loads(pickled) == keyed
+    monkeypatch.delenv("HUTON_CLUSTER_KEY")
+    with pytest.raises(huton.ConfigError, match="HUTON_CLUSTER_KEY is not set"):
+        pickle.loads(pickled)
 
 
 def test_only_adjacent_steps_of_a_rotation_trust_each_other() -> None:
@@ -136,6 +200,41 @@ def test_only_adjacent_steps_of_a_rotation_trust_each_other() -> None:
             error = failure(dialer.dial, acceptor.accept)
             assert (error is None) == (abs(one - other) <= 1)
             assert error is None or "another cluster key" in explain_key_failure(dialer.dial, error)
+
+
+def test_a_client_presents_its_first_key_and_trusts_the_members_of_all() -> None:
+    client = client_context(issue_client_keys(hide_keys([OLD, NEW])))
+
+    assert failure(client, member_tls(hide_keys([NEW, OLD]), ["a"]).accept) is None
+    assert failure(client, member_tls(OLD, ["a"]).accept) is None
+    assert failure(client, member_tls(NEW, ["a"]).accept) is not None
+
+
+def test_a_member_refuses_a_client_without_a_certificate() -> None:
+    anonymous = mutual_context([authorities_of(OLD)[0].certificate], server_side=False)
+
+    assert "certificate" in str(failure(anonymous, member_tls(OLD, ["a"]).accept))
+
+
+def test_a_client_key_without_a_certificate_is_a_config_error() -> None:
+    with pytest.raises(huton.ConfigError, match="cannot load its certificate") as raised:
+        client_context(encode_key(CLIENT_KEY, bytes(32)))
+
+    assert raised.value.__context__ is None, "that traceback would hold the private key"
+
+
+def test_only_failures_that_a_key_can_cause_are_explained() -> None:
+    keyed, incoming = client_context(CLIENT), ssl.MemoryBIO()
+    incoming.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+    with pytest.raises(ssl.SSLError) as plain:
+        keyed.wrap_bio(incoming, ssl.MemoryBIO()).do_handshake()
+    wrapped = ConnectionError()
+    wrapped.__cause__ = plain.value
+
+    for error in (plain.value, wrapped):
+        assert "does not use TLS" in explain_key_failure(keyed, error)
+        assert explain_key_failure(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), error) is None
+    assert explain_key_failure(keyed, ConnectionError()) is explain_key_failure(keyed, ssl.SSLEOFError()) is None
 
 
 def test_a_client_key_cannot_serve_and_contains_no_cluster_key() -> None:
