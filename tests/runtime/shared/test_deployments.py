@@ -27,11 +27,15 @@ PATIENT_WEB, WORKER = (
     deployment(http="127.0.0.1:1", request_timeout=30),
     deployment(view_age_max=20, name="main", expect=1),
 )
+WEB_WORKER = deployment(http="127.0.0.1:1", view_age_max=20)
+RESTORING, BACKING_UP = deployment(backup_dir="/b", restore="/b"), deployment("new", backup_dir="/b")
+TOO_OLD = attrs.evolve(WEB, installation="older", data_version=DATA_VERSION - 1)
+NEWER = attrs.evolve(WEB, installation="newer", data_version=DATA_VERSION + 1)
 
 
 def first_move(choice: DeploymentChoice, *programs: Deployment, legacy: bool = False) -> tuple[Deployment, int] | None:
     for now in range(60):
-        if chosen := choice.update(now, programs, DATA_VERSION, has_legacy_programs=legacy):
+        if chosen := choice.update(1000 + now, programs, DATA_VERSION, has_legacy_programs=legacy):
             return chosen, now
     return None
 
@@ -50,6 +54,13 @@ CASES = {
     "code too old for the data": (NEW_WEB, [attrs.evolve(WEB, data_version=DATA_VERSION - 1)], None),
     "other timeout beside a worker": (WEB, [PATIENT_WEB, WORKER], (PATIENT_WEB, SETTLE_S)),
     "no programs": (WEB, [], None),
+    "higher limit beside the default": (SHELL, [SHELL, WORKER], (WORKER, SETTLE_S)),
+    "added setting in older code": (attrs.evolve(SHELL, data_version=DATA_VERSION + 1), [SHELL, WEB], None),
+    "last of two equals": (WEB, [OTHER_PORT, NEW_WEB], (NEW_WEB, SETTLE_S)),
+    "newest code of two equals": (WEB, [NEWER, NEW_WEB], (NEWER, SETTLE_S)),
+    "added setting beside another timeout": (WEB, [PATIENT_WEB, WEB_WORKER], (WEB_WORKER, SETTLE_S)),
+    "end of the backups of a restore": (RESTORING, [WEB], None),
+    "backups without a restore": (RESTORING, [BACKING_UP, WORKER], (BACKING_UP, RESTART_GRACE_S)),
 }
 
 
@@ -61,6 +72,48 @@ def test_node_moves_at_most_once(running: Deployment, programs: list[Deployment]
 
 def test_legacy_program_keeps_the_settings() -> None:
     assert first_move(DeploymentChoice(WEB), OTHER_PORT, NEW_SHELL, legacy=True) is None
+
+
+def test_equal_deployment_that_arrives_later_does_not_restart_the_wait() -> None:
+    choice = DeploymentChoice(WEB)
+    choice.update(0, [NEW_WEB], DATA_VERSION, has_legacy_programs=False)
+
+    assert choice.update(SETTLE_S, [NEW_WEB, OTHER_PORT], DATA_VERSION, has_legacy_programs=False) == NEW_WEB
+
+
+@pytest.mark.parametrize(
+    ("running", "programs", "legacy", "obstacle"),
+    [
+        (WEB, [TOO_OLD], False, "too old"),
+        (RESTORING, [TOO_OLD], False, "too old"),
+        (RESTORING, [WEB], False, "end the backups"),
+        (WEB, [TOO_OLD], True, ""),
+        (WEB, [TOO_OLD, WEB], False, ""),
+        (WEB, [NEW_WEB], False, ""),
+        (WEB, [], False, ""),
+    ],
+)
+def test_obstacle_is_named_once_no_program_can_have_the_node(running, programs, legacy, obstacle) -> None:
+    choice = DeploymentChoice(running)
+    for now, expected in ((0, ""), (RESTART_GRACE_S - 1, ""), (RESTART_GRACE_S, obstacle)):
+        choice.update(1000 + now, programs, DATA_VERSION, has_legacy_programs=legacy)
+        assert expected in choice.obstacle if expected else not choice.obstacle
+
+
+def test_limit_that_equals_the_running_one_in_another_spelling_is_not_lower() -> None:
+    running = Deployment("old", DATA_VERSION, {"view_age_max": "10"}, frozenset())
+
+    assert Deployment("old", DATA_VERSION, {"view_age_max": "1e1"}, frozenset({"view_age_max"})).extends(running)
+    assert not running.extends(running)
+
+
+def test_deployment_cannot_continue_a_setting_that_its_code_lacks() -> None:
+    older = attrs.evolve(WEB, settings={name: value for name, value in WEB.settings.items() if name != "resp"})
+    only_http = attrs.evolve(WEB, settings={"http": WEB.settings["http"]})
+
+    assert older.can_continue(WEB)
+    assert only_http.can_continue(attrs.evolve(WEB, given=frozenset({"http"})))
+    assert not older.can_continue(attrs.evolve(WEB, given=WEB.given | {"resp"}))
 
 
 def test_short_scripts_change_nothing() -> None:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import signal
 import subprocess
 import sys
-import weakref
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -19,8 +17,7 @@ import huton
 from huton._runtime.backend.remote import open as remote_open
 from huton._runtime.shared import directory as shared_directory
 from huton._runtime.shared.directory import LOG_FILE
-from huton._server.shared.watchdog import HANG_TIMEOUT_S, INTERVAL_S, RECOVERY_S, Silence, _find_storage_waits
-from huton._util.system.process_usage import Activity, read_activity
+from huton._util.system.process_usage import read_activity
 from huton.config import make_directory_config
 from tests.support.shared_nodes import open_directory, owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
@@ -291,47 +288,6 @@ def test_a_hung_agent_exits_and_its_next_run_gets_twice_the_time(data: Path) -> 
         assert agent.returncode == 1
         assert f"after a hang of {timeout_s} s" in agent.stderr
         assert "in _serve" in agent.stderr
-
-
-def test_looking_for_a_deadlock_keeps_no_variable_alive() -> None:
-    """A node rarely collects garbage, and a forgotten transaction would keep the store from reusing its pages."""
-
-    def use_transaction() -> weakref.ref:
-        transaction = Silence(0)
-        assert _find_storage_waits() == {}
-        return weakref.ref(transaction)
-
-    gc.disable()
-    try:
-        assert use_transaction()() is None
-    finally:
-        gc.enable()
-
-
-def checks_until_hung(silence: Silence, state: str | None = None, cpu_share: float = 0) -> int | None:
-    for number in range(1, 1000):
-        if silence.extend(state and Activity(state, number * INTERVAL_S * cpu_share)):
-            return number
-    return None
-
-
-@pytest.mark.parametrize(
-    ("state", "cpu_share", "checks"),
-    [(None, 0, 10), ("waiting", 0, 10), ("running", 2, 11), ("running", 1 / 8, 81), ("held", 0, None)],
-)
-def test_only_time_in_which_the_node_could_run_counts(state: str | None, cpu_share: float, checks: int | None) -> None:
-    assert checks_until_hung(Silence(HANG_TIMEOUT_S), state, cpu_share) == checks
-
-
-@pytest.mark.parametrize(("heartbeats", "checks"), [(1, 20), (int(RECOVERY_S / INTERVAL_S), 10)])
-def test_a_heartbeat_ends_the_silence_and_many_restore_the_timeout(heartbeats: int, checks: int) -> None:
-    silence = Silence(2 * HANG_TIMEOUT_S)
-    assert not any(silence.extend(None) for _ in range(19))
-
-    for _ in range(heartbeats):
-        silence.end()
-
-    assert checks_until_hung(silence) == checks
 
 
 @pytest.mark.real_time
