@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from pathlib import Path
 
 import attrs
 import pytest
 import trio
+from click.testing import CliRunner
 
 from huton._api.open import open_node
 from huton._runtime.node import readiness
 from huton._util.system import files
+from huton.cli import main
 from huton.core.peers import AddressBook
 from huton.core.wire.handshake import decode_addresses, encode_addresses
 from huton.errors import SafetyViolation
-from tests.runtime.node.cluster import LocalCluster, local_cluster
+from tests.runtime.node.cluster import LocalCluster, free_address, local_cluster
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -75,6 +78,35 @@ async def test_old_copy_waits_for_the_member_with_the_writes(
         await cluster.ready()
 
         assert await cluster.node("n2").bucket("b").get(b"k") == b"v"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("needs_file_ids")
+async def test_status_names_the_copy_while_it_prevents_an_election(tmp_path: Path) -> None:
+    """Without that, it would report a lost quorum, and suggest a recovery."""
+
+    async def wait_for_status(pattern: str, *options: str) -> str:
+        async def matching_output() -> str:
+            arguments = ["status", "--address", str(http), *options]
+            output = (await trio.to_thread.run_sync(CliRunner().invoke, main, arguments)).output
+            return output if re.search(pattern, output) else ""
+
+        return await until(matching_output, f"{pattern} in the status")
+
+    reason = "waiting for .* n2 is a copy.*--take-over"
+    async with local_cluster(tmp_path, 2) as cluster:
+        await cluster.ready()
+        await cluster.stop()
+        copy, http = shutil.copytree(tmp_path / "n2", tmp_path / "copy"), free_address()
+        cluster.configs["n2"] = attrs.evolve(cluster.configs["n2"], data_dir=copy, http=http)
+        await cluster.start("n2")
+
+        assert "huton recover" not in await wait_for_status(reason)
+        await wait_for_status(f"not ready .* {reason}", "--wait", "--timeout", "0.1")
+
+        await cluster.start("n1")
+        await cluster.ready()
+        assert "waiting_for" not in await wait_for_status('"leader": ?"n', "--json")
 
 
 @pytest.mark.slow
