@@ -3,30 +3,28 @@
 from __future__ import annotations
 
 import errno
+import gzip
 import os
 import threading
 from collections.abc import AsyncIterator
-from contextlib import aclosing
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 import trio
 
 from huton._runtime.backups import directory as backup_directory
-from huton._runtime.backups.directory import BackupFile
+from huton._runtime.backups.directory import NewFile, run_on_disk
 from huton._runtime.backups.target import StoredBackups
 from huton._util.system import files
 from huton.config import Config
-from huton.core.kv.backup import backup_blocks
 from huton.errors import CorruptRecord
-from tests.core.storage.dict_state import DictState
+from tests.runtime.backups.disk import CLUSTER, SECOND, Syncs, as_root, blocks, content, descriptors_in, save
+from tests.runtime.node.mock_time import on_mock_time
 from tests.support.open_files import open_files_stay_in_place  # noqa: F401  # an autouse fixture
 from tests.support.waiting import DEADLINE_S, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
-
-CLUSTER = b"\xab" * 16
-SECOND = 10**9
 
 
 @pytest.fixture(autouse=True)
@@ -50,16 +48,10 @@ def open_directory(path: Path, cluster: bytes = CLUSTER, **settings: int) -> Sto
     return StoredBackups(config, cluster.hex())
 
 
-async def blocks(revision: int, second: int = 0, cluster: bytes = CLUSTER) -> AsyncIterator[bytes]:
-    for block in backup_blocks(
-        DictState({}), revision=revision, cluster_time=0, cluster_id=cluster, written_ns=second * SECOND
-    ):
-        yield block
-
-
-async def save(directory: StoredBackups, revision: int, second: int = 0, cluster: bytes = CLUSTER) -> BackupFile:
-    async with aclosing(blocks(revision, second, cluster)) as parts:
-        return await directory.save(parts, trio.lowlevel.checkpoint)
+def new_file(path: Path, **settings: int) -> NewFile:
+    file = NewFile(Config(name="a", data_dir=path.parent / "data", **settings), path / "temporary")
+    file.create()
+    return file
 
 
 def names(path: Path) -> list[str]:
@@ -71,6 +63,75 @@ async def test_file_is_private_and_named_after_its_content(path: Path) -> None:
 
     assert names(path) == [backup.name] == ["huton-abababab-19700102T000001Z-7.backup"]
     assert ((path / backup.name).stat().st_mode & 0o777, (path / backup.name).stat().st_size) == (0o600, backup.size)
+    assert gzip.decompress((path / backup.name).read_bytes()) == content(7, 86_401)
+    assert descriptors_in(path) == []
+
+
+async def test_file_is_durable_before_it_gets_its_name(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def confirm() -> None:
+        synced_sizes.extend(size for _, size, _ in syncs.files)
+
+    syncs, synced_sizes = Syncs(monkeypatch), list[int]()
+    backup = await open_directory(path).save(blocks(1), confirm)
+
+    assert synced_sizes == [backup.size]
+    assert syncs.is_durable(path, backup.name)
+
+
+@as_root
+async def test_file_belongs_to_the_owner_of_the_directory(path: Path) -> None:
+    os.chown(path, 1234, 1234)
+    backup = await save(open_directory(path), 1)
+
+    assert (path / backup.name).stat().st_uid == 1234
+
+
+async def test_same_backup_may_be_saved_twice(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backup_directory, "READ_BYTES", 16)
+    backup = await save(open_directory(path), 1)
+
+    assert await save(open_directory(path), 1) == backup
+    assert (names(path), (path / backup.name).stat().st_size) == ([backup.name], backup.size)
+
+
+def test_large_file_is_synced_in_parts(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backup_directory, "SYNC_BYTES", 20)
+    syncs, file = Syncs(monkeypatch), new_file(path)
+    for _ in range(5):
+        file.write(bytes(10))
+    file.publish(path / "whole")
+    file.close()
+
+    assert [size for _, size, _ in syncs.files][:3] == [20, 40, 50]
+
+
+def test_closed_file_is_not_created_by_an_abandoned_thread(path: Path) -> None:
+    file = NewFile(Config(name="a", data_dir=path.parent / "data"), path / "temporary")
+    file.close()
+    file.create()
+
+    assert (names(path), descriptors_in(path)) == ([], [])
+
+
+async def test_cancelled_backup_leaves_no_file(path: Path) -> None:
+    async def cancel() -> AsyncIterator[bytes]:
+        scope.cancel()
+        await trio.lowlevel.checkpoint()
+        yield b""
+
+    with trio.CancelScope() as scope:
+        await open_directory(path).save(cancel(), trio.lowlevel.checkpoint)
+
+    assert (scope.cancelled_caught, names(path), descriptors_in(path)) == (True, [], [])
+
+
+async def test_read_error_is_not_taken_for_damage(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: int) -> bytes:
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(files, "pread", fail)
+    with pytest.raises(OSError, match="Input/output error"):
+        await save(open_directory(path), 1)
 
 
 async def test_file_that_reads_back_damaged_gets_no_name(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -123,8 +184,19 @@ async def test_find_returns_only_an_intact_backup_of_the_period(path: Path) -> N
 
     assert await directory.find(5 * SECOND, 6 * SECOND) == backup
     assert await directory.find(6 * SECOND, 7 * SECOND) is None
-    os.truncate(path / backup.name, backup.size - 1)
-    assert await directory.find(5 * SECOND, 6 * SECOND) is None
+    whole = (path / backup.name).read_bytes()
+    for damaged in (whole[:-1], whole[:-8] + bytes(8)):
+        (path / backup.name).write_bytes(damaged)
+        assert await directory.find(5 * SECOND, 6 * SECOND) is None
+
+
+async def test_find_makes_the_name_of_a_crashed_members_backup_durable(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backup = await save(open_directory(path), 1)
+    monkeypatch.setattr(backup_directory, "sync_directory", (synced := list[Path]()).append)
+
+    assert (await open_directory(path).find(0, SECOND), synced) == (backup, [path])
 
 
 async def test_incomplete_files_are_removed(path: Path) -> None:
@@ -143,6 +215,25 @@ async def test_backup_leaves_the_last_free_space_to_the_node(path: Path) -> None
         await save(open_directory(path, disk_reserve_bytes=1 << 60), 1)
 
     assert (raised.value.errno, names(path)) == (errno.ENOSPC, [])
+
+
+def test_file_grows_until_twice_the_reserve_is_left(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(files, "free_disk_bytes", lambda _: 2 * (1 << 30) + 10)
+    with closing(new_file(path, disk_reserve_bytes=1 << 30)) as file:
+        file.write(bytes(10))
+        with pytest.raises(OSError, match="almost full"):
+            file.write(bytes(11))
+
+
+@pytest.mark.parametrize(("size", "extra_s"), [(0, 0), (100 << 20, 100)])
+@on_mock_time
+async def test_larger_file_gets_more_time_for_its_verification(size: int, extra_s: int) -> None:
+    responds = threading.Event()
+    with pytest.raises(TimeoutError):
+        await run_on_disk(lambda: responds.wait(DEADLINE_S), trio.CapacityLimiter(1), size)
+    responds.set()
+
+    assert trio.current_time() == backup_directory.STALL_S + extra_s
 
 
 async def test_hung_disk_fails_the_backup_and_is_cleaned_up_later(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
