@@ -294,6 +294,15 @@ class Directory:
         """Return whether there was a period of one of the *kinds* at or after the time *since*."""
         return any(each.kind in kinds and each.end >= since for each in self.periods)
 
+    def _confirmed_no_write(self, since):
+        """Return whether a program has drained in an outage after *since*. No lease's renewal is confirmed then."""
+        return self.setup.log_interval and any(
+            max(since, each.start, program.sigterm_at) <= min(self.now, each.end, program.process.ended_at)
+            for each in self.periods
+            if each.kind == "outage"
+            for program in self.programs
+        )
+
     def _others(self, program, since):
         return [each for each in self.programs if each is not program and each.process.ended_at >= since]
 
@@ -379,6 +388,7 @@ class Directory:
         if (
             self.had(program.asked_at, "crash", "handover")
             or self.had(program.opened_at, "hang")
+            or self._confirmed_no_write(program.opened_at)
             or program.has_failed_call
         ):
             return  # Its lock and its job may last until they expire.

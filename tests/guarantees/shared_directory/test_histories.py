@@ -66,6 +66,13 @@ def test_random_history_keeps_each_promise(seed):
             id="a worker has started the last node",
         ),
         pytest.param(730315, "close_all:846 stop_service:62 disturb_close:593", id="after a failed final backup"),
+        pytest.param(
+            800339,
+            "start:514 cancel:607 stop_service:144 start:59 break_storage:684 start:302 kill_node:831 kill_node:444 "
+            "start:620 disturb_close:162 kill_node:16 stop_service:748",
+            id="a job's renewal while draining in an outage",
+            marks=pytest.mark.long,
+        ),
     ],
 )
 def test_history_that_a_search_has_found(seed, steps):
