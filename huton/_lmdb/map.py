@@ -6,6 +6,9 @@ LMDB grows a map by replacing it, which ends all read transactions. The writer t
 commits, and only if every reader is on the latest commit. Each reader then gets a new transaction with the same
 contents. Growth starts long before the map is full, so a write rarely has to wait for an older reader.
 
+Readers lock the map against growth. The main thread has its own lock, because a signal handler can interrupt its read
+and then wait for a node's threads, which must still be able to read, write and close the map.
+
 Other processes map the file themselves (``huton._lmdb.mapped``), and are not affected.
 """
 
@@ -15,10 +18,11 @@ import mmap
 import os
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from pathlib import Path
-from threading import Condition, Lock, RLock  # noqa: TID251  # starts no thread
+from threading import Lock, RLock, get_ident, main_thread  # noqa: TID251  # starts no thread
+from time import monotonic, sleep  # noqa: TID251  # waits for real threads
 from typing import Any, Final, Self
 
 import lmdb
@@ -32,6 +36,9 @@ SPARE_BYTES: Final = 128 << 20
 
 READERS_TIMEOUT_S: Final = 5.0
 """How long a write to a full map waits for the readers of earlier commits. It then fails as if the disk were full."""
+
+READERS_POLL_S: Final = 0.01
+"""How often such a write checks the readers, and how long any attempt to grow waits for the main thread's read."""
 
 URGENT_MARGIN: Final = 1 / 16
 """The share of the address space that remains free even if a write does not fit."""
@@ -73,13 +80,17 @@ class GrowingMap:
         self._size: int = environment.info()["map_size"]
         self._was_full = False
         self._write_lock = Lock()
-        # Held while a reader accesses the map. Reentrant, because a finalizer can end a transaction at any time.
-        self.lock = RLock()
-        self._reader_ended = Condition(self.lock)
+        # Reentrant, because a finalizer can end a transaction at any time.
+        self._main_lock, self._others_lock = RLock(), RLock()
         self._reader_ids = count()
         # The transaction of each open reader, and whether it returns buffers.
         self._readers: dict[int, tuple[lmdb.Transaction[Any], bool]] = {}
         self._pid = real_pid()
+
+    @property
+    def lock(self) -> RLock:
+        """The lock that the calling thread must hold while it accesses the map."""
+        return self._main_lock if get_ident() == main_thread().ident else self._others_lock
 
     @property
     def capacity(self) -> int:
@@ -91,6 +102,7 @@ class GrowingMap:
             return self._environment.stat()
 
     def close(self) -> None:
+        """Close the map. Like LMDB's own ``close``, this also ends a read that a signal has interrupted."""
         with self._write_lock, self.lock:
             self._environment.close()
             if self._committed_bytes is not None:
@@ -111,16 +123,15 @@ class GrowingMap:
 
     def transaction_of(self, reader: int) -> lmdb.Transaction[Any]:
         """Return the transaction of *reader*, which is valid while the caller holds ``lock``."""
-        if reader not in self._readers:
+        if (entry := self._readers.get(reader)) is None:
             raise lmdb.Error("the transaction has ended")
-        return self._readers[reader][0]
+        return entry[0]
 
     def end_reader(self, reader: int) -> None:
         if self._pid == real_pid():  # In a forked child, the lock may never be released.
             with self.lock:
-                if reader in self._readers:
-                    self._readers.pop(reader)[0].abort()
-                    self._reader_ended.notify()
+                if (entry := self._readers.pop(reader, None)) is not None:
+                    entry[0].abort()
 
     @contextmanager
     def _write(self) -> Iterator[lmdb.Transaction[bytes]]:
@@ -146,12 +157,24 @@ class GrowingMap:
             size = min(size, self.used_bytes() + free_disk_bytes(self._file.parent) // 2)
         if size <= self._size:
             return
-        with self.lock:
-            if self._reader_ended.wait_for(self._are_readers_current, READERS_TIMEOUT_S if self._was_full else 0):
-                self._remap(size)
-            elif self._was_full:
+        deadline = monotonic() + READERS_TIMEOUT_S
+        while not self._try_to_grow(size) and self._was_full:
+            if monotonic() >= deadline:
                 # Even a small commit would put the newer readers behind too, and the wait might never end.
                 raise lmdb.MapFullError("an open view or backup keeps the map from growing")
+            sleep(READERS_POLL_S)
+
+    def _try_to_grow(self, size: int) -> bool:
+        """Grow the map to *size*, or return False if a reader prevents that."""
+        if not self._main_lock.acquire(timeout=READERS_POLL_S):
+            return False
+        try:
+            with self._others_lock:
+                if are_current := self._are_readers_current():
+                    self._remap(size)
+                return are_current
+        finally:
+            self._main_lock.release()
 
     def _wanted_size(self) -> int:
         if self._was_full:
@@ -188,17 +211,21 @@ class ReadOnlyMap(GrowingMap):
     A child must close the environment before it can open the file itself, and would wait for those calls forever.
     """
 
-    _fork_lock: Final = RLock()
-    hold_during_forks(_fork_lock)
+    _fork_locks: Final = RLock(), RLock()
+    hold_during_forks(_fork_locks[1])
+    hold_during_forks(_fork_locks[0])  # A fork takes this one first, which a signal handler may already hold.
 
     def __init__(self, environment: lmdb.Environment, file: Path, bytes_max: int) -> None:
         super().__init__(environment, file, bytes_max, margin=0)
-        self.lock, self._reader_ended = self._fork_lock, Condition(self._fork_lock)
+        self._main_lock, self._others_lock = self._fork_locks
 
     def close_in_child(self) -> None:
-        if self.lock.acquire(blocking=False):  # This can fail after a fork that bypassed Python's hooks.
+        with ExitStack() as stack:
+            for lock in self._fork_locks:
+                if not lock.acquire(blocking=False):
+                    return  # The fork has bypassed Python's hooks.
+                stack.callback(lock.release)
             self._environment.close()
-            self.lock.release()
 
 
 class _Reader:

@@ -5,12 +5,16 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from pathlib import Path
 from threading import Event
 from unittest.mock import Mock, patch
 
+import lmdb
 import pytest
 import trio
 
@@ -18,6 +22,7 @@ import huton
 import huton.aio
 import huton.sync
 from huton._api.bridge.write_behind import BackgroundSets
+from huton._lmdb.map import GrowingMap
 from huton._runtime.backend.remote.backend import RpcBackend
 from huton._runtime.rpc.client import RpcClient
 from huton._runtime.rpc.client_protocol import PendingCalls
@@ -95,6 +100,57 @@ def test_query_of_an_embedded_node_waits_for_background_writes(tmp_path: Path) -
             with pytest.raises(TimeoutError):
                 bucket.get_entry("a", timeout=0.01)
         assert bucket.get_entry("a").value == b"2"
+
+
+INTERRUPTED_READ = """
+import resource, signal, sys, threading
+resource.setrlimit(resource.RLIMIT_AS, (4 << 30,) * 2)
+import huton.sync
+from huton._lmdb.map import GrowingMap
+
+def interrupted(*arguments, transaction_of=GrowingMap.transaction_of):
+    transaction = transaction_of(*arguments)
+    if threading.current_thread() is threading.main_thread():
+        signal.raise_signal(signal.SIGUSR1)
+    return transaction
+
+def stop(*_):
+    bucket.set("stopped", b"yes")
+    node.close()
+
+signal.signal(signal.SIGUSR1, stop)
+with huton.sync.open(sys.argv[1], shared=False, request_timeout=120) as node:
+    bucket = node.bucket("b")
+    bucket.set("a", b"1")
+    GrowingMap.transaction_of = interrupted
+    try:
+        while True:
+            bucket.get("missing")
+    except huton.Closed:
+        pass
+"""
+
+
+@pytest.mark.slow
+def test_signal_handler_may_write_and_close_during_a_read_of_a_growing_map(tmp_path: Path) -> None:
+    subprocess.run([sys.executable, "-c", INTERRUPTED_READ, tmp_path], check=True, timeout=DEADLINE_S)
+
+    with huton.sync.open(tmp_path, shared=False) as node:
+        assert node.bucket("b").get("stopped") == b"yes"
+
+
+def test_read_in_the_main_thread_postpones_growth_but_no_write(tmp_path: Path) -> None:
+    environment = lmdb.open(str(tmp_path), map_size=1 << 20, sync=False)
+
+    def write() -> int:
+        with growing.begin(write=True) as transaction:
+            transaction.put(b"key", b"value")
+        return environment.info()["map_size"]
+
+    with closing(GrowingMap(environment, tmp_path / "data.mdb", 2 << 20, 0)) as growing, ThreadPoolExecutor() as pool:
+        with growing.begin() as reader, reader.cursor():
+            assert pool.submit(write).result(DEADLINE_S) == 1 << 20
+        assert pool.submit(write).result(DEADLINE_S) == 2 << 20
 
 
 def test_mapped_and_socket_reads_respect_each_other() -> None:
