@@ -5,8 +5,10 @@ from __future__ import annotations
 import subprocess
 import sys
 from functools import partial
+from math import inf
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import attrs
 import pytest
@@ -17,9 +19,9 @@ import huton
 from huton._lmdb.mapped.layout import CHANGES_FILE
 from huton._runtime.node.local_node import LocalNode
 from huton._util.declined import DECLINED
-from huton.core.kv.queries import DIRECT_BYTES_MAX, DIRECT_RECORDS_MAX, EntriesQuery
+from huton.core.kv.queries import DIRECT_BYTES_MAX, DIRECT_RECORDS_MAX, CountQuery, EntriesQuery, NeedsNode
 from huton.errors import InvalidRequest, NameTaken, WrongType
-from tests.runtime.node.cluster import free_address, local_cluster, single_node_config
+from tests.runtime.node.cluster import free_address, local_cluster, single_node_config, write
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -39,6 +41,10 @@ def core_of(node: huton.Node) -> LocalNode:
 
 def try_get(node: huton.Node, min_revision: int | None = None) -> object:
     return core_of(node).direct_reads.try_get(b"b", b"a", min_revision)
+
+
+def try_count(node: huton.Node, min_revision: int | None = None) -> object:
+    return core_of(node).direct_reads.try_query(CountQuery(b"b"), min_revision)
 
 
 async def test_only_voter_answers_get_without_its_replica_and_yields(tmp_path: Path) -> None:
@@ -116,6 +122,55 @@ async def test_members_of_a_larger_cluster_answer_only_reads_with_a_min_revision
             assert try_get(node, revision + 100) is DECLINED
 
 
+@pytest.mark.slow
+async def test_small_queries_follow_an_installed_snapshot(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async def store(value: bytes) -> int:
+        bucket = cluster.node("n1").bucket("b")
+        await bucket.as_dict("dict").set("field", value)
+        return await bucket.set(value, value)
+
+    async def read_directly(revision: int) -> tuple[object, ...]:
+        """Only a sole voter reads ``ttl`` and fields directly, so each query gets *revision* as its minimum."""
+        node = cluster.node("n3")
+        bucket, backend = node.bucket("b"), node._backend
+        await until(lambda: try_count(node, revision) is not DECLINED, "the write to be applied")
+        try_query, answers = backend.try_query, []
+        with patch.object(
+            backend, "try_query", lambda query, _: answers.append(try_query(query, revision)) or answers[-1]
+        ):
+            results = (
+                await bucket.ttl("old"),
+                await bucket.count(),
+                [entry and entry.value for entry in await bucket.get_many(["old", "new"])],
+                await bucket.as_dict("dict").get("field"),
+            )
+        assert len(answers) == len(results)
+        assert DECLINED not in answers
+        return results
+
+    caplog.set_level("INFO", "huton")
+    async with local_cluster(tmp_path, checkpoint_bytes=20_000, log_entries_kept=1, log_bytes_kept=0) as cluster:
+        await cluster.ready()
+        assert await read_directly(await store(b"old")) == (inf, 2, [b"old", None], b"old")
+        await cluster.stop("n3")
+        await cluster.node("n1").bucket("b").clear()  # The bucket gets another prefix.
+        await store(b"new")
+        await write(cluster.node("n1"), 500)
+        revision = await cluster.node("n1").bucket("other").set("last", b"")
+        await cluster.stop("n1", "n2")
+        await cluster.start("n3")
+        reads = core_of(cluster.node("n3")).direct_reads
+        await until(lambda: try_count(cluster.node("n3"), 0) is not DECLINED, "a read of the old state")
+        old_grant = reads.grant
+
+        await cluster.start("n1", "n2")
+
+        assert await read_directly(revision) == (None, 502, [None, b"new"], b"new")
+        assert "installed a snapshot" in caplog.text
+        with pytest.raises(NeedsNode):  # A thread continues a query that it began before the snapshot.
+            reads.look_up(old_grant, b"any key")
+
+
 async def test_permission_survives_a_learner_and_ends_with_its_promotion(tmp_path: Path) -> None:
     config = single_node_config(tmp_path / "n1", bind=free_address())
     place = {"name": "n2", "data_dir": tmp_path / "n2", "bind": free_address()}
@@ -126,10 +181,12 @@ async def test_permission_survives_a_learner_and_ends_with_its_promotion(tmp_pat
         ) as learner:
             await learner.wait_ready()
             assert (try_get(node), try_get(learner)) == (b"1", DECLINED)
+            assert (try_count(node), try_count(learner)) == (1, DECLINED)
 
             await node.promote_member("n2")
             await until(lambda: all(member.role == "voter" for member in node.members()), "the promotion")
             assert (try_get(node), try_get(learner)) == (DECLINED, DECLINED)
+            assert (try_count(node), try_count(learner)) == (DECLINED, DECLINED)
 
 
 async def test_permission_is_checked_again_after_the_read(tmp_path: Path) -> None:
