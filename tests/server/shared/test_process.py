@@ -1,0 +1,609 @@
+"""How a node process starts, fails, keeps a standby, hands over and exits, on the simulated host."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import shutil
+import sys
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+
+import pytest
+import trio
+
+import huton
+from huton._runtime.node import tls_reload
+from huton._runtime.node.local_node import LocalNode
+from huton._runtime.node.version_hold import VersionHold
+from huton._runtime.shared import directory as shared_directory
+from huton._runtime.shared.deployments import RESTART_GRACE_S, SETTLE_S
+from huton._runtime.shared.directory import (
+    CLOSING_PREFACE,
+    LOG_FILE,
+    SOCKET_FILE,
+    STANDBY_FILE,
+    STOPPING_FILE,
+    SUCCESSOR_FILE,
+    Role,
+    SharedDirectory,
+)
+from huton._runtime.shared.lifecycle import HEIR_DELAY_S, IDLE_TIMEOUT_S
+from huton._server.shared import process, watchdog
+from huton._util.version import DATA_VERSION
+from huton.config import make_directory_config
+from huton.core.wire.rpc import RPC_VERSION, ClientHello, encode_client_frame
+from tests.guarantees.restore_on_start.world import call_loop
+from tests.guarantees.shared_directory.host import Host, NodeProcess
+from tests.guarantees.shared_directory.processes import in_loop
+from tests.guarantees.shared_directory.programs import messages, protected, read_restored, start_idle
+from tests.support.tls import make_tls
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="the simulated host needs Linux")]
+
+NEW = {"log_entries_kept": 7000}
+"""A setting for which the node moves to a new process."""
+
+
+@pytest.fixture
+def host(tmp_path):
+    """The host's attribute ``records`` has what its node processes have logged at the level WARNING or above."""
+
+    def record(source, entry):
+        if isinstance(source, NodeProcess) and entry.levelno >= logging.WARNING:
+            host.records.append(entry.getMessage())
+
+    host = Host(tmp_path, 0)
+    host.records, host.on_log = [], record
+    return host
+
+
+class Faults:
+    """Stands for ``open_embedded``.
+
+    Attributes:
+        at_start: for each of the next attempts to open the node, an error or an async function that runs first.
+        attempts: the process id of each attempt.
+    """
+
+    def __init__(self, open_embedded):
+        self.at_start, self.attempts, self._open = [], [], open_embedded
+
+    @asynccontextmanager
+    async def __call__(self, *args, **kwargs):
+        self.attempts.append(os.getpid())
+        if self.at_start:
+            if isinstance(fault := self.at_start.pop(0), Exception):
+                raise fault
+            await fault()
+        async with self._open(*args, **kwargs) as node:
+            with trio.CancelScope() as scope:
+                self._scope = scope
+                yield node
+        if scope.cancelled_caught:
+            raise self._error
+
+    def stop_node(self, error):
+        self._error = error
+        self._scope.cancel()
+
+
+@pytest.fixture
+def faults(monkeypatch):
+    monkeypatch.setattr(process, "open_embedded", faults := Faults(process.open_embedded))
+    return faults
+
+
+def standby_of(host):
+    (standby,) = (each for each in host.nodes if each is not host.owner)
+    return standby
+
+
+def leftovers(host):
+    """Return the running node processes and the sockets."""
+    return [*host.nodes, *(path.name for path in host.data.iterdir() if path.is_socket())]
+
+
+def connect(host, name=SOCKET_FILE):
+    return trio.socket.from_stdlib_socket(SharedDirectory(host.data).connect(name))
+
+
+def caused_by(cause):
+    error = huton.ConfigError("cannot listen")
+    error.__cause__ = cause
+    return error
+
+
+# ------------------------------------------------------------------ start and exit
+
+
+def test_node_outlasts_a_killed_program_briefly_and_leaves_no_socket(host):
+    @host.run
+    async def _():
+        program, _ = await start_idle(host, **protected(host))
+        program.kill()
+        await trio.sleep(IDLE_TIMEOUT_S - 1)
+        owner = host.owner
+        await trio.sleep(2.5)
+
+        assert (SharedDirectory(host.data).saved_pid(), leftovers(host)) == (owner.pid, [])
+
+
+@pytest.mark.parametrize(
+    ("error", "raised", "is_retried"),
+    [
+        (huton.DirectoryLocked("still open"), huton.DirectoryLocked, True),
+        (caused_by(OSError(errno.EADDRINUSE, "Address already in use")), huton.ConfigError, True),
+        (caused_by(FileNotFoundError()), huton.ConfigError, False),
+        (huton.AddressUnavailable("no such address"), huton.ConfigError, False),
+        (ValueError("a bug"), huton.HutonError, False),
+    ],
+    ids=["directory locked", "port taken", "file missing", "address missing", "bug"],
+)
+def test_program_gets_the_error_of_a_failed_start(host, faults, error, raised, is_retried):
+    """An exiting process may still hold the directory or the port, so those are tried until ``request_timeout``."""
+    faults.at_start = [error] * 1000
+
+    @host.run
+    async def _():
+        with pytest.raises(raised, match=str(error)):
+            async with host.open(request_timeout=2):
+                pass
+        await trio.sleep(1.5)
+
+        assert (leftovers(host), len(set(faults.attempts))) == ([], 1)
+        assert len(faults.attempts) == (pytest.approx(2 / process.RETRY_DELAY_S, abs=2) if is_retried else 1)
+        assert str(error) in (host.data / LOG_FILE).read_text()
+
+
+def test_program_waits_for_a_start_that_takes_longer_than_a_request(host, faults):
+    faults.at_start = [huton.DirectoryLocked("still open"), partial(trio.sleep, 8)]
+
+    @host.run
+    async def _():
+        async with host.open(request_timeout=2) as node:
+            assert await node.bucket("b").increment("n") == 1
+
+        assert (len(faults.attempts), host.records) == (2, [])
+
+
+def test_process_that_cannot_open_the_node_exits_after_its_last_program(host, faults):
+    faults.at_start = [trio.sleep_forever]
+
+    @host.run
+    async def _():
+        with trio.move_on_after(2):
+            await start_idle(host)
+        host.kernel.processes[1].kill()
+        await trio.sleep(IDLE_TIMEOUT_S + 1)
+
+        assert (len(faults.attempts), leftovers(host), host.records) == (1, [], [])
+
+
+@pytest.mark.parametrize("can_open", [True, False])
+def test_standby_backs_up_a_crashed_node_although_no_program_is_left(host, faults, monkeypatch, can_open):
+    """If it cannot, the remaining socket tells the next process that the backup is still due."""
+    monkeypatch.setattr(process, "REOPEN_TIMEOUT_S", IDLE_TIMEOUT_S + 3)
+
+    async def write_and_crash():
+        async with host.open(**protected(host)) as node:
+            await trio.sleep(1.5)
+            await node.bucket("b").set("k", b"last")
+            faults.at_start = [partial(trio.sleep, IDLE_TIMEOUT_S + (2 if can_open else 4))]
+            host.owner.kill()
+            host.kernel.find(os.getpid()).kill()
+            await trio.sleep_forever()
+
+    @host.run
+    async def _():
+        await host.start(write_and_crash).ended.wait()
+        await trio.sleep(IDLE_TIMEOUT_S + 5)
+
+        assert leftovers(host) == ([] if can_open else [STOPPING_FILE])
+        assert await read_restored(host, "k") == (b"last" if can_open else None)
+
+
+def test_node_without_restore_on_start_removes_the_socket_of_a_crashed_one(host):
+    """Otherwise, programs would wait for its backup."""
+
+    @host.run
+    async def _():
+        host.data.mkdir()
+        SharedDirectory(host.data).listen(STOPPING_FILE).close()
+        async with host.open():
+            assert STOPPING_FILE not in leftovers(host)
+
+
+def test_processes_exit_when_the_directory_is_deleted(host):
+    @host.run
+    async def _():
+        program, _ = await start_idle(host)
+        program.suspend()
+        await trio.sleep(1.5)
+        shutil.rmtree(host.data)
+        await trio.sleep(2)
+
+        assert (host.nodes, host.data.exists(), len(host.records)) == ([], False, 1)
+
+
+@pytest.mark.parametrize("when", ["starts", "waits"])
+def test_process_does_not_open_a_directory_that_was_replaced_meanwhile(host, faults, when):
+    @host.run
+    async def _():
+        (directory := SharedDirectory(host.data)).path.mkdir()
+        owner_lock = directory.become_owner()
+        directory.ensure_process(make_directory_config(host.data, {}))
+        await trio.sleep(1 if when == "waits" else 0)
+        shutil.rmtree(host.data)
+        host.data.mkdir()
+        os.close(owner_lock)
+        await trio.sleep(1)
+
+        assert (host.nodes, faults.attempts, [*host.data.iterdir()]) == ([], [], [])
+
+
+def test_invalid_client_loses_only_its_own_connection(host):
+    @host.run
+    async def _():
+        async with host.open() as node:
+            with connect(host) as client, trio.fail_after(1), suppress(ConnectionError):
+                await client.send(b"\xff" * 100)
+                while await client.recv(1000):
+                    pass
+            with connect(host) as client:
+                await client.send(encode_client_frame(ClientHello(1, RPC_VERSION, 0, False, DATA_VERSION)))
+            await trio.sleep(0.1)
+
+            assert await node.bucket("b").increment("n") == 1
+        assert [each.startswith("disconnecting a client") for each in host.records] == [True]
+
+
+@pytest.mark.parametrize("error", [huton.AddressUnavailable("it has changed"), huton.DirectoryLocked("by another")])
+def test_standby_replaces_a_node_that_stops_with_an_error_only_for_a_new_address(host, faults, error):
+    @host.run
+    async def _():
+        program, _ = await start_idle(host)
+        await trio.sleep(1.5)
+        program.suspend()
+        standby = standby_of(host)
+        with pytest.MonkeyPatch.context() as patch:
+            if isinstance(error, huton.AddressUnavailable):  # The host's exit would run ``finally`` blocks.
+                patch.setattr(process, "exit_at_once", host.owner.kill)
+            faults.stop_node(error)
+            await trio.sleep(2)
+
+        if isinstance(error, huton.AddressUnavailable):
+            assert (host.owner, faults.attempts[1:], host.records) == (standby, [standby.pid], [])
+        else:
+            assert (leftovers(host), faults.attempts[1:], host.records) == ([], [], ["DirectoryLocked: by another"])
+
+
+# ------------------------------------------------------------------ the standby
+
+
+@pytest.mark.parametrize("fork", ["works", "fails", "is unsafe"])
+def test_standby_is_replaced_and_takes_over_without_a_program(host, monkeypatch, fork):
+    def fail(_):
+        raise BlockingIOError
+
+    host.can_fork = fork != "is unsafe"
+    if fork == "fails":
+        monkeypatch.setattr(NodeProcess, "fork", fail)
+
+    @host.run
+    async def _():
+        program, may_close = await start_idle(host, take_over=True)
+        await trio.sleep(1.5)
+        owner, first, descriptors = host.owner, standby_of(host), len(host.owner.descriptors)
+        assert first.is_forked == (fork == "works")
+        first.kill()
+        await trio.sleep(1.5)
+        assert len(owner.descriptors) == descriptors
+        program.suspend()
+        (standby := standby_of(host)).terminate()
+        owner.kill()
+        await trio.sleep(0.1)
+        assert (host.owner, standby.config.take_over) == (standby, False)
+        program.resume()
+        may_close.set()
+        await program.ended.wait()
+
+        assert (leftovers(host), host.records) == ([], [])
+
+
+@pytest.mark.parametrize("can_fork", [True, False])
+def test_hung_owner_is_killed_and_the_next_gets_twice_the_time(host, monkeypatch, can_fork):
+    monkeypatch.setattr(watchdog, "INTERVAL_S", 1.5)
+    monkeypatch.setattr(watchdog, "HANG_TIMEOUT_S", 4.5)
+    host.can_fork = can_fork
+
+    @host.run
+    async def _():
+        async with host.open(request_timeout=30) as node:
+            for count in (1, 2):
+                owner = host.owner
+                await trio.sleep(6 / count)
+                owner.suspend()
+                suspended_at = host.now
+
+                assert await node.bucket("b").increment("n") == count
+                assert 4.5 * count - 1.5 <= owner.ended_at - suspended_at <= 4.5 * count
+
+
+def test_owner_locks_a_deleted_standby_file_again(host):
+    """A cleaner of temporary files may delete it."""
+
+    @host.run
+    async def _():
+        async with host.open():
+            await trio.sleep(1.5)
+            (host.data / STANDBY_FILE).unlink()
+            standby_of(host).kill()
+            await trio.sleep(3)
+
+            assert (standby_of(host).is_running, SharedDirectory(host.data).try_lock()) == (True, None)
+
+
+@pytest.mark.parametrize("lack", ["descriptors", "processes"])
+def test_owner_serves_without_a_standby_until_it_can_start_one(host, lack):
+    def fail(*_, **__):
+        raise OSError(f"out of {lack}")
+
+    @host.run
+    async def _():
+        async with host.open() as node:
+            owner = host.owner
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(*((os, "pipe") if lack == "descriptors" else (shared_directory, "Process")), fail)
+                standby_of(host).kill()
+                await trio.sleep(1.5)
+                assert (await node.bucket("b").increment("n"), host.nodes) == (1, [owner])
+            await trio.sleep(1.5)
+
+            assert standby_of(host).is_running
+            assert bool(host.records) == (lack == "processes")
+
+
+def test_standby_starts_again_once_after_the_certificates_were_renewed(host, monkeypatch):
+    monkeypatch.setattr(tls_reload, "POLL_INTERVAL_S", 0.5)
+
+    @host.run
+    async def _():
+        async with host.open(tls=make_tls(host.root / "tls", "main")):
+            first = standby_of(host)
+            await trio.sleep(2)
+            assert standby_of(host) is first
+            make_tls(host.root / "tls", "main", "another.name")
+            await trio.sleep(4)
+
+            assert standby_of(host).pid == first.pid + 1
+
+
+# ------------------------------------------------------------------ handovers
+
+
+def test_successor_replaces_both_processes_and_stays(host, monkeypatch):
+    monkeypatch.setattr(process, "SUCCESSOR_TIMEOUT_S", 2)
+
+    @host.run
+    async def _():
+        async with host.open() as node:
+            for count in (1, 2):
+                previous = host.nodes
+                await host.hand_over()
+                owner = host.owner
+                await trio.sleep(3)
+
+                assert await node.bucket("b").increment("n") == count
+                assert (host.nodes, any(each.is_running for each in previous)) == ([owner, standby_of(host)], False)
+        assert not host.records
+
+
+@pytest.mark.parametrize("fault", [huton.DirectoryLocked("by another"), trio.sleep_forever], ids=["fails", "hangs"])
+def test_owner_reopens_the_node_if_its_successor_does_not(host, faults, monkeypatch, fault):
+    monkeypatch.setattr(process, "SUCCESSOR_TIMEOUT_S", 2)
+    reason = "by another" if isinstance(fault, Exception) else "exited or timed out"
+
+    @host.run
+    async def _():
+        await start_idle(host)
+        owner, faults.at_start = host.owner, [fault]
+        async with host.open(**NEW) as node:
+            for count in range(1, 9):
+                assert await node.bucket("b").increment("n") == count
+                await trio.sleep(0.9)
+
+            assert [pid == owner.pid for pid in faults.attempts] == [True, False, True]
+            assert host.nodes == [owner, standby_of(host)]
+        assert [reason in each for each in messages(host).splitlines() if "previous code" in each] == [True]
+        assert reason in host.records[-1]
+
+
+def test_successor_exits_if_its_program_has_left(host, faults):
+    @host.run
+    async def _():
+        async with host.open():
+            nodes, (program, _) = host.nodes, await start_idle(host, **NEW)
+            while host.nodes == nodes:  # on virtual time
+                await trio.sleep(0.01)
+            (successor := host.nodes[-1]).suspend()
+            program.kill()
+            await trio.sleep(1.5)
+            successor.resume()
+            await trio.sleep(1)
+
+            assert (host.nodes, len(faults.attempts)) == (nodes, 1)
+
+
+@pytest.mark.parametrize("has_sigterm", [False, True])
+def test_handover_waits_for_a_view_but_without_a_limit_only_after_sigterm(host, monkeypatch, has_sigterm):
+    views = []  # A real view would block the host's event loop.
+    monkeypatch.setattr(LocalNode, "has_read_snapshots", property(lambda _: bool(views)))
+    monkeypatch.setattr(process, "VIEWS_TIMEOUT_S", 3)
+    monkeypatch.setattr(process, "DRAIN_POLL_S", 0.1)
+
+    @host.run
+    async def _():
+        async with host.open():
+            views.append(owner := host.owner)
+            owner.terminate() if has_sigterm else await start_idle(host, **NEW)
+            await trio.sleep((HEIR_DELAY_S if has_sigterm else SETTLE_S) + 2.5)
+            assert (host.owner, len(host.nodes)) == (owner, 3)
+            await trio.sleep(3)
+            assert owner.is_running == has_sigterm
+            views.clear()
+            await trio.sleep(1)
+
+            assert not owner.is_running
+
+
+@pytest.mark.parametrize("old", ["is killed", "is no longer there", "has a standby outside its group"])
+def test_successor_of_huton_0_3_kills_the_old_processes(host, faults, monkeypatch, old):
+    """It listens before that, because a program that found no listener would start its own version."""
+    monkeypatch.setattr(process, "SUCCESSOR_TIMEOUT_S", 2)
+    monkeypatch.setattr(process, "find_legacy_group", lambda _: None if old == "is no longer there" else "group")
+
+    def kill_group(_):
+        for each in previous[: 2 if old == "is killed" else 1]:
+            in_loop(each.kill)
+        call_loop(trio.sleep, 0.2)  # A remaining standby gets the lock first.
+
+    monkeypatch.setattr(process, "kill_group", kill_group)
+    directory, previous = SharedDirectory(host.data), []
+
+    @host.run
+    async def _():
+        async with host.open() as node:
+            await trio.sleep(1.5)
+            previous.extend(host.nodes)
+            directory.launch_successor(make_directory_config(host.data, {}), Role.LEGACY_SUCCESSOR)
+            successor = host.nodes[-1]
+            await trio.sleep(4)
+
+            assert await node.bucket("b").increment("n") == 1
+            assert (host.owner is successor) == successor.is_running == (old == "is killed")
+            assert directory.try_lock(SUCCESSOR_FILE) is not None
+
+
+def test_program_learns_why_the_node_cannot_move_to_its_settings(host):
+    @host.run
+    async def _():
+        _, may_close = await start_idle(host, **protected(host))
+        async with host.open():
+            may_close.set()
+            await trio.sleep(RESTART_GRACE_S + 4)
+
+        assert messages(host).count("would end the backups") == 1
+
+
+def test_data_version_is_pinned_from_the_first_message_of_an_older_program(host, monkeypatch):
+    """A process that takes over begins with the pin, because it does not know its programs yet."""
+    pins = []
+    monkeypatch.setattr(VersionHold, "pin", lambda _, is_pinned: pins.append(is_pinned))
+
+    @host.run
+    async def _():
+        async with host.open():
+            assert set(pins) == {False}
+            with connect(host) as older:
+                await older.send(encode_client_frame(ClientHello(1, RPC_VERSION, 0, False, DATA_VERSION - 1)))
+                await older.recv(1000)
+                assert pins[-1]
+            await trio.sleep(RESTART_GRACE_S + 2.5)
+            assert not pins[-1]
+        pins.clear()
+        directory, config = SharedDirectory(host.data), make_directory_config(host.data, {})
+        directory.launch(config, directory.try_lock(), Role.STANDBY)
+        while not pins:  # on virtual time
+            await trio.sleep(0.01)
+        assert (pins, directory.owner_pid()) == ([True], host.owner.pid)
+
+
+# ------------------------------------------------------------------ programs that stop
+
+
+@pytest.mark.parametrize(
+    ("preface", "is_client", "crash_age_s", "is_closing"),
+    [
+        pytest.param(CLOSING_PREFACE, True, None, True, id="close"),
+        pytest.param(b"", True, None, False, id="SIGTERM"),
+        pytest.param(b"", False, None, True, id="close in huton 0.7"),
+        pytest.param(b"", False, SETTLE_S + 0.5, True, id="close in huton 0.7 after a crash"),
+        pytest.param(b"", False, 1, False, id="SIGTERM before the program has reconnected"),
+    ],
+)
+def test_writes_need_the_storage_only_until_a_terminated_program_is_gone(
+    host, preface, is_client, crash_age_s, is_closing
+):
+    settings, has_reply = protected(host) | {"backup_log_interval": 30}, trio.Event()
+
+    async def stop():
+        with connect(host, STOPPING_FILE) as request:
+            await request.send(preface)
+            assert await request.recv(100) == b"\n"
+            has_reply.set()
+            await trio.sleep_forever()
+
+    async def open_and_stop():
+        async with host.open(**settings):
+            await stop()
+
+    async def writes_without_storage(node):
+        host.machine.requests_left = 0
+        try:
+            return bool(await node.bucket("b").increment("n"))
+        except huton.OutcomeUnknown:
+            return False
+        finally:
+            host.machine.repair()
+
+    @host.run
+    async def _():
+        async with host.open(**settings, request_timeout=60) as node:
+            await trio.sleep(1)
+            if crash_age_s:
+                host.owner.kill()
+                await trio.sleep(crash_age_s)
+            program = host.start(open_and_stop if is_client else stop)
+            await has_reply.wait()
+            await trio.sleep(2)
+            assert await writes_without_storage(node) == is_closing
+            program.kill()
+            await trio.sleep(process.KILL_DELAY_S_MAX + 0.2)
+            assert await writes_without_storage(node)
+
+
+def test_handover_waits_for_a_terminated_program(host, monkeypatch):
+    monkeypatch.setattr(process, "DRAIN_POLL_S", 0.1)
+
+    async def drain():
+        async with host.open(**protected(host)):
+            await host.back_up_on_sigterm(**protected(host))
+            await trio.sleep_forever()
+
+    @host.run
+    async def _():
+        await start_idle(host, **protected(host))
+        owner, program = host.owner, host.start(drain)
+        await start_idle(host, **protected(host), **NEW)
+        await trio.sleep(SETTLE_S + 3)
+        assert (host.owner, len(host.nodes)) == (owner, 3)
+        program.kill()
+        await owner.ended.wait()
+
+        assert process.KILL_DELAY_S_MAX <= owner.ended_at - program.ended_at < process.KILL_DELAY_S_MAX + 0.5
+        assert SharedDirectory(host.data).saved_pid() is None, "only an owner that has closed the node confirms"
+
+
+def test_last_program_learns_that_the_final_backup_has_failed(host):
+    @host.run
+    async def _():
+        with pytest.raises(huton.StorageError, match="final backup failed"):  # closing raises
+            async with host.open(**protected(host)) as node:
+                await trio.sleep(1)
+                host.machine.requests_left = 0
+                await node.bucket("b").set("k", b"last")
+                count = len(host.kernel.processes)
+
+        assert (SharedDirectory(host.data).saved_pid(), len(host.kernel.processes)) == (None, count)
