@@ -37,7 +37,7 @@ from huton.core.wire.rpc import (
     decode_client_payload,
     encode_client_frame,
 )
-from huton.errors import FrameError, HutonError, OutcomeUnknown
+from huton.errors import FrameError, HutonError, NoLeader, OutcomeUnknown, RequestError
 
 OPEN_AFTER_WRITES: int = 16
 """A client opens a link after this many writes from threads, so that a short program does not pay for one."""
@@ -195,7 +195,7 @@ class DirectLink:
         except _Unusable:
             return None
         error = decode_error(reply) if reply.error else None
-        if reply.behind or isinstance(error, (Overtaken, SessionOver)):
+        if reply.behind or (error is not None and self._may_need_retry(error)):
             self._reply = reply
             return None
         loan.revision = max(loan.revision, reply.revision)
@@ -204,6 +204,12 @@ class DirectLink:
             return error
         session.used_at = sent_at
         return reply.data
+
+    def _may_need_retry(self, error: RequestError) -> bool:
+        """Return whether ``PendingCalls`` may send a write again after *error*."""
+        if isinstance(error, (NoLeader, OutcomeUnknown)) and self._client.calls.node_timeout_ns:
+            return True
+        return isinstance(error, (Overtaken, SessionOver))
 
     def _send(self, data: bytes | memoryview, limit_wait: Callable[[float], float]) -> None:
         while True:
