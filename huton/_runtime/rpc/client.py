@@ -375,7 +375,6 @@ class SharedNodeClient(RpcClient):
         """Send calls and receive replies on *stream* until the connection ends."""
         sender = self._sender = SendBuffer(stream)
         self.calls.on_connected(self._clock.now(), self.welcome.version, has_positions=self.welcome.has_positions)
-        self._flush()
         async with ProtectedNursery() as nursery:
             nursery.start_soon(sender.run)
             try:

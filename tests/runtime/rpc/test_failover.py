@@ -10,12 +10,27 @@ import msgspec
 import pytest
 
 from huton._runtime.rpc.client_protocol import PendingCalls
-from huton._runtime.rpc.failover import DIAL_TIMEOUT_NS, TICK_NS, Failover, MemberLink
+from huton._runtime.rpc.failover import (
+    DIAL_TIMEOUT_NS,
+    IDLE_PROBE_AFTER_NS,
+    IDLE_TICK_NS,
+    LAST_RESORT_NS,
+    PROBE_AFTER_NS,
+    PROBE_ID,
+    PROBE_TIMEOUT_NS,
+    REDIAL_NS,
+    STAGGER_NS,
+    STATUS_INTERVAL_NS,
+    TICK_NS,
+    Failover,
+    MemberLink,
+)
 from huton._runtime.rpc.known_members import KnownMembers
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
     BeginSession,
     ClientHello,
+    ClientKeepAlive,
     ClientMessage,
     ClientRefusal,
     ClientReply,
@@ -26,7 +41,7 @@ from huton.core.wire.rpc import (
     decode_client_frame,
     encode_client_frame,
 )
-from huton.errors import NotCertified, OutcomeUnknown
+from huton.errors import NoLeader, NotCertified, OutcomeUnknown, WrongCluster
 
 SECOND = 1_000_000_000
 
@@ -41,6 +56,7 @@ class FakeMember:
     is_older: bool = False
     writes: list[tuple[int, int]] = attrs.field(factory=list)
     probes: int = 0
+    status_requests: int = 0
 
     def welcome(self, *, in_contact: bool = True) -> ClientWelcome:
         return ClientWelcome(2, 0, "", "", 100, self.members, None if self.is_older else self.cluster, in_contact)
@@ -49,8 +65,10 @@ class FakeMember:
         if self.state == "frozen":
             return None
         if isinstance(message, ClientHello):
+            assert message.updates
             return ClientRefusal("NotCertified", "wrong token") if self.state == "refusing" else self.welcome()
         if isinstance(message, NodeRequest) and message.what == "status":
+            self.status_requests += 1
             status = {"cluster_id": self.cluster, "leader": "a", "members": [{"address": m} for m in self.members]}
             return ClientReply(message.id, msgspec.msgpack.encode(status))
         if isinstance(message, WriteRequest):
@@ -64,16 +82,17 @@ class FakeMember:
 class FakeNetwork:
     """A client that was given *addresses*, and its transport to *members*."""
 
-    def __init__(self, addresses: str, **members: FakeMember) -> None:
+    def __init__(self, addresses: str, *, required_id: str = "", **members: FakeMember) -> None:
         self.now = 100 * SECOND
         self.members = {"a": FakeMember(), "b": FakeMember(), "c": FakeMember(), **members}
         self.calls = PendingCalls(30 * SECOND)
-        self.known = KnownMembers(addresses.split())
+        self.known = KnownMembers(addresses.split(), required_id)
         self.failover = Failover(self.calls, self.known, self)
         self.links: list[MemberLink] = []
         self.dialed: list[str] = []
         self.results: list[object] = []
         self._events: list[Callable[[], object]] = []
+        self.started_at = self.now
         self.run(0.1)
 
     @property
@@ -83,6 +102,7 @@ class FakeNetwork:
     def dial(self, link: MemberLink) -> None:
         self.links.append(link)
         self.dialed.append(link.address)
+        assert len(self.dialed) < 1000, "the client pauses between its dials"
         state = self.members[link.address].state
         if state == "down":
             self._events.append(lambda: self.failover.on_failed(self.now, link, "connection refused"))
@@ -117,10 +137,30 @@ class FakeNetwork:
 
     def run(self, seconds: float) -> None:
         for _ in range(round(seconds * SECOND / TICK_NS)):
-            self.failover.tick(self.now)
-            while self._events:
-                self._events.pop(0)()
+            self.tick_at(self.now)
             self.now += TICK_NS
+
+    def tick_at(self, now: int) -> int:
+        self.now = now
+        delay = self.failover.tick(now)
+        while self._events:
+            self._events.pop(0)()
+        return delay
+
+    def changes_at(self, now: int, observe: Callable[[], object]) -> bool:
+        """Return whether the result of *observe* changes with a tick at *now*, and not with one just before."""
+        before = observe()
+        self.tick_at(now - 1)
+        is_early = observe() != before
+        self.tick_at(now)
+        return not is_early and observe() != before
+
+    def served(self) -> int:
+        """Complete a write, and return the time of its reply."""
+        self.write()
+        self.tick_at(self.now)
+        assert isinstance(self.results.pop(), bytes)
+        return self.now
 
 
 @pytest.mark.parametrize("state", ["cut off", "frozen"])
@@ -230,14 +270,6 @@ def test_the_member_list_follows_replacements(is_older: bool) -> None:
     assert (net.current, net.known.addresses()) == ("d", ["d", "a"])
 
 
-def test_a_member_out_of_contact_cannot_shorten_the_member_list() -> None:
-    """That member's list may be stale."""
-    known = KnownMembers(["a"])
-    known.update(FakeMember().welcome())
-    known.update(FakeMember(members=("a", "x")).welcome(in_contact=False))
-    assert known.addresses() == ["a", "b", "c", "x"]
-
-
 @pytest.mark.parametrize(
     "other", [FakeMember(cluster="other"), FakeMember(cluster="other", is_older=True), FakeMember(cluster="")]
 )
@@ -285,3 +317,197 @@ def test_malformed_data_ends_only_the_connection() -> None:
     net.failover.on_received(net.now, net.failover.current, b"\xff" * 64)
     net.run(0.1)
     assert net.current == "b"
+
+
+@pytest.mark.parametrize("has_calls", [True, False])
+def test_a_silent_member_is_probed_and_then_left(has_calls: bool) -> None:
+    """The client ticks slowly only while it waits for nothing."""
+    net = FakeNetwork("a")
+    probe_at = net.served() + (PROBE_AFTER_NS if has_calls else IDLE_PROBE_AFTER_NS)
+    net.members["a"].state = "cut off"
+    if has_calls:
+        net.write(b"")
+    assert net.tick_at(net.now) == (TICK_NS if has_calls else IDLE_TICK_NS)
+
+    assert net.changes_at(probe_at, lambda: net.members["a"].probes)
+    assert net.tick_at(net.now) == TICK_NS
+    assert net.changes_at(probe_at + PROBE_TIMEOUT_NS, lambda: net.current)
+    assert (net.known.current, net.known.addresses()) == ("b", ["b", "c", "a"])
+    assert (net.tick_at(net.now), net.failover.is_searching, net.members["b"].probes) == (IDLE_TICK_NS, False, 1)
+
+
+@pytest.mark.parametrize("progress", ["reply", "download"])
+def test_progress_of_the_member_extends_the_timeout_of_a_probe(progress: str) -> None:
+    net = FakeNetwork("a")
+    probe_at = net.served() + PROBE_AFTER_NS
+    net.members["a"].state = "cut off"
+    id = net.calls.request(net.now, lambda number: QueryRequest(number, b"q"), net.results.append)
+    net.tick_at(probe_at)
+
+    net.deliver(net.failover.current, ClientReply(id) if progress == "reply" else ClientReply(99, bytes(500_000)))
+    net.tick_at(probe_at + SECOND // 2)
+
+    net.tick_at(probe_at + PROBE_TIMEOUT_NS + 4 * SECOND // 10)
+    assert net.dialed == ["a"]
+    net.tick_at(probe_at + PROBE_TIMEOUT_NS + 6 * SECOND // 10)
+    assert net.current == "b"
+
+
+@pytest.mark.parametrize("cause", ["failed probe", "timed-out call", "lost contact"])
+def test_a_search_ends_when_the_current_member_serves_again(cause: str) -> None:
+    net = FakeNetwork("a", b=FakeMember("silent"), c=FakeMember("silent"))
+    net.served()
+    link, net.members["a"].state, net.members["a"].probes = net.failover.current, "cut off", 0
+    if cause == "timed-out call":
+        net.calls.request(net.now - 30 * SECOND, lambda number: NodeRequest(number, "slow"), net.results.append)
+    elif cause == "failed probe":
+        net.deliver(link, ClientReply(PROBE_ID, error="NoLeader"))
+    else:
+        net.deliver(link, net.members["a"].welcome(in_contact=False))
+    net.run(0.4)
+    assert (net.failover.is_searching, net.dialed, net.members["a"].probes) == (True, ["a", "b", "c"], 1)
+    assert net.failover.welcome.in_contact == (cause != "lost contact")
+
+    net.deliver(link, ClientReply(PROBE_ID))
+    net.run(1)
+
+    assert (net.failover.is_searching, net.links) == (False, [link])
+
+
+def test_a_candidate_without_a_quorum_is_dropped_and_changes_nothing() -> None:
+    net = FakeNetwork("a", b=FakeMember("cut off"), c=FakeMember("cut off"))
+    net.served()
+    net.members["a"].state = "cut off"
+    id = net.calls.request(net.now, lambda number: NodeRequest(number, "slow"), net.results.append)
+    net.deliver(net.failover.current, ClientReply(PROBE_ID, error="NoLeader"))
+    net.run(0.4)
+    a, b, c = net.links
+
+    for message in (FakeMember(members=("x",)).welcome(), ClientKeepAlive(0), ClientReply(id), ClientHello()):
+        net.deliver(b, message)
+    net.deliver(c, ClientReply(PROBE_ID, error="NoLeader", message="no majority"))
+    net.run(0.1)
+
+    assert (net.links, net.results, net.calls.kept_alive_at) == ([a, b], [], None)
+    assert net.known.describe() == "any member at a, b, c (c: no majority)"
+    net.run(DIAL_TIMEOUT_NS / SECOND - 0.7)
+    assert b in net.links
+    net.run(0.4)
+    assert (b in net.links, "b: no quorum" in net.known.describe()) == (False, True)
+
+
+def test_a_candidate_gets_a_new_deadline_after_a_slow_handshake() -> None:
+    net = FakeNetwork("a", a=FakeMember(members=("a", "b")), b=FakeMember("silent"))
+    net.members["a"].state = "cut off"
+    net.deliver(net.failover.current, ClientReply(PROBE_ID, error="NoLeader"))
+    net.run(3)
+    slow, net.members["b"].state = net.links[1], "cut off"
+
+    net.failover.on_opened(slow)
+    net.tick_at(net.now)
+
+    assert net.changes_at(net.now + DIAL_TIMEOUT_NS, lambda: slow in net.links)
+
+
+def test_the_current_member_is_dialed_again_as_the_last_resort() -> None:
+    """A firewall may have dropped only the connection."""
+    net = FakeNetwork("a", a=FakeMember(members=("a",)))
+    net.members["a"].state = "frozen"
+    net.deliver(net.failover.current, ClientReply(PROBE_ID, error="NoLeader"))
+    net.tick_at(started_at := net.now)
+    assert net.tick_at(net.now) == TICK_NS
+    net.members["a"].state = "serving"
+
+    assert net.changes_at(started_at + LAST_RESORT_NS, lambda: net.failover.current)
+    assert net.links == [net.failover.current]
+
+
+def test_a_client_that_loses_its_connection_takes_a_member_without_a_quorum() -> None:
+    net = FakeNetwork("a", b=FakeMember("cut off"), c=FakeMember("down"))
+    net.members["a"].state = "cut off"
+    net.deliver(net.failover.current, ClientReply(PROBE_ID, error="NoLeader"))
+    net.run(0.2)
+    assert [link.address for link in net.links] == ["a", "b"]
+
+    net.stop("a")
+
+    assert net.dialed[-2:] == ["b", "b"], "the client dials at once"
+    net.run(0.1)
+    assert net.current == "b"
+
+
+def test_dials_are_staggered_and_a_failed_address_gets_a_pause() -> None:
+    net = FakeNetwork("a b c", a=FakeMember("down"), b=FakeMember("silent"), c=FakeMember("silent"))
+    assert net.dialed == ["a", "b"]
+    assert net.changes_at(net.started_at + STAGGER_NS, lambda: len(net.dialed))
+
+    net = FakeNetwork("a", a=FakeMember("down"))
+    assert net.changes_at(net.started_at + REDIAL_NS, lambda: len(net.dialed))
+
+
+def test_a_write_without_a_connection_is_not_in_doubt() -> None:
+    net = FakeNetwork("a", a=FakeMember(members=("a",)))
+    net.served()
+    net.stop("a")
+
+    net.write()
+    net.tick_at(net.now + 30 * SECOND)
+
+    assert [type(result) for result in net.results] == [NoLeader]
+
+
+def test_a_keep_alive_of_the_current_member_restarts_the_timeouts() -> None:
+    net = FakeNetwork("a")
+    net.deliver(net.failover.current, ClientKeepAlive(0))
+    net.tick_at(net.now)
+    assert net.calls.kept_alive_at == net.now
+
+
+def test_a_write_that_the_timer_resends_leaves_at_once() -> None:
+    net = FakeNetwork("a")
+    net.served()
+    id = net.calls.write(net.now, b"w", net.results.append, keeps_retrying=True)
+    net.calls.take_outgoing()
+    net.calls.handle_reply(net.now, ClientReply(id, error="OutcomeUnknown"))
+
+    net.failover.tick(net.now + SECOND // 2)
+
+    assert net.members["a"].writes == [(7, 1), (7, 2)]
+
+
+def test_events_of_a_closed_link_are_ignored() -> None:
+    net = FakeNetwork("a b", a=FakeMember("silent"))
+    (closed,) = net.links
+    net.run(0.3)
+    assert [link.address for link in net.links] == ["b"]
+
+    net.failover.on_opened(closed)
+    net.failover.on_received(net.now, closed, encode_client_frame(FakeMember().welcome()))
+    net.failover.on_failed(net.now, closed, "reset")
+
+    assert (net.current, net.known.describe()) == ("b", "any member at a, b, c")
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_only_an_older_member_is_polled_for_its_status(is_older: bool) -> None:
+    net = FakeNetwork("a", a=FakeMember(is_older=is_older))
+    for number in (1, 2):
+        due = net.started_at + number * STATUS_INTERVAL_NS
+        assert net.changes_at(due, lambda: net.members["a"].status_requests) == is_older
+
+
+def test_a_connected_client_never_moves_to_another_cluster() -> None:
+    net = FakeNetwork("a b", b=FakeMember(cluster="other"), c=FakeMember("down"))
+    net.members["a"].state = "cut off"
+    net.write()
+    net.run(5)
+    assert (net.current, net.failover.refusal, net.dialed.count("b") > 5) == ("a", None, True)
+
+
+@pytest.mark.parametrize(("second", "refusal"), [("other", WrongCluster), ("", type(None)), ("ours", type(None))])
+def test_a_client_gives_up_once_each_address_has_another_cluster_than_the_required_one(
+    second: str, refusal: type
+) -> None:
+    net = FakeNetwork("a b", required_id="ours", a=FakeMember(cluster="other"), b=FakeMember(cluster=second))
+    net.run(3)
+    assert (type(net.failover.refusal), net.current) == (refusal, "b" if second == "ours" else None)
