@@ -247,7 +247,6 @@ def test_a_node_that_hangs_while_it_starts_is_replaced(
 
 
 @pytest.mark.slow
-@pytest.mark.long
 @pytest.mark.real_time
 @needs_proc
 def test_a_forked_standby_does_not_restart_a_node_that_crashes_while_it_starts(

@@ -21,6 +21,7 @@ from huton._runtime.shared import directory as shared_directory
 from huton._runtime.shared.deployments import RESTART_GRACE_S, SETTLE_S
 from huton._runtime.shared.directory import (
     CLOSING_PREFACE,
+    HANDOVER_FILE,
     LOG_FILE,
     SOCKET_FILE,
     STANDBY_FILE,
@@ -41,6 +42,8 @@ from tests.guarantees.shared_directory.programs import messages, protected, read
 from tests.support.tls import make_tls
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="the simulated host needs Linux")]
+
+HELLO = encode_client_frame(ClientHello(1, RPC_VERSION, 0, False, DATA_VERSION))
 
 NEW = {"log_entries_kept": 7000}
 """A setting for which the node moves to a new process."""
@@ -168,6 +171,42 @@ def test_program_waits_for_a_start_that_takes_longer_than_a_request(host, faults
         assert (len(faults.attempts), host.records) == (2, [])
 
 
+def test_bug_in_serving_one_client_is_logged_and_ends_only_its_connection(host):
+    async def fail(*_):
+        raise ValueError("a bug")
+
+    @host.run
+    async def _():
+        async with host.open() as node:
+            with pytest.MonkeyPatch.context() as patch, connect(host) as client, suppress(ConnectionError):
+                patch.setattr(process, "serve_shared_stream", fail)
+                await client.send(HELLO)
+                await client.recv(1)
+
+            assert (await node.bucket("b").increment("n"), host.records) == (1, ["a client connection failed"])
+
+
+@pytest.mark.parametrize("is_released", [True, False], ids=["closed", "killed"])
+def test_next_process_is_ready_while_the_node_writes_its_final_backup(host, faults, is_released):
+    """A program that arrives meanwhile must not wait in the backlog of the exiting process."""
+
+    @host.run
+    async def _():
+        program, may_close = await start_idle(host, backup_dir=host.backups)
+        await trio.sleep(1)
+        owner, host.machine.latency_s = host.owner, 0.5
+        async with host.open(backup_dir=host.backups) as node:
+            await node.bucket("b").set("k", b"last")
+        may_close.set() if is_released else program.kill()
+        await trio.sleep(0.4 if is_released else IDLE_TIMEOUT_S + 0.5)
+
+        assert (owner.is_running, SharedDirectory(host.data).connect()) == (True, None)
+        assert (SOCKET_FILE in leftovers(host), HANDOVER_FILE in leftovers(host)) == (not is_released,) * 2
+        async with host.open(backup_dir=host.backups) as node:
+            assert await node.bucket("b").get("k") == b"last"
+            assert (owner.is_running, len(faults.attempts)) == (False, 2)
+
+
 def test_process_that_cannot_open_the_node_exits_after_its_last_program(host, faults):
     faults.at_start = [trio.sleep_forever]
 
@@ -252,7 +291,7 @@ def test_invalid_client_loses_only_its_own_connection(host):
                 while await client.recv(1000):
                     pass
             with connect(host) as client:
-                await client.send(encode_client_frame(ClientHello(1, RPC_VERSION, 0, False, DATA_VERSION)))
+                await client.send(HELLO)
             await trio.sleep(0.1)
 
             assert await node.bucket("b").increment("n") == 1
@@ -365,6 +404,42 @@ def test_owner_serves_without_a_standby_until_it_can_start_one(host, lack):
             assert bool(host.records) == (lack == "processes")
 
 
+def test_owner_without_a_thread_for_heartbeats_keeps_no_standby_that_would_kill_it(host, monkeypatch):
+    def fail(*_, **__):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(NodeProcess, "create_thread", fail)
+    host.can_fork = False
+
+    @host.run
+    async def _():
+        async with host.open() as node:
+            await trio.sleep(1.5)
+            descriptors = len(host.owner.descriptors)
+            await trio.sleep(3)
+
+            assert (host.nodes, len(host.owner.descriptors)) == ([host.owner], descriptors)
+            assert await node.bucket("b").increment("n") == 1
+
+
+def test_node_stays_while_another_program_has_started_its_standby(host):
+    """The owner cannot pass that standby's lock on to a successor."""
+
+    @host.run
+    async def _():
+        async with host.open():
+            await trio.sleep(1.5)
+            owner, lock = host.owner, host.data / STANDBY_FILE
+            lock.unlink()
+            standby_of(host).kill()
+            foreign = SharedDirectory(host.data).try_lock()
+            await start_idle(host, **NEW)
+            await trio.sleep(SETTLE_S + 2.5)
+
+            assert (host.nodes, host.kernel.processes[-1].argv[1]) == ([owner], Role.SUCCESSOR)
+            os.close(foreign)
+
+
 def test_standby_starts_again_once_after_the_certificates_were_renewed(host, monkeypatch):
     monkeypatch.setattr(tls_reload, "POLL_INTERVAL_S", 0.5)
 
@@ -398,6 +473,19 @@ def test_successor_replaces_both_processes_and_stays(host, monkeypatch):
                 assert await node.bucket("b").increment("n") == count
                 assert (host.nodes, any(each.is_running for each in previous)) == ([owner, standby_of(host)], False)
         assert not host.records
+
+
+def test_handover_does_not_wait_for_a_backup_that_the_successor_continues(host):
+    @host.run
+    async def _():
+        async with host.open(backup_dir=host.backups) as node:
+            await trio.sleep(1)
+            owner, before = host.owner, host.objects()
+            await node.bucket("b").set("k", b"v")
+            await host.hand_over(backup_dir=host.backups)
+
+            assert before
+            assert (host.objects(), host.owner is owner) == (before, False)
 
 
 @pytest.mark.parametrize("fault", [huton.DirectoryLocked("by another"), trio.sleep_forever], ids=["fails", "hangs"])
