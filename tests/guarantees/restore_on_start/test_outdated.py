@@ -11,36 +11,13 @@ import huton
 from huton._lmdb.storage import LmdbStorage
 from huton._runtime.object_store import ObjectStore
 from huton.core.archive.lineage import list_backups
+from tests.guarantees.restore_on_start.jobs import choices, copy_of, put, run_job, slow_down
 from tests.guarantees.restore_on_start.model import KEEP, Setup, read_state
 from tests.guarantees.restore_on_start.world import Machine
 
 pytestmark = pytest.mark.slow
 
 with_and_without_log = pytest.mark.parametrize("log_interval", [1, None])
-
-
-def copy_of(machine):
-    shutil.copytree(machine.disk, (copy := Machine(machine.world)).disk)
-    return copy
-
-
-async def put(machine, *keys):
-    for key in keys:
-        await machine.node.bucket("keys").set(key, b"")
-
-
-async def run_job(machine, settings, *keys):
-    """Start, write *keys* and stop. Return the error of the stop."""
-    await machine.start(**settings)
-    await put(machine, *keys)
-    return await machine.stop()
-
-
-async def choices(deployment):
-    """Return the keys of each history among which a restore refuses to choose."""
-    _, error = await deployment.restore()
-    names = error.rpartition(": ")[2].strip().split(", ")
-    return {(await deployment.restore(name))[1].keys for name in names}
 
 
 @with_and_without_log
@@ -142,16 +119,6 @@ def test_a_start_with_backups_verifies_the_state_once(monkeypatch):
         monkeypatch.setattr(LmdbStorage, "check_state", check_state)
         await machine.start(**deployment.settings)
         assert len(checks) == 1
-
-
-def slow_down(patch, seconds):
-    """Make each request to object storage take that much longer."""
-
-    async def run(*args, original=ObjectStore._run):
-        await trio.sleep(seconds)
-        return await original(*args)
-
-    patch.setattr(ObjectStore, "_run", run)
 
 
 @pytest.mark.parametrize("is_copy", [False, True])

@@ -1,0 +1,295 @@
+"""What a restore takes from a prefix or a directory, and what it records about its origin."""
+
+from __future__ import annotations
+
+import errno
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from huton._lmdb.directory import SNAPSHOTS_DIRECTORY
+from huton._runtime.backups.directory import backup_name
+from huton._runtime.backups.restore_source import fetch_restore, open_backup_file
+from huton._runtime.node.restore import Origin, read_header, read_origin
+from huton._runtime.node.system import system_env
+from huton._util.version import DATA_VERSION
+from huton.config import Config
+from huton.core.archive.history import History, Timeline, history_path
+from huton.core.archive.prefix import CLAIM_SIZE
+from huton.core.archive.shipper import ShippingRules
+from huton.errors import BackupUnavailable, ConfigError
+from tests.guarantees.restore_on_start.jobs import put, run_job
+from tests.guarantees.restore_on_start.model import Setup, read_state
+from tests.guarantees.restore_on_start.world import Machine
+from tests.runtime.backups.disk import CLUSTER, SECOND, Syncs, content
+from tests.support.memory_store import URL, MemoryStore, use_memory_store
+
+pytestmark = pytest.mark.anyio
+
+BUMP = 1 << 40
+UPGRADE, LATER_UPGRADE = (DATA_VERSION, 1_750_000_000_000), (DATA_VERSION, 1_760_000_000_000)
+NEW_HISTORY = {history_path(Timeline(0, CLUSTER.hex()).name): b"huton-history 2\n"}
+
+
+@pytest.fixture
+def fetch(tmp_path, monkeypatch):
+    """Restores into ``tmp_path``. With ``backup_url=URL``, that is a restore on start."""
+
+    async def fetch(source=URL, *, is_member=False, function=fetch_restore, **settings):
+        config = Config(name="a", data_dir=tmp_path, restore=source, **settings)
+        storage = SimpleNamespace(cluster_info=is_member or None, identity=SimpleNamespace(node_id="a"))
+        return await function(config, system_env(config), storage)
+
+    use_memory_store(monkeypatch)
+    Syncs(monkeypatch)
+    (tmp_path / SNAPSHOTS_DIRECTORY).mkdir()
+    return fetch
+
+
+def store(revision, cluster=CLUSTER, *, named=None):
+    """Store a backup that was written *revision* seconds after 1970."""
+    name = backup_name(cluster.hex(), revision, named or revision)
+    MemoryStore.objects[name] = content(revision, revision, cluster)
+    return name
+
+
+def store_timeline(floor, cluster=CLUSTER, seen=None, **attributes):
+    timeline = Timeline(floor, cluster.hex(), **attributes)
+    MemoryStore.objects[history_path(timeline.name)] = History(timeline, (), seen or {}).encode()
+
+
+def claims():
+    return [name for name in MemoryStore.objects if name.endswith(".claim")]
+
+
+# ------------------------------------------------------------------ explicit restores
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("suffix", "revision"), [("", 9), (f"/{backup_name(CLUSTER.hex(), 5, 5)}", 5), ("?before=1970-01-01T00:00:07Z", 5)]
+)
+@pytest.mark.parametrize("backup_url", [None, "s3://bucket/other"])
+async def test_each_choice_starts_above_all_backups(fetch, tmp_path, suffix, revision, backup_url):
+    store(5)
+    store(9)
+    state = await fetch(URL + suffix, backup_url=backup_url)
+
+    assert (read_header(state.path).revision, state.data_version, state.upgrade) == (revision, 11, None)
+    assert read_origin(tmp_path) == Origin("abababab", revision, 9 + BUMP, "" if suffix else URL)
+    assert len(MemoryStore.objects) == 2
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("name", "is_listable", "highest"),
+    [(backup_name(CLUSTER.hex(), 0, 0), True, 9), (backup_name(CLUSTER.hex(), 0, 0), False, 0), ("renamed", True, 0)],
+)
+async def test_a_file_with_a_generated_name_starts_above_its_neighbors(
+    fetch, tmp_path, name, is_listable, highest, caplog
+):
+    (tmp_path / name).write_bytes(content(0))
+    (tmp_path / backup_name(CLUSTER.hex(), 9, 9)).touch()
+    if not is_listable:
+        (tmp_path / "huton-timelines").mkdir()
+        for path, history in NEW_HISTORY.items():
+            (tmp_path / path).write_bytes(history)
+    await fetch(tmp_path / name, function=open_backup_file)
+
+    assert read_origin(tmp_path) == Origin("abababab", 0, highest + BUMP, "")
+    assert ("may repeat" in caplog.text) == (not is_listable)
+
+
+@pytest.mark.real_time
+async def test_one_backup_needs_no_permission_to_list_the_others(fetch, tmp_path, monkeypatch, caplog):
+    async def refuse(_):
+        raise PermissionError
+
+    monkeypatch.setattr(MemoryStore, "names", refuse)
+    await fetch(f"{URL}/{store(5)}")
+
+    assert (read_origin(tmp_path).first_revision, "may repeat" in caplog.text) == (5 + BUMP, True)
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(("suffix", "backup_url"), [("", None), ("", URL), ("/name.backup", URL)])
+async def test_a_member_warns_that_it_skips_an_explicit_restore(fetch, suffix, backup_url, caplog):
+    assert await fetch(URL + suffix, is_member=True, backup_url=backup_url) is None
+    assert ("is not restored" in caplog.text) == bool(suffix or not backup_url)
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("is_named", [False, True])
+async def test_only_a_backup_that_huton_has_chosen_is_missing_for_a_moment(fetch, is_named, monkeypatch):
+    async def download(*_):
+        raise FileNotFoundError(errno.ENOENT, "no such object")
+        yield
+
+    monkeypatch.setattr(MemoryStore, "download", download)
+    name = store(5)
+    with pytest.raises(ConfigError) as raised:
+        await fetch(f"{URL}/{name}" if is_named else URL)
+
+    assert isinstance(raised.value, BackupUnavailable) != is_named
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("backup_url", [None, URL])
+async def test_a_damaged_backup_is_an_error_that_names_the_previous_one(fetch, backup_url):
+    previous, last = store(5), store(9)
+    MemoryStore.objects[last] = MemoryStore.objects[last][:-1]
+
+    with pytest.raises(ConfigError, match=f"{last}: .*truncated.*add /{previous}"):
+        await fetch(backup_url=backup_url)
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("backup_url", "condition", "fails"),
+    [(URL, "create", True), (URL, None, False), ("s3://bucket/other", "create", False)],
+)
+async def test_of_two_restores_from_their_own_prefix_one_fails(fetch, backup_url, condition, fails, monkeypatch):
+    async def read_for_update(*_):
+        return None, condition
+
+    async def update(*_):
+        return False
+
+    monkeypatch.setattr(MemoryStore, "read_for_update", read_for_update)
+    monkeypatch.setattr(MemoryStore, "update", update)
+    source = f"{URL}/{store(5)}"
+    if fails:
+        with pytest.raises(BackupUnavailable, match="another node"):
+            await fetch(source, backup_url=backup_url)
+    else:
+        assert await fetch(source, backup_url=backup_url)
+
+
+# ------------------------------------------------------------------ restore on start
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(("setting", "version"), [(None, DATA_VERSION), (10, 11), (11, 11)])
+async def test_an_empty_prefix_starts_without_data_and_with_a_warning(fetch, tmp_path, setting, version, caplog):
+    MemoryStore.objects["notes.txt"] = b""
+    state = await fetch(backup_url=URL, data_version=setting)
+
+    assert (read_header(state.path).revision, read_origin(tmp_path).first_revision) == (0, 0)
+    assert (state.data_version, "has no backup yet" in caplog.text) == (version, True)
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("objects", "reason"),
+    [
+        ({"renamed.backup": b""}, "no backup"),
+        ({backup_name(cluster, 5, 5): b"" for cluster in ("abababab", "cdcdcdcd")}, "2 clusters"),
+        (NEW_HISTORY, "newer version"),
+    ],
+)
+async def test_a_start_that_cannot_choose_fails_and_claims_no_numbers(fetch, objects, reason):
+    MemoryStore.objects.update(objects)
+    with pytest.raises(ConfigError, match=reason):
+        await fetch(backup_url=URL)
+
+    assert claims() == []
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(
+    ("revision", "first_revision"),
+    [(5, 5 + CLAIM_SIZE), (5 + CLAIM_SIZE,) * 2, (2 * CLAIM_SIZE, 2 * CLAIM_SIZE + BUMP)],
+)
+async def test_a_start_exceeds_the_revision_of_a_renamed_backup(fetch, tmp_path, revision, first_revision):
+    MemoryStore.objects[backup_name(CLUSTER.hex(), 5, 5)] = content(revision, 5)
+    await fetch(backup_url=URL)
+
+    assert read_origin(tmp_path) == Origin("abababab", revision, first_revision, URL, 5 * SECOND)
+    assert len(claims()) == 1
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("name", ["EACCES", "EPERM", "EROFS", "ENOSPC", "EDQUOT", "EAGAIN"])
+async def test_a_start_needs_no_claim_only_if_the_storage_is_unwritable(fetch, tmp_path, name, monkeypatch, caplog):
+    async def refuse(*_):
+        raise OSError(getattr(errno, name), name)
+
+    monkeypatch.setattr(MemoryStore, "create_empty", refuse)
+    store(5)
+    if name == "EAGAIN":
+        with pytest.raises(BackupUnavailable):
+            await fetch(backup_url=URL)
+    else:
+        await fetch(backup_url=URL)
+        assert (read_origin(tmp_path).first_revision, "may repeat" in caplog.text) == (5 + CLAIM_SIZE, True)
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("backup_url", [None, URL])
+@pytest.mark.parametrize("version", [11, DATA_VERSION, DATA_VERSION + 1])
+async def test_a_backup_has_the_version_and_the_upgrade_of_its_timeline(fetch, version, backup_url):
+    store_timeline(1, data_version=version, upgrade=UPGRADE)
+    store(5)
+    state = await fetch(backup_url=backup_url)
+
+    assert (state.data_version, state.upgrade) == (min(version, DATA_VERSION), UPGRADE)
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize(("seen", "upgrade"), [(5, UPGRADE), (4, LATER_UPGRADE)])
+async def test_the_upgrade_of_an_idle_start_counts_unless_its_predecessor_has_written_since(fetch, seen, upgrade):
+    store_timeline(1, upgrade=LATER_UPGRADE)
+    store(5)
+    store_timeline(100, b"\xcd" * 16, {"abababab": seen}, counts_as_write=False, upgrade=UPGRADE)
+
+    assert (await fetch(backup_url=URL)).upgrade == upgrade
+
+
+# ------------------------------------------------------------------ archives, with real nodes on virtual time
+
+
+def leftovers(machine):
+    return list((machine.disk / SNAPSHOTS_DIRECTORY).iterdir())
+
+
+@pytest.mark.slow
+def test_a_backup_with_the_same_writes_replaces_a_damaged_archive(caplog):
+    @Setup(interval=4).run
+    async def _(deployment):
+        await (machine := Machine(deployment.world)).start(**deployment.settings)
+        await put(machine, "a")
+        await trio.sleep(6)
+        await machine.kill()
+        for path in deployment.world.backups.rglob("*.base"):
+            path.write_bytes(path.read_bytes()[:-1])
+
+        assert (await deployment.restore())[1].keys == {"a"}
+        caplog.clear()
+        assert (await read_state((await deployment.start_another()).node)).keys == {"a"}
+        assert "is restored instead" in caplog.text
+
+        for path in deployment.world.backups.rglob("*.base"):
+            path.write_bytes(b"huton-archive 2\n")
+        with pytest.raises(ConfigError, match="newer version"):
+            await (refused := Machine(deployment.world)).start(**deployment.settings)
+        assert leftovers(refused) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("share", "bases"), [(1.9, 0), (2, 1)])
+def test_a_start_keeps_the_hold_and_waits_for_a_base_only_after_a_long_replay(share, bases, monkeypatch):
+    @Setup().run
+    async def _(deployment):
+        await run_job(machine := Machine(deployment.world), deployment.settings | {"data_version": 11}, "a")
+        held_until = deployment.world.epoch + 7 * 86_400
+        await trio.sleep(100)
+        stored = deployment.world.objects().keys()
+        monkeypatch.setattr(ShippingRules, "replay_share", lambda *_: share)
+        machine = await deployment.start_another()
+
+        assert sum(name.endswith(".base") for name in deployment.world.objects().keys() - stored) == bases
+        status = machine.node.status()
+        assert (status.data_version, status.held_until) == (11, pytest.approx(held_until, abs=1))
+        await trio.sleep(1)
+        assert leftovers(machine) == []
