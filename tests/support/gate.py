@@ -157,6 +157,36 @@ SAFEGUARDS = {
         "guarantees/restore_on_start/test_lifecycle.py::test_directory_that_took_a_write_is_never"
     ),
     "outdated directory": "guarantees/restore_on_start/test_outdated.py::test_a_directory_with_lost_writes_is_refused",
+    "replaced directory": (
+        "guarantees/restore_on_start/test_outdated.py::"
+        "test_an_outdated_directory_is_restored_and_its_files_stay[False-1]"
+    ),
+    "unchecked directory": (
+        "guarantees/restore_on_start/test_outdated.py::test_unreachable_storage_delays_a_start_briefly"
+    ),
+    "slow comparison": (
+        "guarantees/restore_on_start/test_outdated.py::"
+        "test_slow_storage_delays_only_the_start_of_an_outdated_directory[False]"
+    ),
+    "late comparison": "guarantees/restore_on_start/test_outdated.py::test_a_start_that_did_not_wait_for_slow_storage",
+    "comparison after the verification": (
+        "guarantees/restore_on_start/test_outdated.py::test_a_start_with_backups_verifies_the_state_once"
+    ),
+    "copies that run at once": "guarantees/restore_on_start/test_outdated.py::test_copies_that_run_at_once",
+    "end of a conflict": (
+        "guarantees/restore_on_start/test_outdated.py::"
+        "test_a_copy_backs_up_normally_once_the_other_backups_are_gone[directory-None-False]"
+    ),
+    "source of a restore": (
+        "guarantees/restore_on_start/test_outdated.py::test_an_explicit_restore_of_the_latest_state_keeps_its_data"
+    ),
+    "first base of a restore": (
+        "guarantees/restore_on_start/test_lifecycle.py::test_each_moment_after_a_start_from_a_scheduled_backup"
+    ),
+    "first backup after an upgrade": (
+        "guarantees/restore_on_start/test_lifecycle.py::"
+        "test_idle_upgraded_directory_may_overlap_with_its_successor[86400-None]"
+    ),
     "conflicting backups": "guarantees/restore_on_start/test_conflicts.py::test_a_node_logs_the_conflict",
     "handover after SIGTERM": (
         "guarantees/restore_on_start/test_services.py::test_draining_program_of_a_stopping_container_loses_no_write"
