@@ -23,6 +23,7 @@ from tools.checks.commands import (
     build_compiled,
     campaigns,
     compiled,
+    compiled_mix,
     coverage,
     determinism,
     distributions,
@@ -35,6 +36,7 @@ from tools.checks.commands import (
     parallel_pytest,
     read_cost,
     sample_project,
+    simulator,
     timing_tests,
     traces_and_tests,
 )
@@ -149,6 +151,7 @@ SCRIPT_LIBRARIES = f"{groups('queues')} channels-redis>=4.3 huey>=3.6.1 limits>=
 PYTHON_LIBRARIES = [name for name in tables("tests/compatibility/libraries/libraries.toml") if ".py" in name]
 WEB_APPLICATIONS = [Path(file).parent.name for file in files("tests/testing/web_mistakes/*/app.py")]
 LARGE_REQUESTS = "transaction keys python http_writes elements script read_elements read_keys backlog replies value"
+MUTANTS, MODEL_NAMES = stems("tests/mutants/*.toml"), stems("specs/*/*.cfg")
 MAIN_MODELS = " ".join(name for name in stems("specs/quick/*.cfg") if "-" not in name)
 LARGE_MODEL, QUICK_MODELS = in_turn(stems("specs/full/*.cfg")), in_turn(stems("specs/quick/*.cfg"), 8)
 
@@ -325,7 +328,7 @@ define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
     "mutants": Check(
         "Checks that the simulator finds planted bugs.",
         f"{SIM} mutants --budget 300",
-        nightly=Form(in_turn(stems("tests/mutants/*.toml"), 30), 4),
+        nightly=Form(in_turn(MUTANTS, 30), 4, choices=MUTANTS),
     ),
     "shrink": Check(
         "Shrinks the runs that find planted bugs.",
@@ -333,7 +336,9 @@ define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
         nightly=Form("--sample 3", 2),
     ),
     "coverage": Check(
-        "Lists the branches that no simulated run takes.", "python -m tools.sim_coverage", needs=groups("tests"),
+        "Lists the branches that no simulated run takes.",
+        "python -m tools.sim_coverage branches",
+        needs=groups("tests"),
     ),
 })
 define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {groups('tests')}", {
@@ -400,7 +405,7 @@ define("specs", "The safety proof, TLA+ models and trace validation.", f"-e . {g
         "Checks the TLA+ models with TLC.",
         "python -m specs models",
         release=Form(MAIN_MODELS, 3),
-        nightly=Form(lambda number: f"{LARGE_MODEL(number)} {QUICK_MODELS(number)}", 6),
+        nightly=Form(lambda number: f"{LARGE_MODEL(number)} {QUICK_MODELS(number)}", 6, choices=MODEL_NAMES),
         default="--full",
         needs=TLC,
         lane="background",
@@ -568,13 +573,13 @@ define("windows", "Python for Windows: under Wine, or natively.", f"-e . uv {gro
 define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('tests')}", {
     "sim": Check(
         "Runs the long simulator campaign.",
-        compiled(SIM),
+        compiled(simulator),
         nightly=Form(lambda number: f"campaign sim/long.toml --keep failures {seeds(50)(number)}", 3),
         default="campaign sim/long.toml",
     ),
     "mix": Check(
         "Simulates a whole cycle of the mix.",
-        compiled(f"{SIM} campaign --mix"),
+        compiled(compiled_mix),
         nightly=Form(seeds(400), 4),
         default="--seeds 4000",
     ),
@@ -637,6 +642,11 @@ define("compiled", "The wheel that mypyc compiles.", f". build[uv] {groups('test
         nightly=Form(lambda number: f"--seed {number} --minutes 4", 5),
         default="",
     ),
+    "long-soak": Check(
+        "Does the same for an hour, which shows slow leaks.",
+        compiled("python -m tests.system.soak"),
+        nightly=Form(lambda number: f"--seed {number} --minutes 60", 65, is_on_request=True),
+    ),
 })
 define("python", "The newest Python, or another one with --force-python.", f"-e . {groups('tests', 'queues')}", {
     "pytest": Check(
@@ -661,6 +671,11 @@ define("python", "The newest Python, or another one with --force-python.", f"-e 
         coverage,
         nightly=Form(QUICK, 6),
         default=QUICK,
+    ),
+    "simulated-lines": Check(
+        "Counts the lines of each package that run under a seeded simulator.",
+        "python -m tools.sim_coverage lines",
+        nightly=Form("", 10),
     ),
     "cost": Check(
         "Counts the bytecodes of requests, a task, a contended lock and a simulated test.",

@@ -1,4 +1,5 @@
-# Tests every change. A tag or a manual run also builds the release files as artifacts. Nothing is published.
+# Tests every change, and runs the searches each night.
+# A tag or a manual run also builds the release files as artifacts. Nothing is published.
 name: CI
 
 on:
@@ -6,6 +7,8 @@ on:
     branches: [main]
     tags: ["v*"]
   pull_request:
+  schedule:
+    - cron: "17 1 * * *"
   workflow_dispatch:
 
 permissions:
@@ -13,6 +16,7 @@ permissions:
 
 jobs:
   test:
+    if: github.event_name != 'schedule'
     strategy:
       fail-fast: false
       matrix:
@@ -33,6 +37,31 @@ jobs:
         run: nox
       - if: runner.os == 'Windows'
         run: nox -s windows
+
+  searches:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    container: # .ci/install needs Debian and root.
+      image: python:3.11-bookworm
+      options: --init
+    timeout-minutes: 330
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+      - run: git config --global --add safe.directory "$PWD"
+      - run: .ci/nightly --minutes 300
+      - if: always()
+        run: mkdir -p build/nightly && git diff -- .ci > build/nightly/results.patch
+      - if: always()
+        uses: actions/upload-artifact@v5
+        with:
+          name: searches
+          path: build/nightly/
 
   distributions:
     if: github.ref_type == 'tag' || github.event_name == 'workflow_dispatch'

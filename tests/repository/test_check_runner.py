@@ -23,11 +23,11 @@ def checkout(tmp_path, monkeypatch):
     (tmp_path / "calls").touch()
     monkeypatch.setattr(job, "POLL_S", 0.01)
     Path(".gitignore").write_text("build/\ndist/\n")
-    for directory in (".ci", "build", "sim/schedules"):
+    for directory in (".ci", "build", "huton", "sim/schedules"):
         Path(directory).mkdir(parents=True)
     release.RESULTS.touch()
     subprocess.run(["git", "init", "-q"], check=True)
-    commit({"pyproject.toml": 'project.version = "1"'})
+    commit({"pyproject.toml": 'project.version = "1"', "huton/a.py": ""})
 
 
 def commit(files):
@@ -188,9 +188,6 @@ class Clock:
 
     def monotonic(self):
         return 60 * len(Path("../calls").read_text().split())
-
-    def strftime(self, _):
-        return "2000-01-01"
 
 
 def test_the_search_that_has_waited_longest_runs_next(monkeypatch, capsys):

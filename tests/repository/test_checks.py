@@ -122,6 +122,10 @@ def test_the_rounds_of_a_search_cover_all_mutants_and_new_seeds():
     assert LARGE_REQUESTS.split() == [case.__name__ for case in CASES]
 
 
+def test_the_long_soak_runs_only_on_request():
+    assert searches(with_on_request=True).keys() - searches().keys() == {"compiled-long-soak"}
+
+
 def test_the_list_gives_each_check_its_levels_and_a_sentence():
     checks = [check for session in SESSIONS.values() for check in session.values()]
 

@@ -42,26 +42,26 @@ def level_jobs(level: str) -> list[Job]:
     ]
 
 
-def searches() -> dict[str, Callable[[int], Job]]:
+def searches(*, with_on_request: bool = False) -> dict[str, Callable[[int], Job]]:
     """Map the name of each nightly search to a function that returns the job of a round."""
     return {
         f"{session}-{label}": partial(_round, session, label, check.nightly)
         for session, checks in SESSIONS.items()
         for label, check in checks.items()
-        if check.nightly
+        if check.nightly and (with_on_request or not check.nightly.is_on_request)
     }
 
 
 def all_checks() -> list[str]:
     """Return the names under which the checks of a release and the nightly searches record their results."""
     jobs = [*level_jobs("gate"), *level_jobs("release")]
-    return ["nox", *(job.name for job in jobs), *(f"nightly-{name}" for name in searches())]
+    return ["nox", *(job.name for job in jobs), *(f"nightly-{name}" for name in searches(with_on_request=True))]
 
 
 def _round(session: str, label: str, form: Form, number: int) -> Job:
     python = form.pythons[number % len(form.pythons)] if form.pythons else None
     job = _job(f"{session}-{label}", session, label, form, python, label, *shlex.split(form.arguments_for(number)))
-    return replace(job, setup_minutes=COMPILER_MINUTES if session == "compiled" else 0)
+    return replace(job, setup_minutes=COMPILER_MINUTES if session == "compiled" else 0, choices=form.choices)
 
 
 def _job(name: str, session: str, label: str, form: Form, python: str | None, *arguments: str) -> Job:
@@ -94,7 +94,8 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
     if arguments.level == "nightly":
-        if not (selected := {name: each for name, each in searches().items() if fnmatch(name, arguments.only)}):
+        available = searches(with_on_request=arguments.only in searches(with_on_request=True))
+        if not (selected := {name: each for name, each in available.items() if fnmatch(name, arguments.only)}):
             parser.error(f"no search matches {arguments.only!r}")
         return not run_searches(selected, arguments.minutes, once=arguments.once)
     command = ["bash", "-c", arguments.first.strip()]
@@ -105,7 +106,7 @@ def main() -> int:
     if arguments.level == "gate":
         return not run_gate(chosen, again=arguments.again)
     has_passed = run_release(chosen, again=arguments.again, after_fix=arguments.after_fix)
-    return not all([has_passed, report(searches()), report_unchecked_files(jobs)])
+    return not all([has_passed, report(searches(with_on_request=True)), report_unchecked_files(jobs)])
 
 
 if __name__ == "__main__":

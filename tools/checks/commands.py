@@ -17,6 +17,7 @@ from typing import Any
 import nox
 from nox.command import CommandFailed
 
+from tools.checks.figures import package_of
 from tools.checks.table import ROOT, Check, run_check, seeds
 
 PROJECT = nox.project.load_toml(ROOT / "pyproject.toml")
@@ -65,17 +66,38 @@ def coverage(session: nox.Session, *arguments: str) -> None:
 def _print_branches(files: dict[str, Any]) -> None:
     taken, branches = Counter[str](), Counter[str]()
     for name, file in sorted(files.items()):
-        folders = Path(name).parent.parts
-        package = "/".join(folders[: 3 if folders[1:2] in (("core",), ("_runtime",), ("_server",)) else 2])
+        package = package_of(name)
         taken[package] += file["summary"]["covered_branches"]
         branches[package] += file["summary"]["num_branches"]
     for package, count in sorted((+branches).items()):
         print(f"{package}: {taken[package]} of {count} branches taken")
 
 
+def campaign(session: nox.Session, *arguments: str) -> None:
+    """Run a campaign with a new journal, and print its simulated time, which its own summary rounds to 0.1 hours."""
+    with tempfile.TemporaryDirectory() as directory:
+        journal = Path(directory, "journal")
+        session.run("python", "-m", "huton.sim", "campaign", "--journal", str(journal), *arguments)
+        if journal.exists():  # The arguments may name another one.
+            _, *reports = journal.read_text(encoding="utf-8").splitlines()
+            print(f"{sum(json.loads(report)['simulated_ns'] for report in reports) // 10**9} simulated seconds")
+
+
+def compiled_mix(session: nox.Session, *arguments: str) -> None:
+    campaign(session, "--mix", *arguments)
+
+
+def simulator(session: nox.Session, *arguments: str) -> None:
+    """Run a command of the simulator. A campaign with its own seeds leaves the journal of ``sim/long.toml`` alone."""
+    if arguments[:1] == ("campaign",) and "--seeds" in arguments:
+        campaign(session, *arguments[1:])
+    else:
+        session.run("python", "-m", "huton.sim", *arguments)
+
+
 def campaigns(session: nox.Session, *arguments: str) -> None:
     for name in ("quick", "beyond", "wire"):
-        session.run("python", "-m", "huton.sim", "campaign", f"sim/{name}.toml", *arguments)
+        campaign(session, f"sim/{name}.toml", *arguments)
 
 
 def mix(session: nox.Session, *arguments: str) -> None:

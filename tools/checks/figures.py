@@ -3,37 +3,42 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from typing import Final
 
 FIGURES: Final = {
-    "seeds": r"^([\d,]+) runs  [\d,.]+ simulated hours",
-    "hours": r" runs  ([\d,.]+) simulated hours",
-    "events": r" simulated hours  ([\d,]+) events",
+    "simulated-seconds": r"^(\d+) simulated seconds$",
+    "histories": r"^\d+ of (\d+) histories.* failed",
     "proof-checks": r"^(\d+) checks, \d+ failed",
-    "models": r"^(\d+) models, \d+ failed",
-    "model-states": r" ([\d,]+) states +\d+ s CPU",
     "core-states": r"finished, no violation: ([\d,]+) states",
     "trace-steps": r" runs, ([\d,]+) steps of the core",
-    # The check of the shrinker prints this line too, and then one about its target.
-    "mutants-caught": r"^(\d+) of \d+ caught.*\n(?!.*shrink target)",
-    "mutants-tried": r"^\d+ of (\d+) caught.*\n(?!.*shrink target)",
     "mutants-searched": r"^(\d+) of \d+ mutants refuted",
     "mutants-stepped": r"^(\d+) mutants, 0 not refuted",
     "power-cuts": r": (\d+) images are correct",
-    "histories": r"^\d+ of (\d+) histories failed",
-    "shared-histories": r"^\d+ of (\d+) histories of shared directories failed",
+    "soak-seconds": r"; Options\(seconds=(\d+)",
 }
 """For each figure, the pattern of the lines that add to it."""
 
 BRANCHES: Final = re.compile(r"^(\S+): (\d+) of (\d+) branches taken", re.MULTILINE)
+LINES: Final = re.compile(r"^(\S+): (\d+) of (\d+) lines simulated", re.MULTILINE)
 
 
-def read_figures(log: str) -> dict[str, float]:
-    """Return the figures in the output of a check. Coverage gives "taken:PACKAGE" and "branches:PACKAGE"."""
-    figures: dict[str, float] = {}
+def read_figures(log: str) -> dict[str, int]:
+    """Return the figures in the output of a check.
+
+    Coverage gives "taken:PACKAGE" of "branches:PACKAGE", or "simulated:PACKAGE" of "lines:PACKAGE".
+    """
+    figures = {}
     for name, pattern in FIGURES.items():
-        if numbers := [text.replace(",", "") for text in re.findall(pattern, log, re.MULTILINE)]:
-            figures[name] = round(sum(float(text) if "." in text else int(text) for text in numbers), 1)
-    for package, taken, branches in BRANCHES.findall(log):
-        figures |= {f"taken:{package}": int(taken), f"branches:{package}": int(branches)}
+        if numbers := re.findall(pattern, log, re.MULTILINE):
+            figures[name] = sum(int(text.replace(",", "")) for text in numbers)
+    for pattern, part, whole in ((BRANCHES, "taken", "branches"), (LINES, "simulated", "lines")):
+        for package, covered, total in pattern.findall(log):
+            figures |= {f"{part}:{package}": int(covered), f"{whole}:{package}": int(total)}
     return figures
+
+
+def package_of(file: str) -> str:
+    """Return the row of the coverage table to which *file*, a path such as "huton/core/kv/machine.py", belongs."""
+    folders = Path(file).parent.parts
+    return "/".join(folders[: 3 if folders[1:2] in (("core",), ("_runtime",), ("_server",)) else 2])

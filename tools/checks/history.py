@@ -8,15 +8,26 @@ from pathlib import Path
 from typing import Final
 
 from tools.checks.results import RESULTS
+from tools.checks.rounds import ROUNDS
 
 EVIDENCE: Final = Path("docs/reference/evidence.md")
 
-CODE: Final = ("--", ".", f":!{RESULTS}", f":!{EVIDENCE}")
+CODE: Final = ("--", ".", f":!{RESULTS}", f":!{ROUNDS}", f":!{EVIDENCE}")
 """The paths that a result depends on, for git. A commit of the results and of their page invalidates none of them."""
 
 
 def head() -> str:
     return git("rev-parse", "--short=12", "HEAD")
+
+
+def last_change() -> str:
+    """Return the commit that gave HEAD its code. Unlike a later commit of results, it outlives a rebase of those."""
+    return git("log", "-1", "--format=%h", "--abbrev=12", *CODE)
+
+
+def package(commit: str) -> str:
+    """Return the git tree of ``huton/``, which changes only when the package does."""
+    return git("rev-parse", f"{commit}:huton")[:12]
 
 
 def uncommitted_changes() -> str:

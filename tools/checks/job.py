@@ -33,6 +33,7 @@ class Job:
         variables: additions to its environment variables.
         setup_minutes: time beyond the budget for a build that it may have to do first.
         follows_fixes: whether a release repeats it after every fix, even if it has passed.
+        choices: the names of the mutants or models that the rounds of its search take in turn.
     """
 
     name: str
@@ -44,6 +45,7 @@ class Job:
     variables: Mapping[str, str] = field(default_factory=dict)
     setup_minutes: float = 0
     follows_fixes: bool = False
+    choices: Sequence[str] = ()
 
 
 class RunningJob:

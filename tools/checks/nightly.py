@@ -7,14 +7,16 @@ import random
 import shlex
 import shutil
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from typing import Final, TypedDict
 
-from tools.checks.history import head, is_at, leads_to
+from tools.checks.history import head, is_at, last_change, leads_to, package, version
 from tools.checks.job import Job, RunningJob, charge_idle_time
 from tools.checks.results import RESULTS, Result, Results, result_of
+from tools.checks.rounds import ROUNDS, Round, Totals, add_up, names_of, read_rounds, record_round, seeds_of, with_work
 
 STATE: Final = Path("build/nightly/state.json")
 LOGS: Final = Path("build/nightly/logs")
@@ -27,47 +29,50 @@ class Progress(TypedDict):
 
     round: int
     turn: int
-    passed: int
-    failed: int
-    date: str
 
 
 def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float, *, once: bool = False) -> bool:
     """Run rounds of *searches* for at most *minutes*. Return whether no finding is unresolved.
 
-    A search stops at a round that fails. The next call repeats that round, even in another clone.
+    A search stops at a round that fails. The next call repeats that round, even in another clone. A search of names
+    stops once it has tried all of them on this version.
 
     Args:
         searches: for each name, a function that returns the job of a round.
         once: run only the searches that have not passed on this version of huton, for one round each.
     """
-    state, results = _read_state(), Results(RESULTS)
-    due = [name for name in searches if not (once and _has_passed(results.get(f"nightly-{name}")))]
+    state = _read_state()
+    due = [name for name in searches if not (once and _has_passed(Results(RESULTS).get(f"nightly-{name}")))]
     for name in searches:
         # Begin at a random round, so that two checkouts do not search the same seeds.
-        state.setdefault(name, Progress(round=random.randrange(1_000, 100_000), turn=0, passed=0, failed=0, date=""))
-        if (last := results.get(f"nightly-{name}")) and last.outcome != "passed" and last.round is not None:
-            state[name]["round"] = last.round
+        state.setdefault(name, Progress(round=random.randrange(1_000, 100_000), turn=0))
     ends_at = time.monotonic() + 60 * minutes
     while True:
         due.sort(key=lambda name: state[name]["turn"])
-        queue = [
-            (name, _as_before(searches[name](state[name]["round"]), results.get(f"nightly-{name}"))) for name in due
-        ]
+        commit, results = last_change(), Results(RESULTS)
+        rounds, queue = read_rounds(version(commit)), []
+        for name in due:
+            last, totals = results.get(f"nightly-{name}"), add_up(rounds, name)
+            state[name]["round"], job = _next_round(searches[name], state[name]["round"], last, totals)
+            queue.append((name, job))
         fitting = [(name, job) for name, job in queue if 60 * job.minutes <= ends_at - time.monotonic()]
         if not fitting:
             break
         name, job = fitting[0]
-        progress, commit = state[name], head()
-        was_committed = is_at(commit)
-        if result := _run_round(job, name, progress["round"], commit, ends_at):
-            if was_committed and is_at(commit):
-                results.record(f"nightly-{name}", result)
+        progress, was_committed = state[name], is_at(commit)
+        result, cpu_s = _run_round(job, name, progress["round"], commit, ends_at)
+        if result:
             has_passed = result.outcome == "passed"
-            progress["passed" if has_passed else "failed"] += 1
+            if was_committed and is_at(commit):
+                if has_passed:
+                    blank = Round(version(commit), name, progress["round"], package(commit), round(cpu_s))
+                    record_round(with_work(blank, job, result.figures))
+                results.record(f"nightly-{name}", result)
+            else:
+                print("That round is not recorded, because the checkout has changed or has uncommitted files.")
             progress["round"] += has_passed
-            progress["date"] = time.strftime("%Y-%m-%d")
-            if once or not has_passed:
+            has_tried_all = job.choices and add_up(rounds, name).names.union(names_of(job)).issuperset(job.choices)
+            if once or not has_passed or has_tried_all:
                 due.remove(name)
         # An unfinished round loses its turn too, or it could keep all others from running.
         progress["turn"] = 1 + max(each["turn"] for each in state.values())
@@ -78,17 +83,29 @@ def run_searches(searches: Mapping[str, Callable[[int], Job]], minutes: float, *
     return report(searches)
 
 
-def _as_before(job: Job, last: Result | None) -> Job:
-    """Return *job* with the arguments of its *last* round, if that has failed."""
-    return replace(job, command=[job.command[0], *shlex.split(last.arguments)]) if last and last.arguments else job
+def _next_round(search: Callable[[int], Job], first: int, last: Result | None, totals: Totals) -> tuple[int, Job]:
+    """Return the *last* round if it has failed, or else the next one from *first* on that adds to the *totals*."""
+    if last and last.outcome != "passed" and last.round is not None:
+        job = search(last.round)
+        return last.round, replace(
+            job, command=[job.command[0], *shlex.split(last.arguments)]
+        ) if last.arguments else job
+
+    def adds_to_totals(number: int) -> bool:
+        job = search(number)
+        missing = set(job.choices) - totals.names
+        return totals.is_new(number, seeds_of(job)) and not (missing and missing.isdisjoint(names_of(job)))
+
+    number = next(filter(adds_to_totals, count(first)))
+    return number, search(number)
 
 
 def _has_passed(result: Result | None) -> bool:
     return result is not None and result.outcome == "passed" and leads_to(result.revision, head())
 
 
-def _run_round(job: Job, search: str, number: int, commit: str, ends_at: float) -> Result | None:
-    """Run *job*, and keep what it has written if it fails. Return its result, or None if the time is up."""
+def _run_round(job: Job, search: str, number: int, commit: str, ends_at: float) -> tuple[Result | None, float]:
+    """Run *job*, and keep its files if it fails. Return its result, or None if the time is up, and its CPU seconds."""
     name = f"{search}-{number}"
     directory = STATE.parent / "running" / name
     running = RunningJob(job, directory / "log", {"FAILURES_DIRECTORY": str(directory.resolve())})
@@ -110,16 +127,18 @@ def _run_round(job: Job, search: str, number: int, commit: str, ends_at: float) 
         running.log.replace(LOGS / f"{search}.log")
         shutil.rmtree(directory)
     print(f"{name}: {outcome or 'unfinished'} after {running.wall_minutes:.1f} minutes", flush=True)
-    return result
+    return result, running.cpu_s
 
 
-def report(searches: Mapping[str, object]) -> bool:
-    """Print the progress of each search, and the findings and failed rounds. Return whether there are none."""
-    state = _read_state()
-    print(f"{'search':<32} passed  failed  last round")
-    for name in searches:
-        progress = state.get(name) or Progress(round=0, turn=0, passed=0, failed=0, date="")
-        print(f"{name:<32} {progress['passed']:6} {progress['failed']:7}  {progress['date'] or 'never'}")
+def report(searches: Mapping[str, Callable[[int], Job]]) -> bool:
+    """Print the totals of each search, and the findings and failed rounds. Return whether there are none."""
+    rounds, tree = read_rounds(version("HEAD")), package("HEAD")
+    columns = f"{'seeds':>9} {'simulated h':>12} {'CPU min':>8} {'names':>8}"
+    print(f"{f'The totals in {ROUNDS}':<32}{f'version {version(head())}':>40}{f'package {tree}':>42}")
+    print(f"{'search':<32}{columns}  {columns}")
+    for name, search in searches.items():
+        choices = search(0).choices
+        print(f"{name:<32}{_format(add_up(rounds, name), choices)}  {_format(add_up(rounds, name, tree), choices)}")
     findings = sorted(FINDINGS.glob("*"))
     for finding in findings:
         print(
@@ -130,6 +149,11 @@ def report(searches: Mapping[str, object]) -> bool:
     for name in failed:
         print(f"The latest round of {name} has failed. After a fix, repeat it: .ci/nightly --once --only {name}")
     return not (findings or failed)
+
+
+def _format(totals: Totals, choices: Sequence[str]) -> str:
+    names = f"{len(totals.names.intersection(choices))}/{len(choices)}" if choices else ""
+    return f"{totals.seeds:9,} {totals.simulated_s / 3600:12.1f} {totals.cpu_s / 60:8.1f} {names:>8}"
 
 
 def _read_state() -> dict[str, Progress]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import time
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
@@ -28,6 +29,7 @@ class Result(NamedTuple):
         outputs: the ``digest`` of the files that it built.
         round: the number of a nightly search's round.
         arguments: those of a round that has failed. Its number may select other mutants or models after the fix.
+        date: when it ended, in UTC. After a merge, this decides between two passes.
         figures: what ``read_figures`` found in its log.
     """
 
@@ -38,6 +40,7 @@ class Result(NamedTuple):
     outputs: str = ""
     round: int | None = None
     arguments: str = ""
+    date: str = ""
     figures: Mapping[str, float] = {}
 
 
@@ -47,7 +50,9 @@ def result_of(running: RunningJob, outcome: str, revision: str) -> Result:
     outputs = digest(running.job.outputs)
     if outcome == "passed" and running.job.outputs and not outputs:
         outcome = "no output"
-    return Result(outcome, revision, *minutes, outputs, figures=figures)
+    return Result(
+        outcome, revision, *minutes, outputs, date=time.strftime("%Y-%m-%d %H:%M", time.gmtime()), figures=figures
+    )
 
 
 class Results:
@@ -58,8 +63,10 @@ class Results:
         self._results = self._read()
 
     def _read(self) -> dict[str, Result]:
-        tables = tomllib.loads(self._path.read_text()) if self._path.exists() else {}
-        return {name: Result(**table) for name, table in tables.items()}
+        """A merge can leave two lines for one check. A failure then wins, so that the check is repeated."""
+        lines = self._path.read_text().splitlines() if self._path.exists() else []
+        results = [(name, Result(**table)) for line in lines for name, table in tomllib.loads(line).items()]
+        return dict(sorted(results, key=lambda item: (item[1].outcome != "passed", item[1].date)))
 
     def get(self, name: str) -> Result | None:
         return self._results.get(name)

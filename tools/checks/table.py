@@ -23,11 +23,15 @@ class Form(NamedTuple):
         arguments: for a nightly search, these may be a function of the round's number.
         minutes: the budget on 2 cores, including installation. The summary of a run shows the measured time.
         pythons: the versions to run on, instead of the session's. A nightly search uses the next one in each round.
+        choices: the names that a nightly search takes in turn. Its totals count each of them once.
+        is_on_request: whether a nightly search runs only if ``--only`` has its exact name.
     """
 
     arguments: str | Callable[[int], str]
     minutes: float
     pythons: tuple[str, ...] = ()
+    choices: Sequence[str] = ()
+    is_on_request: bool = False
 
     def arguments_for(self, number: int = 0) -> str:
         return self.arguments if isinstance(self.arguments, str) else self.arguments(number)
