@@ -354,6 +354,9 @@ class Directory:
             or (self.had(since, "outage") and (is_draining or self.had(since, "crash", "handover")))
             or (program.kind == "broken" and self.had(since, "crash"))
         )
+        if program.kind == "broken" and "credentials_file" in str(error):
+            # The next node has exited with its last program, before this one has reconnected.
+            is_excused |= self.had(program.opened_at, "crash", "handover")
         program.has_failed_call = True
         assert is_excused, f"a call fails only with a cause: {program} got {error!r}"
 

@@ -73,6 +73,13 @@ def test_random_history_keeps_each_promise(seed):
             id="a job's renewal while draining in an outage",
             marks=pytest.mark.long,
         ),
+        pytest.param(
+            810095,
+            "start:63 start:757 kill_nodes:347 terminate_program:790 cancel:322 kill_program:246 start:49 "
+            "kill_nodes:177 suspend_node:357 start:89 start:809 kill_nodes:261",
+            id="only a program with broken settings is left",
+            marks=pytest.mark.long,
+        ),
     ],
 )
 def test_history_that_a_search_has_found(seed, steps):
