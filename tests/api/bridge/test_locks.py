@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from itertools import count
@@ -108,7 +107,7 @@ def test_cancelled_acquire_does_not_keep_the_lock(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("steady_clock")
 def test_locks_in_threads(tmp_path: Path) -> None:
-    """``check`` raises LockLost after a loss, and so does the end of the block."""
+    """``check`` raises LockLost after a loss, and so does the end of a block, unless it raises or is a term."""
     with huton.sync.open_node(single_node_config(tmp_path)) as node:
         node.wait_ready(timeout=DEADLINE_S)
         inside: list[int] = []
@@ -121,11 +120,14 @@ def test_locks_in_threads(tmp_path: Path) -> None:
                 node.bucket("b").set("k", b"", holding=lock)
                 inside.pop()
 
-        workers = [threading.Thread(target=work) for _ in range(5)]
-        for thread in workers:
-            thread.start()
-        for thread in workers:
-            thread.join(DEADLINE_S)
+        def lose(lock: huton.sync.Lock) -> None:
+            threads.call(node._loop, None, steal, lock._inner)
+            with pytest.raises(huton.LockLost, match="is not held"):
+                wait_until(lock.check, "LockLost")
+
+        with ThreadPoolExecutor(5) as pool:
+            for future in [pool.submit(work) for _ in range(5)]:
+                future.result()
 
         with node.lock("job"):
             with pytest.raises(huton.LockTaken):
@@ -133,12 +135,15 @@ def test_locks_in_threads(tmp_path: Path) -> None:
             with pytest.raises(TimeoutError):
                 node.lock("job").acquire(timeout=0.05)
 
-        with pytest.raises(huton.LockLost), node.lock("job", ttl=0.3) as lock:
-            threads.call(node._loop, None, steal, lock._inner)
-            wait_until(lock.check, "LockLost")
+        with pytest.raises(huton.LockLost, match="was lost"), node.lock("job", ttl=0.3) as lock:
+            lose(lock)
+        with pytest.raises(KeyError), node.lock("job", ttl=0.3) as lock:
+            lose(lock)
+            raise KeyError
 
-        for term in node.lead("scheduler"):
+        for term in node.lead("scheduler", ttl=0.3):
             with term:
+                lose(term)
                 term.check()
             break
         with node.lock("scheduler", timeout=DEADLINE_S):
