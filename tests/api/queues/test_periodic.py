@@ -1,7 +1,8 @@
 """Periodic jobs on a simulated cluster, and on each runtime and backend."""
 
 import asyncio
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
+from math import inf
 
 import pytest
 import trio
@@ -9,9 +10,13 @@ import trio
 import huton
 import huton.aio
 import huton.sync
+from huton._api.queues.periodic import CATCH_UP_MAX
+from huton.core.kv.queries import MarkQuery
+from huton.core.kv.queues.commands import CreateMark, DeleteMark, PutJobs
 from huton.testing import open_cluster, simulate
 from huton.testing.runtime.stdlib_patches import START_UNIX_TIME_S
 from huton.testing.simulated_node import VirtualClock
+from tests.runtime.backend.fake_cluster import TRANSIENT, Clock, S, about, on_fake_cluster
 from tests.support.waiting import DEADLINE_S
 
 EVERYWHERE = ("n1", "n2", "n3")
@@ -215,3 +220,158 @@ def test_a_schedule_continues_from_the_last_slot_of_another_queue():
 
     with open_cluster(nodes=1) as cluster:
         assert run(cluster, move) == (10, [20, 30])
+
+
+# ------------------------------------------------------------------- each request, on exact times
+
+START = datetime.fromtimestamp(Clock.utc_start // S, UTC)
+
+
+def puts(node):
+    """Return the slot of each put of *node* in seconds since ``START``, and the time at which it was sent."""
+    slots = [(put.slot - Clock.utc_start) / S for put in node.sent(PutJobs)]
+    return list(zip(slots, node.times(PutJobs), strict=True))
+
+
+def set_clock(node, seconds):
+    """Let the wall clock of *node* be *seconds* ahead."""
+    node.backend.clock.utc_start = Clock.utc_start + round(seconds * S)
+    return node
+
+
+@on_fake_cluster
+async def test_each_slot_costs_one_punctual_put_in_the_cluster(cluster):
+    first, second = cluster.node(), set_clock(cluster.node(), -1)
+    async with first.queue("ticks").periodic("tick", b"", every=25) as periodic:
+        cluster.start(schedule, second, inf, {"every": 25})
+        await trio.sleep(55)
+        assert await periodic.last_slot() == START + timedelta(seconds=50)
+
+    assert (puts(first), puts(second)) == ([(25, about(25)), (50, about(50))], [])
+    assert [(await first.queue("ticks").get(id)).state for id in (1, 2)] == ["ready"] * 2
+    assert len(first.sent(MarkQuery)) == 4, "at the start, for each slot, and for last_slot"
+
+
+@pytest.mark.parametrize(("catch_up", "late", "expected"), [(0, 59, [600]), (0, 61, []), (1, 61, [600])])
+@on_fake_cluster
+async def test_a_clock_that_is_set_forward_is_noticed_within_seconds(cluster, catch_up, late, expected):
+    node = cluster.node()
+    async with node.queue("ticks").periodic("tick", b"", every=300, catch_up=catch_up):
+        await trio.sleep(1)
+        set_clock(node, 600 + late - 10)
+        await trio.sleep(20)
+
+    assert puts(node) == [(slot, about(10)) for slot in expected]
+
+
+@pytest.mark.parametrize("error", [*TRANSIENT, huton.PermissionDenied, KeyError])
+@on_fake_cluster
+async def test_a_failed_put_is_repeated_each_second_and_logged_once_for_each_outage(cluster, error):
+    node = cluster.node()
+    async with node.queue("ticks").periodic("tick", b"", every=10):
+        for _ in range(2):
+            node.fail(error, PutJobs, times=2)
+            await trio.sleep(13)
+
+    assert puts(node) == [(slot, about(slot + delay)) for slot in (10, 20) for delay in (0, 1, 2)]
+    assert cluster.take_logs() == ["WARNING" if error in TRANSIENT else "ERROR"] * 2
+
+
+@pytest.mark.parametrize("error", [huton.Closed, trio.ClosedResourceError])
+@on_fake_cluster
+async def test_a_schedule_ends_silently_with_its_node(cluster, error):
+    node = cluster.node()
+    node.fail(error, PutJobs)
+    await schedule(node, 5, {"every": 1})
+
+    assert puts(node) == [(1, about(1))]
+
+
+@on_fake_cluster
+async def test_entering_raises_only_the_errors_that_a_retry_cannot_end(cluster):
+    node = cluster.node()
+    periodic = node.queue("ticks").periodic("tick", b"", every=10)
+    with node.seen_from("thread"), pytest.raises(huton.WrongThread):
+        await periodic.__aenter__()
+    cluster.store.data_version = node.backend.replica.data_version = 8
+    with pytest.raises(huton.NotUpgraded):
+        await periodic.__aenter__()
+    cluster.store.data_version = CreateMark.since
+    node.fail(huton.NoLeader, MarkQuery)
+    with pytest.raises(KeyError):
+        async with periodic:
+            await trio.sleep(1)
+            raise KeyError
+    await trio.sleep(14)
+    node.fail(huton.PermissionDenied, PutJobs)
+    async with periodic:
+        await trio.sleep(1)
+    await cluster.node().queue("ticks").periodic("tick", b"", every=10).reset()
+    await trio.sleep(10)
+    async with periodic:
+        await trio.sleep(1)
+
+    assert puts(node) == [(10, about(15))] * 2, "a schedule that was reset starts afresh"
+
+
+@pytest.mark.parametrize(("mark", "since", "expected"), [(None, 10, [20, 30]), (10, 20, [30]), (20, 0, [30])])
+@on_fake_cluster
+async def test_only_the_slots_after_since_and_after_the_mark_are_enqueued(cluster, mark, since, expected):
+    if mark is not None:
+        await schedule(set_clock(cluster.node(), mark), 0, {"every": 10})
+    node = set_clock(cluster.node(), 35)
+    await schedule(node, 0, {"every": 10, "catch_up": CATCH_UP_MAX, "since": START + timedelta(seconds=since)})
+
+    assert [slot for slot, _ in puts(node)] == expected
+
+
+@on_fake_cluster
+async def test_the_limits_of_the_arguments(cluster):
+    queue, epoch = cluster.node().queue("ticks"), datetime.fromtimestamp(0, UTC)
+    tick = timedelta(microseconds=1)
+    for name, lowest, highest, step in (("catch_up", 0, CATCH_UP_MAX, 1), ("since", epoch, START + tick * 60e6, tick)):
+        for good, bad in ((lowest, lowest - step), (highest, highest + step)):
+            queue.periodic("tick", b"", every=1, **{name: good})
+            with pytest.raises(huton.InvalidRequest, match=name):
+                queue.periodic("tick", b"", every=1, **{name: bad})
+
+
+@pytest.mark.parametrize(("every", "pause"), [(1, 6), (10, 20), (100, 160)])
+@on_fake_cluster
+async def test_a_future_mark_is_reset_once_it_has_missed_a_slot(cluster, every, pause):
+    """The slots of the pause are then caught up, by one of the processes."""
+    await schedule(set_clock(cluster.node(), 10**6), 0, {"every": every})
+    await trio.sleep(0.5)
+    nodes = [cluster.node() for _ in range(2)]
+    calls = [cluster.start(schedule, node, pause + 1.9, {"every": every, "catch_up": 100}) for node in nodes]
+    await trio.sleep(pause - 0.1)
+    assert (puts(nodes[0]), puts(nodes[1]), cluster.take_logs()) == ([], [], ["WARNING"] * 2)
+    for call in calls:
+        await call.result()
+
+    assert (await drain(nodes[0]), cluster.take_logs()) == (
+        [START.timestamp() - START_UNIX_TIME_S + slot for slot in range(every, pause + 3, every)],
+        ["WARNING"],
+    )
+    assert sum(each.schedule == b"tick" for node in nodes for each in node.sent(DeleteMark)) == 1
+
+
+@pytest.mark.parametrize("version", [CreateMark.since - 1, CreateMark.since])
+@on_fake_cluster
+async def test_a_future_mark_is_kept_while_it_moves_or_if_the_cluster_is_too_old(cluster, version):
+    cluster.store.data_version = version
+    node, is_old = cluster.node(), version < CreateMark.since
+    cluster.start(schedule, set_clock(cluster.node(), 1_000), 6 if is_old else inf, {"every": 5})
+    await trio.sleep(6)
+    await schedule(node, 30, {"every": 5})
+
+    assert (puts(node), cluster.take_logs()) == ([], ["WARNING"])
+
+
+@pytest.mark.parametrize(("ahead", "logs"), [(59, []), (61, ["WARNING"])])
+@on_fake_cluster
+async def test_a_mark_less_than_a_minute_ahead_is_not_a_wrong_clock(cluster, ahead, logs):
+    await schedule(set_clock(cluster.node(), ahead), 0, {"every": 1})
+    await schedule(node := cluster.node(), 0.5, {"every": 1})
+
+    assert (puts(node), cluster.take_logs()) == ([], logs)

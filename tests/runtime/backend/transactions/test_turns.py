@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import pairwise
+from math import inf
 from pathlib import Path
 from random import Random
 from threading import Event
@@ -19,11 +20,14 @@ import trio
 
 import huton
 from huton._api.retries import ATTEMPTS_MAX, TURN_S
-from huton._runtime.backend.transactions.turns import Turns
+from huton._runtime.backend.transactions.turns import LINGER_NS, POLL_VALID_NS, Turns
 from huton._server.http.locks import locks_json
+from huton.core.kv.commands import Acquire, Release, Renew
 from huton.core.kv.coordination.locks import scan_locks
+from huton.core.kv.coordination.turns import turn_lock_name
 from huton.core.kv.queries import TurnsQuery
 from huton.testing import SyncCluster
+from tests.runtime.backend.fake_cluster import S, about, bug, on_fake_cluster, settle, takes
 from tests.support.waiting import DEADLINE_S
 
 LATENCY_S = 0.4
@@ -427,6 +431,183 @@ def test_conflict_says_how_often_the_transaction_was_tried() -> None:
 
     with simulated() as (cluster, leader, *_):
         cluster.start(program, on=leader)
+
+
+# ------------------------------------------------------------------ the queues, request by request
+
+NAME = turn_lock_name((b"b", b"n"))
+
+
+async def use_turn(node, seconds=0.0):
+    """Wait for a turn, and keep it for *seconds*. Return when it began, or None if it failed."""
+    turn = Turns.of(node.backend).request(NAME)
+    await turn.granted.wait()
+    began_at = None if turn.has_failed else trio.current_time()
+    assert turn.is_over == turn.has_failed
+    await trio.sleep(seconds)
+    turn.end()
+    return began_at
+
+
+async def poll(node):
+    turns = Turns.of(node.backend)
+    while not turns.is_poll_due:
+        await trio.sleep(0.002)
+    turns.poll_soon()
+    await settle()
+    return turns.is_contended(NAME)
+
+
+@pytest.mark.parametrize(("has_polled", "expected"), [(False, [0, 2, 6, 4]), (True, [0, 2, 4, 6])])
+@on_fake_cluster
+async def test_a_process_keeps_the_lock_for_new_callers_unless_it_knows_of_another_process(
+    cluster, has_polled, expected
+):
+    first, second = cluster.node(), cluster.node()
+    calls = [cluster.start(use_turn, first, 2), cluster.start(use_turn, first, 2)]
+    for node in (second, first):
+        await settle()
+        calls.append(cluster.start(use_turn, node, 2))
+    Turns.of(first.backend).request(NAME).end()
+    assert not has_polled or await poll(first)
+    began_at = [await call.result() for call in calls]
+
+    assert [*sorted(began_at[:2]), *began_at[2:]] == list(map(about, expected))
+    await settle()
+    assert (turn_locks(first), first.backend.tasks, second.backend.tasks) == ([], [], [])
+    assert not Turns.of(second.backend).are_in_use
+    with takes(0):
+        await first.stop()
+
+
+@on_fake_cluster
+async def test_a_turn_ends_at_its_limit(cluster):
+    node = cluster.node()
+    turn = Turns.of(node.backend).request(NAME)
+    await turn.granted.wait()
+    turn.limit(3)
+
+    assert (await use_turn(node), turn.is_over, turn.has_failed) == (about(3), True, False)
+
+
+@pytest.mark.parametrize(("is_remote", "held", "expected"), [(False, 2, 2), (True, 0.5, 0.5), (True, 2, 2.3)])
+@on_fake_cluster
+async def test_the_first_caller_starts_when_the_lock_looks_free(cluster, is_remote, held, expected):
+    """A remote client cannot tell that from the end of a long poll, and so waits for the grant after a long wait."""
+    node = cluster.node()
+    node.backend.is_remote = is_remote
+    cluster.start(use_turn, cluster.node(), held)
+    await settle()
+    call = cluster.start(use_turn, node)
+    await settle()
+    node.delay(0.3, Acquire)
+
+    assert await call.result() == about(expected)
+
+
+@on_fake_cluster
+async def test_an_early_start_ends_the_turn_if_another_process_gets_the_lock(cluster):
+    node = cluster.node()
+    cluster.start(use_turn, cluster.node(), 0.5)
+    await settle()
+    turn = Turns.of(node.backend).request(NAME)
+    await settle()
+    node.delay(1.5, Acquire)
+    cluster.start(use_turn, cluster.node(), 5)
+    await trio.sleep(3)
+
+    assert (turn.granted.is_set(), turn.is_over, turn.has_failed) == (True, True, False)
+
+
+@pytest.mark.parametrize(
+    ("kind", "error", "after", "seconds"),
+    [
+        (Acquire, huton.NoLeader, 0.5, 0.5),
+        (Acquire, trio.ClosedResourceError, 0.5, 0.5),
+        (Acquire, bug, 0.5, 0.5),
+        (Renew, huton.PermissionDenied, 0, 1 / 3),
+        (Renew, huton.NoLeader, 0, 0.99),
+    ],
+)
+@on_fake_cluster
+async def test_all_callers_proceed_if_the_lock_fails(cluster, kind, error, after, seconds):
+    node = cluster.node()
+    node.fail(bug() if error is bug else error, kind, times=inf, after=after)
+    Turns.of(node.backend).request(NAME)
+    with takes(seconds):
+        assert await use_turn(node) is None
+
+    assert cluster.take_logs() == ["ERROR"] * (error is bug)
+
+
+@on_fake_cluster
+async def test_callers_proceed_if_the_release_hangs_or_the_node_closes(cluster):
+    node = cluster.node()
+    node.delay(inf, Release)
+    await use_turn(node)
+    await settle()
+    assert (await use_turn(node), trio.current_time()) == (None, about(1))
+    for how in ("stop", "kill"):
+        node = cluster.node()
+        Turns.of(node.backend).request(NAME)
+        waiting = cluster.start(use_turn, node)
+        await settle()
+        with takes(0):
+            await getattr(node, how)()
+            assert await waiting.result() is None
+        assert bool(node.sent(Release)) == (how == "stop")
+        with pytest.raises(huton.Closed):
+            Turns.of(node.backend).request(NAME)
+
+
+@on_fake_cluster
+async def test_a_poll_reports_only_other_processes_and_its_result_lingers(cluster):
+    node, other = cluster.node(), cluster.node()
+    turns = Turns.of(node.backend)
+    assert not (turns.are_supported or await poll(node) or turns.are_in_use)
+    own = cluster.start(use_turn, node, 0.1)
+    await settle()
+    assert turns.are_supported and await poll(node)
+    await own.result()
+    assert not turns.is_contended(NAME)
+    for pause, is_contended in ((LINGER_NS // 2, True), (LINGER_NS, False), (POLL_VALID_NS, False)):
+        call = cluster.start(use_turn, other, 0.05)
+        await settle()
+        assert await poll(node)
+        await call.result()
+        await trio.sleep(pause / S)
+        turns.poll_soon()
+        assert turns.are_in_use == (pause < POLL_VALID_NS)
+        assert await poll(node) == is_contended
+
+
+@pytest.mark.parametrize(
+    ("round_trip", "error", "is_contended", "pause"),
+    [
+        (0.005, None, False, 0.05),
+        (0.1, None, False, 0.2),
+        (0.1, None, True, 0.01),
+        (0.005, huton.NoLeader, False, 0.04),
+        (0.005, huton.InvalidRequest, False, 5),
+    ],
+)
+@on_fake_cluster
+async def test_the_pause_between_two_polls(cluster, round_trip, error, is_contended, pause):
+    node = cluster.node()
+    turns = Turns.of(node.backend)
+    await poll(node)
+    if is_contended:
+        cluster.start(use_turn, cluster.node(), inf)
+    await trio.sleep(0.1)
+    node.fail(error, TurnsQuery, after=round_trip - 0.002)
+    for seconds in (round_trip / 2, round_trip / 2 + 0.9 * pause):
+        turns.poll_soon()
+        await trio.sleep(seconds)
+        assert not turns.is_poll_due
+    await trio.sleep(0.2 * pause)
+
+    assert (turns.is_poll_due, len(node.sent(TurnsQuery))) == (True, 2)
+    assert turns.are_supported == (error is not huton.InvalidRequest)
 
 
 # ------------------------------------------------------------------ real nodes
