@@ -1,4 +1,4 @@
-"""Run a test of ``huton.tasks`` as a program on a simulated cluster."""
+"""Run a test of ``huton.tasks`` as a program on a simulated cluster, or without a node."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import trio
 
 import huton
 from huton.tasks import Tasks
+from tests.tasks.in_memory import current, open_memory
 
 WORKERS = ("threads", pytest.param("asyncio", marks=pytest.mark.long), "trio")
 
@@ -40,8 +41,34 @@ def simulated(test):
     return wrapper
 
 
+def in_memory(test):
+    """Like ``simulated``, within the limits of ``tests.tasks.in_memory``."""
+
+    def wrapper(**arguments):
+        with open_memory():
+            test(Tasks("unused"), **arguments)
+
+    wrapper.__signature__ = inspect.signature(simulated(test))
+    return wrapper
+
+
+def in_memory_and_simulated(test):
+    """Run *test* in both ways. The gate can afford the first for all cases, and the second uses a real worker."""
+
+    @pytest.mark.parametrize("harness", [in_memory, pytest.param(simulated, marks=pytest.mark.slow)])
+    def wrapper(harness, **arguments):
+        harness(test)(**arguments)
+
+    first = inspect.Parameter("harness", inspect.Parameter.POSITIONAL_OR_KEYWORD)
+    wrapper.__signature__ = inspect.Signature([first, *inspect.signature(simulated(test)).parameters.values()])
+    return wrapper
+
+
 def start_worker(tasks, **options):
-    threading.Thread(target=tasks.work, kwargs=options, daemon=True).start()
+    if memory := current.get():
+        memory.start_worker(tasks)
+    else:
+        threading.Thread(target=tasks.work, kwargs=options, daemon=True).start()
 
 
 def start_async(function, loop):
@@ -53,6 +80,8 @@ def start_worker_on(tasks, worker, **options):
     """Start a worker on "threads", "asyncio" or "trio"."""
     if worker == "threads":
         start_worker(tasks, **options)
+    elif memory := current.get():
+        memory.start_worker(tasks, "awork" if worker == "asyncio" else worker)
     else:
         start_async(partial(tasks.awork, **options), worker)
 
@@ -61,7 +90,9 @@ def work(tasks, style, *pauses):
     """Run a burst now, and one after each of *pauses*."""
     for seconds in (0, *pauses):
         time.sleep(seconds)
-        if style == "trio":
+        if memory := current.get():
+            memory.work(tasks, style)
+        elif style == "trio":
             trio.run(partial(tasks.awork, burst=True))
         elif style == "awork":
             asyncio.run(tasks.awork(burst=True))

@@ -15,9 +15,7 @@ from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import ASYNCIO, complete
 from huton.tasks._replay import Finding, Replayer
 from tests.tasks.random_workflows import concurrently, resolved
-from tests.tasks.simulated import simulated, start_worker, work
-
-pytestmark = pytest.mark.slow
+from tests.tasks.simulated import in_memory_and_simulated, simulated, start_worker, work
 
 every_style = pytest.mark.parametrize("style", ["plain", "asyncio", "trio"])
 
@@ -27,7 +25,7 @@ def declare(tasks, style, flow):
 
 
 @every_style
-@simulated
+@in_memory_and_simulated
 def test_a_timeout_spans_its_waits_without_a_worker_and_a_retry_starts_it_again(tasks, style):
     async def flow(context):
         with context.timeout("answer", 2), suppress(Exception):
@@ -51,7 +49,7 @@ def test_a_timeout_spans_its_waits_without_a_worker_and_a_retry_starts_it_again(
 
 
 @every_style
-@simulated
+@in_memory_and_simulated
 def test_a_running_step_finishes_and_the_next_does_not_begin(tasks, style):
     seen = []
 
@@ -70,7 +68,7 @@ def test_a_running_step_finishes_and_the_next_does_not_begin(tasks, style):
 
 
 @pytest.mark.parametrize("style", ["asyncio", "trio"])
-@simulated
+@in_memory_and_simulated
 def test_a_late_event_does_not_pass_while_another_branch_finishes_its_step(tasks, style):
     seen = []
 
@@ -95,7 +93,7 @@ def test_a_late_event_does_not_pass_while_another_branch_finishes_its_step(tasks
     assert (run.result(0), seen) == (None, ["slow"] * 2)
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_timeout_ends_a_wait_in_an_earlier_task_and_in_a_generator(tasks):
     @tasks.workflow
     async def flow(context):
@@ -115,7 +113,7 @@ def test_a_timeout_ends_a_wait_in_an_earlier_task_and_in_a_generator(tasks):
 
 
 @pytest.mark.parametrize(("style", "pause", "polls"), [("plain", 0.8, 3), ("asyncio", 3_600, 1)])
-@simulated
+@in_memory_and_simulated
 def test_a_timeout_ends_a_step_that_polls(tasks, style, pause, polls):
     calls = []
 
@@ -133,7 +131,7 @@ def test_a_timeout_ends_a_step_that_polls(tasks, style, pause, polls):
     assert (run.result(3), len(calls)) == (None, polls)
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_block_that_has_ended_in_time_does_not_expire_for_an_added_step(tasks):
     due, names = datetime.fromtimestamp(time.time() + 1, UTC), ["old"]
 
@@ -152,7 +150,7 @@ def test_a_block_that_has_ended_in_time_does_not_expire_for_an_added_step(tasks)
     assert run.result(0) == ["old", "new"]
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_bad_name_or_duration_is_refused(tasks):
     flow = tasks.workflow(lambda context, calls: [context.timeout(*each) for each in calls], tries=1)
     cases = {"used twice": [["a", 1]] * 2, "the timeout's name": [[5, 1]], "duration": [["a", "soon"]]}
@@ -165,7 +163,7 @@ def test_a_bad_name_or_duration_is_refused(tasks):
 
 @every_style
 @pytest.mark.parametrize(("before", "after"), [([], ["audit"]), (["audit"], [])], ids=["added", "removed"])
-@simulated
+@in_memory_and_simulated
 def test_a_block_expires_where_the_run_had_come_to_although_its_steps_have_changed(tasks, style, before, after):
     names = before.copy()
 
@@ -191,7 +189,7 @@ def test_a_block_expires_where_the_run_had_come_to_although_its_steps_have_chang
     assert run.result(0) == "refund"
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_block_that_an_error_has_ended_does_not_expire_for_an_added_step(tasks):
     due, names = datetime.fromtimestamp(time.time() + 1, UTC), []
 
@@ -211,7 +209,7 @@ def test_a_block_that_an_error_has_ended_does_not_expire_for_an_added_step(tasks
     assert run.result(0) is None
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_timeout_ends_a_polling_step_after_all_its_steps_were_renamed(tasks):
     def poll():
         raise Retry(0.5, use_try=False)
@@ -230,6 +228,7 @@ def test_a_timeout_ends_a_polling_step_after_all_its_steps_were_renamed(tasks):
     assert run.result(3) is None
 
 
+@pytest.mark.slow
 @simulated
 def test_a_step_that_moves_to_another_thread_finishes_after_the_deadline(tasks):
     @tasks.around
@@ -247,7 +246,7 @@ def test_a_step_that_moves_to_another_thread_finishes_after_the_deadline(tasks):
     assert flow.enqueue().result(5) == ["charged", "mailed"]
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_step_that_is_added_where_a_block_has_expired_changes_nothing(tasks):
     names = []
 
@@ -268,7 +267,7 @@ def test_a_step_that_is_added_where_a_block_has_expired_changes_nothing(tasks):
 
 @every_style
 @pytest.mark.parametrize("is_paid", [False, True])
-@simulated
+@in_memory_and_simulated
 def test_a_run_stops_at_a_new_wait_in_a_block_that_has_expired_elsewhere(tasks, style, is_paid):
     effects, names = [], ["confirmed", "paid"]
 
@@ -297,7 +296,7 @@ def test_a_run_stops_at_a_new_wait_in_a_block_that_has_expired_elsewhere(tasks, 
     assert (run.result(0), effects) == (None, ["release"])
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_block_knows_how_far_it_has_come_after_many_failed_steps(tasks):
     names = []
 
@@ -324,7 +323,7 @@ def test_a_block_knows_how_far_it_has_come_after_many_failed_steps(tasks):
     assert run.result(0) == "refund"
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_block_knows_how_far_it_has_come_among_many_waits(tasks):
     names = []
 
@@ -350,7 +349,7 @@ def test_a_block_knows_how_far_it_has_come_among_many_waits(tasks):
 
 
 @pytest.mark.parametrize("style", ["asyncio", "trio"])
-@simulated
+@in_memory_and_simulated
 def test_a_block_knows_how_far_each_branch_has_come(tasks, style):
     names = []
 
@@ -376,7 +375,7 @@ def test_a_block_knows_how_far_each_branch_has_come(tasks, style):
     assert run.result(0) == [5]
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_block_knows_how_far_it_has_come_after_an_inner_one_has_interrupted_a_step(tasks):
     names = []
 
@@ -401,7 +400,7 @@ def test_a_block_knows_how_far_it_has_come_after_an_inner_one_has_interrupted_a_
     assert run.result(0) == "refund"
 
 
-@simulated
+@in_memory_and_simulated
 def test_no_step_among_many_begins_again_after_the_deadline(tasks):
     calls = []
 
@@ -424,7 +423,7 @@ def test_no_step_among_many_begins_again_after_the_deadline(tasks):
 
 @every_style
 @pytest.mark.parametrize("added", ["wait", "polling step"])
-@simulated
+@in_memory_and_simulated
 def test_a_run_stops_if_its_block_would_expire_before_an_event_that_it_has_received(tasks, style, added):
     def poll():
         raise Retry(60, use_try=False)
@@ -456,7 +455,7 @@ def test_a_run_stops_if_its_block_would_expire_before_an_event_that_it_has_recei
 
 
 @pytest.mark.parametrize("style", ["asyncio", "trio"])
-@simulated
+@in_memory_and_simulated
 def test_a_branch_begins_no_late_step_while_another_catches_up(tasks, style):
     names, effects = [], []
 
@@ -489,7 +488,7 @@ def test_a_branch_begins_no_late_step_while_another_catches_up(tasks, style):
 @pytest.mark.parametrize("style", ["asyncio", "trio"])
 @pytest.mark.parametrize("call", ["step", "event"])
 @pytest.mark.parametrize("is_nested", [False, True])
-@simulated
+@in_memory_and_simulated
 def test_branches_that_a_failed_try_has_ended_begin_no_late_step(tasks, style, call, is_nested):
     effects = []
 
@@ -518,7 +517,7 @@ def test_branches_that_a_failed_try_has_ended_begin_no_late_step(tasks, style, c
 
 @every_style
 @pytest.mark.parametrize("failure", ["step", "event", "block"])
-@simulated
+@in_memory_and_simulated
 def test_a_block_expires_after_a_retry_has_bypassed_an_error_handler(tasks, style, failure):
     async def flow(context):
         with context.timeout("order", 3):
@@ -543,7 +542,7 @@ def test_a_block_expires_after_a_retry_has_bypassed_an_error_handler(tasks, styl
 
 
 @pytest.mark.parametrize("style", ["asyncio", "trio"])
-@simulated
+@in_memory_and_simulated
 def test_concurrent_steps_share_a_commit_of_the_replay_log(tasks, style, monkeypatch):
     saves, save = [], ReplayLog.save
     monkeypatch.setattr(ReplayLog, "save", lambda *args: saves.append(None) or save(*args))
@@ -562,8 +561,8 @@ def test_concurrent_steps_share_a_commit_of_the_replay_log(tasks, style, monkeyp
 @pytest.mark.parametrize(
     ("style", "is_async"), [("plain", False), ("asyncio", False), ("asyncio", True), ("trio", True)]
 )
-@pytest.mark.parametrize(("backoff", "timeout", "tries"), [(0.7, None, 2), (30, 5, 1)])
-@simulated
+@pytest.mark.parametrize(("backoff", "timeout", "tries"), [(0.8, None, 2), (30, 600, 1)])
+@in_memory_and_simulated
 def test_a_timeout_ends_the_tries_of_a_step(tasks, style, *, is_async, backoff, timeout, tries):
     calls, amount = [], "declined"
 
@@ -592,7 +591,7 @@ def test_a_timeout_ends_the_tries_of_a_step(tasks, style, *, is_async, backoff, 
 
 
 @pytest.mark.parametrize("style", ["asyncio", "trio"])
-@simulated
+@in_memory_and_simulated
 def test_a_try_that_fails_after_the_deadline_delays_the_expiry_in_every_replay(tasks, style):
     seen = []
 
@@ -623,7 +622,7 @@ def test_a_try_that_fails_after_the_deadline_delays_the_expiry_in_every_replay(t
     assert (run.result(0), seen) == (None, ["late", "expired"] * 3)
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_step_that_is_added_to_an_overdue_block_keeps_its_tries(tasks):
     names, answers = [], ["busy", "1"]
 
@@ -645,6 +644,7 @@ def test_a_step_that_is_added_to_an_overdue_block_keeps_its_tries(tasks):
     assert (run.result(0), answers) == (True, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_awaited", [False, True])
 @simulated
 def test_as_with_asyncio_a_timeout_cancels_only_the_tasks_that_its_block_awaits(tasks, is_awaited):

@@ -12,12 +12,11 @@ from functools import partial
 import pytest
 import trio
 
-import huton
 from huton._runtime.runs import trees
-from huton.tasks import EventTimeout, StepFailed, TaskFailed, Tasks
+from huton.tasks import EventTimeout, StepFailed, TaskFailed
 from huton.tasks._calls.runtimes import BLOCKING, complete
 from tests.tasks import random_workflows
-from tests.tasks.simulated import simulated, start_worker
+from tests.tasks.simulated import in_memory_and_simulated, simulated, start_worker, start_worker_on
 
 
 def fail_once(calls, name, seconds=0):
@@ -43,9 +42,8 @@ def test_a_step_runs_once_beside_a_branch_that_waits_or_fails(tasks, sibling):
     assert calls["pay"] == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("winner", ["approve", "reject", None])
-@simulated
+@in_memory_and_simulated
 def test_the_first_of_several_waits_wins_in_every_replay(tasks, winner):
     @tasks.workflow
     def with_first(context):
@@ -74,7 +72,7 @@ def test_the_first_of_several_waits_wins_in_every_replay(tasks, winner):
 
 
 @pytest.mark.parametrize("collector", ["wait", "gather"])
-@simulated
+@in_memory_and_simulated
 def test_a_suspension_is_not_taken_for_the_outcome_of_a_branch(tasks, collector):
     seen = []
 
@@ -121,11 +119,12 @@ def test_a_step_that_loses_a_race_loses_it_in_every_replay_and_runs_once(tasks, 
     assert (winners, len(calls)) == ([True] * 3, 1)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("library", [asyncio, trio], ids=["asyncio", "trio"])
+@pytest.mark.parametrize("worker", ["threads", "trio"])
 @pytest.mark.parametrize(("seconds", "is_asked"), [(1, True), (100, False)])
-def test_a_busy_branch_delays_the_suspension_for_a_while(library, seconds, is_asked):
-    tasks, asked = Tasks("unused"), []
+@in_memory_and_simulated
+def test_a_busy_branch_delays_the_suspension_for_a_while(tasks, worker, seconds, is_asked, caplog, monkeypatch):
+    monkeypatch.setattr("huton.tasks._workflows.branches.BUSY_S", 1.5)
+    library, asked = trio if worker == "trio" else asyncio, []
 
     @tasks.workflow
     async def flow(context):
@@ -140,14 +139,12 @@ def test_a_busy_branch_delays_the_suspension_for_a_while(library, seconds, is_as
                 nursery.start_soon(ask)
                 await context.event("answer")
 
-    def call():
-        run = flow.enqueue()
-        time.sleep(2 if is_asked else 11)
-        assert (run.info().status, bool(asked)) == ("waiting", is_asked)
+    start_worker_on(tasks, worker)
+    run = flow.enqueue()
+    time.sleep(2)
 
-    with huton.testing.open_cluster(nodes=1) as cluster:
-        cluster.start_main(tasks.work) if library is asyncio else cluster.start_main(tasks.awork, loop="trio")
-        cluster.start_main(call).wait()
+    assert (run.info().status, bool(asked)) == ("waiting", is_asked)
+    assert ("interrupts a branch that is busy" in caplog.text) != is_asked
 
 
 @simulated
@@ -164,7 +161,7 @@ def test_a_workflow_sleeps_until_a_time_even_if_that_has_passed(tasks):
     assert [round(flow.enqueue(now + timedelta(seconds=each)).result()) for each in (-60, 20)] == [60, 0]
 
 
-@simulated
+@in_memory_and_simulated
 def test_the_timeout_of_an_event_holds_without_a_worker(tasks):
     run = tasks.workflow(lambda context: context.event("late", timeout=2)).enqueue()
     tasks.work(burst=True)
@@ -176,7 +173,7 @@ def test_the_timeout_of_an_event_holds_without_a_worker(tasks):
         run.result(0)
 
 
-@simulated
+@in_memory_and_simulated
 def test_retry_repeats_a_saved_failure_but_not_the_cleanup(tasks):
     calls = Counter(cleanup=1)
 
@@ -195,7 +192,7 @@ def test_retry_repeats_a_saved_failure_but_not_the_cleanup(tasks):
     assert (run.retry(), run.result(), calls) == (True, None, {"upload": 2, "cleanup": 2})
 
 
-@simulated
+@in_memory_and_simulated
 def test_progress_renews_the_tries_and_only_progress(tasks):
     calls = Counter()
 
@@ -238,7 +235,7 @@ def test_retrying_all_skips_only_the_failures_that_a_workflow_has_handled(tasks)
     assert calls == {"handled": 1, "reraised": 1, "unhandled": 2}
 
 
-@simulated
+@in_memory_and_simulated
 def test_enqueue_in_a_workflow_happens_once(tasks):
     sent = []
     mail = tasks.task(lambda number: sent.append(number), name="mail")
@@ -277,7 +274,7 @@ def test_enqueue_leaves_a_workflow_its_tries(tasks):
     assert calls == {"step": 2, "task": 2, "a": 1, "b": 1}
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_step_with_a_new_name_in_each_try_is_no_progress(tasks):
     run = tasks.workflow(lambda context: context.step(str(time.time()), int) / 0, backoff=0).enqueue()
     start_worker(tasks)
@@ -288,7 +285,7 @@ def test_a_step_with_a_new_name_in_each_try_is_no_progress(tasks):
 
 
 @pytest.mark.parametrize(("ending", "charges"), [("raises", 2), ("has a bug", 1)])
-@simulated
+@in_memory_and_simulated
 def test_retry_repeats_a_compensated_step_only_if_the_workflow_has_raised_its_failure(tasks, ending, charges):
     calls, fixes = Counter(), []
 
@@ -347,7 +344,7 @@ def test_a_loop_that_catches_everything_does_not_hold_the_worker(tasks):
     assert [run.result(0) for run in runs] == [7, 7]
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_compensated_step_is_not_repeated_by_the_next_try(tasks):
     calls = Counter(refund=1)
 
@@ -420,15 +417,16 @@ def test_a_random_workflow_survives_a_fault_at_each_commit(seed, fault):
     assert random_workflows.check_seed(seed, faults=[fault]) > 10
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("library", [asyncio, trio], ids=["asyncio", "trio"])
+@pytest.mark.parametrize("worker", ["threads", "trio"])
 @pytest.mark.parametrize("winner", ["sleep", "event"])
-def test_a_long_native_sleep_wakes_the_run_when_it_is_due(library, winner):
-    tasks, ended = Tasks("unused"), []
+@in_memory_and_simulated
+def test_a_long_native_sleep_wakes_the_run_when_it_is_due(tasks, worker, winner, monkeypatch):
+    monkeypatch.setattr("huton.tasks._workflows.branches.BUSY_S", 0.2)
+    library, ended = trio if worker == "trio" else asyncio, []
 
     @tasks.workflow(strict=True)
     async def flow(context):
-        choices, winners = {"sleep": partial(library.sleep, 25), "event": partial(context.event, "answer")}, []
+        choices, winners = {"sleep": partial(library.sleep, 5), "event": partial(context.event, "answer")}, []
         if library is asyncio:
             branches = {asyncio.ensure_future(function()): name for name, function in choices.items()}
             done, (loser,) = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
@@ -448,20 +446,16 @@ def test_a_long_native_sleep_wakes_the_run_when_it_is_due(library, winner):
         await context.sleep("replay", 1)
         return winners[0]
 
-    def call():
-        run, began = flow.enqueue(), time.monotonic()
-        time.sleep(12 if winner == "event" else 37)
-        run.send("answer")
-        assert run.result(15) == winner
-        assert [each - began >= 25 for each in ended] == [winner == "sleep"]
+    start_worker_on(tasks, worker)
+    run, began = flow.enqueue(), time.monotonic()
+    time.sleep(2 if winner == "event" else 7)
+    run.send("answer")
 
-    with huton.testing.open_cluster(nodes=1) as cluster:
-        cluster.start_main(tasks.work) if library is asyncio else cluster.start_main(tasks.awork, loop="trio")
-        cluster.start_main(call).wait(within=100)
+    assert run.result(5) == winner
+    assert [each - began >= 5 for each in ended] == [winner == "sleep"]
 
 
-@pytest.mark.slow
-@simulated
+@in_memory_and_simulated
 def test_a_branch_that_sleeps_in_a_loop_stops_waking_the_run(tasks, monkeypatch):
     monkeypatch.setattr("huton.tasks._workflows.branches.BUSY_S", 0.2)
     replays = []
@@ -486,8 +480,7 @@ def test_a_branch_that_sleeps_in_a_loop_stops_waking_the_run(tasks, monkeypatch)
     assert (run.result(1), len(replays)) == (7, 5)
 
 
-@pytest.mark.slow
-@simulated
+@in_memory_and_simulated
 def test_a_native_sleep_does_not_inherit_the_timer_of_an_earlier_one(tasks, monkeypatch):
     monkeypatch.setattr("huton.tasks._workflows.branches.BUSY_S", 0.2)
 

@@ -18,7 +18,7 @@ from huton.tasks._calls.runtimes import ASYNCIO
 from huton.tasks._replay import Replayer
 from tests.tasks import random_deployments
 from tests.tasks.random_workflows import concurrently
-from tests.tasks.simulated import simulated, start_worker, work
+from tests.tasks.simulated import in_memory_and_simulated, simulated, start_worker, work
 from tests.tasks.timeout_styles import with_fail_after, with_timeout, with_wait, with_wait_for
 
 slow = pytest.mark.slow
@@ -54,7 +54,7 @@ async def without_cancelling(seconds, wait):
     return (await asyncio.wait([asyncio.ensure_future(wait())], timeout=seconds))[0]
 
 
-@simulated
+@in_memory_and_simulated
 def test_an_expiry_survives_another_function_and_an_added_step(_tasks):
     run = expired_order(shop(with_timeout, effects := []))
     work(shop(with_wait_for, effects, audits=True), "asyncio")
@@ -66,10 +66,10 @@ def test_an_expiry_survives_another_function_and_an_added_step(_tasks):
     ("limit", "reason"),
     [
         (with_wait, "the wait 'paid' was interrupted by <timeout 1 in _wait at 0>"),
-        pytest.param(without_cancelling, "<timeout 1 in _wait at 0> has expired", marks=slow),
+        (without_cancelling, "<timeout 1 in _wait at 0> has expired"),
     ],
 )
-@simulated
+@in_memory_and_simulated
 def test_a_run_stops_without_its_expired_timeout_and_a_rollback_resumes_it(_tasks, limit, reason):
     run = expired_order(old := shop(limit, effects := []))
     work(shop(without_timeout, effects), "asyncio", 1.2)
@@ -80,9 +80,8 @@ def test_a_run_stops_without_its_expired_timeout_and_a_rollback_resumes_it(_task
     assert (run.result(0), effects) == (None, ["release"])
 
 
-@slow
 @pytest.mark.parametrize("style", ["asyncio", "trio"])
-@simulated
+@in_memory_and_simulated
 def test_a_timeout_in_a_generator_is_refused_once_it_is_due(tasks, style, caplog):
     @tasks.workflow
     async def flow(context):
@@ -102,8 +101,7 @@ def test_a_timeout_in_a_generator_is_refused_once_it_is_due(tasks, style, caplog
         unanswered.result(0)
 
 
-@slow
-@simulated
+@in_memory_and_simulated
 def test_a_timer_is_refused_only_if_it_moves_the_workflow(tasks):
     @tasks.workflow
     async def flow(context, cancels):
@@ -118,9 +116,8 @@ def test_a_timer_is_refused_only_if_it_moves_the_workflow(tasks):
         cancelling.result(0)
 
 
-@slow
 @pytest.mark.parametrize("style", ["awork", "trio"])
-@simulated
+@in_memory_and_simulated
 def test_a_native_timeout_around_a_polling_step_is_refused_once_it_is_due(tasks, style):
     def poll():
         raise Retry(0.5, use_try=False)
@@ -173,8 +170,7 @@ def test_a_busy_branch_reaches_its_step(tasks, style):
     assert sorted(sent) == cases
 
 
-@slow
-@simulated
+@in_memory_and_simulated
 def test_a_wait_that_a_bug_has_cancelled_continues_after_the_fix(tasks):
     fixes = []
 
@@ -226,9 +222,8 @@ def test_an_enqueued_value_may_gain_fields_after_its_run_was_deleted(_tasks):
     assert (run.result(0), mails) == (None, [7])
 
 
-@slow
 @pytest.mark.parametrize("limit", [0.5, 60])
-@simulated
+@in_memory_and_simulated
 def test_a_removed_enqueue_does_not_fail_the_next_one(tasks, limit):
     mails, greetings = [], ["welcome"]
     mail = tasks.task(lambda subject: mails.append(subject), name="mail")
@@ -250,12 +245,11 @@ def test_a_removed_enqueue_does_not_fail_the_next_one(tasks, limit):
     assert (run.result(0), mails) == (None, ["welcome", "invoice"])
 
 
-@slow
 @pytest.mark.parametrize(
     ("style", "limit"),
     [*product(["asyncio", "awork"], [with_wait_for, with_wait]), ("awork", with_timeout), ("trio", with_fail_after)],
 )
-@simulated
+@in_memory_and_simulated
 def test_reordered_branches_keep_their_deadlines(tasks, style, limit):
     limits, expired = [("payment", 1), ("review", 100)], []
 
@@ -288,7 +282,7 @@ def test_random_edits_within_a_block_forget_no_wait(seed):
 
 
 @pytest.mark.parametrize(("kind", "verdict"), [(int, "same"), (list, "unchecked")])
-@simulated
+@in_memory_and_simulated
 def test_a_dry_run_does_not_vouch_for_an_unread_result_that_does_not_fit(tasks, kind, verdict):
     def deploy(tasks, kind):
         def price():
@@ -312,7 +306,7 @@ def test_a_dry_run_does_not_vouch_for_an_unread_result_that_does_not_fit(tasks, 
     assert Replayer(new, ASYNCIO, 60).check(run.id).verdict == verdict
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_dry_run_leaves_an_unread_event_unchecked(tasks):
     @tasks.workflow
     def flow(context):
@@ -329,7 +323,7 @@ def test_a_dry_run_leaves_an_unread_event_unchecked(tasks):
 
 
 @pytest.mark.parametrize(("has_hook", "verdict"), [(True, "unchecked"), (False, "broken")])
-@simulated
+@in_memory_and_simulated
 def test_a_dry_run_does_not_blame_the_code_for_the_hooks_that_it_skips(tasks, has_hook, verdict):
     clients = {"mail": int}
     if has_hook:

@@ -16,10 +16,8 @@ from huton.tasks._calls.runtimes import ASYNCIO, TRIO, complete, current_runtime
 from huton.tasks._replay import Replayer
 from tests.tasks import random_deployments
 from tests.tasks.random_workflows import resolved
-from tests.tasks.simulated import simulated, work
+from tests.tasks.simulated import in_memory_and_simulated, work
 from tests.tasks.timeout_styles import with_fail_after, with_timeout, with_wait_for
-
-pytestmark = pytest.mark.slow
 
 
 async def named(context, body):
@@ -106,7 +104,7 @@ def finish(tasks, style, run):
 
 
 @pytest.mark.parametrize(("style", "limit"), [*NATIVE, *NAMED, *SIBLINGS])
-@simulated
+@in_memory_and_simulated
 def test_a_skipped_call_is_skipped_again(_tasks, style, limit):
     tasks = shop(style, limit, mails := [])
     finish(tasks, style, skip_shipping(tasks, style))
@@ -116,7 +114,7 @@ def test_a_skipped_call_is_skipped_again(_tasks, style, limit):
 
 @pytest.mark.parametrize("last", ["closed", "packed", None])
 @pytest.mark.parametrize(("style", "limit"), [("plain", named), ("trio", named), ("asyncio", native)])
-@simulated
+@in_memory_and_simulated
 def test_a_skipped_call_may_gain_fields(_tasks, style, limit, last):
     run = skip_shipping(shop(style, limit, mails := [], last=last), style)
     finish(shop(style, limit, mails, last=last, fields=[("note", str, "")]), style, run)
@@ -125,7 +123,7 @@ def test_a_skipped_call_may_gain_fields(_tasks, style, limit, last):
 
 
 @pytest.mark.parametrize(("style", "limit"), [("asyncio", native), ("trio", sibling)])
-@simulated
+@in_memory_and_simulated
 def test_a_run_without_a_replay_log_skips_the_call_again(_tasks, style, limit):
     tasks = shop(style, limit, mails := [])
     with pytest.MonkeyPatch.context() as patch:
@@ -137,7 +135,7 @@ def test_a_run_without_a_replay_log_skips_the_call_again(_tasks, style, limit):
 
 
 @pytest.mark.parametrize(("style", "limit"), [*NAMED, ("asyncio", native)])
-@simulated
+@in_memory_and_simulated
 def test_removing_the_timeout_of_a_skipped_call_stops_the_run(_tasks, style, limit):
     run = skip_shipping(tasks := shop(style, limit, mails := []), style)
     edited = shop(style, unlimited, mails)
@@ -151,7 +149,7 @@ def test_removing_the_timeout_of_a_skipped_call_stops_the_run(_tasks, style, lim
 
 
 @pytest.mark.parametrize(("style", "limit"), [*NATIVE, *NAMED[1:], *SIBLINGS])
-@simulated
+@in_memory_and_simulated
 def test_a_slow_call_is_interrupted_again(_tasks, style, limit, monkeypatch):
     tasks, add, delays = shop(style, limit, mails := [], waits=False), Task._add, [2]
 
@@ -168,7 +166,7 @@ def test_a_slow_call_is_interrupted_again(_tasks, style, limit, monkeypatch):
 
 
 @pytest.mark.parametrize(("style", "limit"), [("asyncio", native), ("trio", named), ("asyncio", sibling)])
-@simulated
+@in_memory_and_simulated
 def test_a_later_cancellation_does_not_hide_changing_arguments(tasks, style, limit):
     send = tasks.task(lambda _at: None, name="send")
 
@@ -188,7 +186,7 @@ def test_a_later_cancellation_does_not_hide_changing_arguments(tasks, style, lim
         run.result(0)
 
 
-@simulated
+@in_memory_and_simulated
 def test_the_next_try_makes_a_call_that_a_failure_has_cancelled(tasks):
     mails, divisors = [], [1, 0]
     send = tasks.task(lambda subject: mails.append(subject), name="send")
@@ -209,7 +207,7 @@ def test_the_next_try_makes_a_call_that_a_failure_has_cancelled(tasks):
     assert (run.result(0), sorted(mails)) == (1, ["closed", "packed"])
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_call_in_a_cancelled_scope_returns_in_no_replay(tasks):
     send = tasks.task(lambda: None, name="send")
 
@@ -227,5 +225,6 @@ def test_a_call_in_a_cancelled_scope_returns_in_no_replay(tasks):
     assert run.result(0)
 
 
+@pytest.mark.slow
 def test_a_timeout_that_expires_together_with_a_sleep():
     assert random_deployments.check_seed(14391837).total() == random_deployments.ROUNDS

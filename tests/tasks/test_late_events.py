@@ -12,9 +12,7 @@ from huton.tasks import EventTimeout, TaskFailed
 from huton.tasks._calls.runtimes import complete
 from tests.tasks import timeout_styles
 from tests.tasks.random_workflows import resolved
-from tests.tasks.simulated import simulated, work
-
-pytestmark = pytest.mark.slow
+from tests.tasks.simulated import in_memory_and_simulated, simulated, work
 
 every_style = pytest.mark.parametrize("style", ["plain", "asyncio", "trio"])
 
@@ -25,7 +23,7 @@ def declare(tasks, style, flow):
 
 
 @every_style
-@simulated
+@in_memory_and_simulated
 def test_each_replay_reads_the_event_in_the_same_wait(tasks, style):
     seen = []
 
@@ -46,7 +44,7 @@ def test_each_replay_reads_the_event_in_the_same_wait(tasks, style):
 
 
 @pytest.mark.parametrize("limit", ["with_timeout", "with_wait_for", "with_wait", "with_fail_after"])
-@simulated
+@in_memory_and_simulated
 def test_a_native_timeout_leaves_the_event_for_another_wait(tasks, limit):
     style = "trio" if limit == "with_fail_after" else "asyncio"
 
@@ -63,7 +61,7 @@ def test_a_native_timeout_leaves_the_event_for_another_wait(tasks, limit):
 
 
 @every_style
-@simulated
+@in_memory_and_simulated
 def test_the_second_wait_has_its_own_deadline_and_a_retry_starts_it_again(tasks, style):
     async def flow(context):
         with suppress(TimeoutError), context.timeout("payment", 1):
@@ -90,7 +88,7 @@ def test_the_second_wait_has_its_own_deadline_and_a_retry_starts_it_again(tasks,
 
 
 @every_style
-@simulated
+@in_memory_and_simulated
 def test_a_saved_event_timeout_is_final(tasks, style):
     """No worker runs until both deadlines have passed, so the block interrupts the wait, and its timeout is saved."""
 
@@ -111,7 +109,7 @@ def test_a_saved_event_timeout_is_final(tasks, style):
 
 
 @pytest.mark.parametrize("first_wait", ["returned", "timed out", "in progress"])
-@simulated
+@in_memory_and_simulated
 def test_a_wait_that_was_not_interrupted_uses_up_the_name(tasks, first_wait):
     async def flow(context):
         if first_wait == "in progress":
@@ -131,7 +129,7 @@ def test_a_wait_that_was_not_interrupted_uses_up_the_name(tasks, first_wait):
 
 @every_style
 @pytest.mark.parametrize("stops", [False, True])
-@simulated
+@in_memory_and_simulated
 def test_a_child_outlives_the_timeout_of_its_parent(tasks, style, stops):
     slow = tasks.workflow(lambda context: context.sleep("work", 3), name="slow")
 
@@ -152,6 +150,7 @@ def test_a_child_outlives_the_timeout_of_its_parent(tasks, style, stops):
     assert child.info().status == ("cancelled" if stops else "successful")
 
 
+@pytest.mark.slow
 @simulated
 def test_a_child_outlives_the_time_limit_of_its_parent(tasks):
     slow, children = tasks.workflow(lambda context: context.sleep("work", 3), name="slow"), []

@@ -14,7 +14,7 @@ from huton.tasks import EventTimeout, StepFailed, TaskFailed, Tasks
 from huton.tasks._calls.runtimes import ASYNCIO
 from huton.tasks._replay import Replayer
 from tests.tasks import native_programs
-from tests.tasks.simulated import simulated, start_worker, start_worker_on
+from tests.tasks.simulated import in_memory_and_simulated, simulated, start_worker, start_worker_on
 
 
 @pytest.mark.slow
@@ -28,7 +28,7 @@ def test_a_timeout_that_expires_by_itself_in_a_replay_does_not_stop_the_run():
     assert not native_programs.broken(native_programs.check([90, 184, 276]))
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_timeout_around_steps_alone_expires_in_every_replay(tasks):
     seen = []
 
@@ -72,10 +72,9 @@ CHANGES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strict", [False, True])
 @pytest.mark.parametrize("change", CHANGES)
-@simulated
+@in_memory_and_simulated
 def test_a_second_path_warns_once_or_stops_until_a_rollback(tasks, caplog, change, strict):
     effects, (before, after, action) = [], CHANGES[change]
     (old, flow), (new, _) = deploy(effects, before, strict=strict), deploy(effects, after, strict=strict)
@@ -100,7 +99,7 @@ def test_a_second_path_warns_once_or_stops_until_a_rollback(tasks, caplog, chang
         assert [f"{action} without reaching the saved step" in each for each in info.warnings] == [True]
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_strict_run_accepts_a_step_after_its_saved_ones(tasks):
     effects = []
     old, flow = deploy(effects, ["step a"], strict=True)
@@ -113,7 +112,7 @@ def test_a_strict_run_accepts_a_step_after_its_saved_ones(tasks):
 
 
 @pytest.mark.parametrize("strict", [False, True])
-@simulated
+@in_memory_and_simulated
 def test_a_timeout_that_expires_between_steps_is_noticed(tasks, strict):
     effects = []
 
@@ -147,7 +146,7 @@ def test_a_replay_that_fails_after_losing_nested_timeouts_is_reported(monkeypatc
 
 
 @pytest.mark.parametrize("strict", [False, True])
-@simulated
+@in_memory_and_simulated
 def test_a_replay_that_fails_for_lack_of_a_cancelled_result_is_reported(tasks, strict):
     @tasks.workflow(strict=strict)
     async def flow(context):
@@ -172,7 +171,7 @@ def test_a_replay_that_fails_for_lack_of_a_cancelled_result_is_reported(tasks, s
 
 
 @pytest.mark.parametrize("was_caught", [False, True])
-@simulated
+@in_memory_and_simulated
 def test_a_strict_run_stops_only_for_an_error_that_an_earlier_replay_has_gone_past(tasks, was_caught):
     replays = []
 
@@ -194,6 +193,11 @@ def test_a_strict_run_stops_only_for_an_error_that_an_earlier_replay_has_gone_pa
     assert (info.status == "failed", "ReplayMismatch" in info.errors[-1]) == (not was_caught, was_caught)
 
 
+async def uncancellable_sleep(seconds):
+    with trio.CancelScope(shield=True):
+        await trio.sleep(seconds)
+
+
 def start_late_call(tasks, worker, method, delays, *, strict, catches_error=False):
     """Start a run that makes a call within a deadline of 1 s, each time after the next of *delays*."""
     expiries, mail = [], tasks.task(lambda: None, name="mail", queue="mail")
@@ -204,7 +208,7 @@ def start_late_call(tasks, worker, method, delays, *, strict, catches_error=Fals
             with suppress(EventTimeout):
                 await context.event("coupon", timeout=0.1)
         with trio.move_on_after(1) as scope:
-            await trio.to_thread.run_sync(time.sleep, delays.pop(0) if delays else 0)
+            await uncancellable_sleep(delays.pop(0) if delays else 0)
             if method == "transact":
                 await context.transact("offer", lambda _: None)
             else:
@@ -216,11 +220,10 @@ def start_late_call(tasks, worker, method, delays, *, strict, catches_error=Fals
     return flow.enqueue(), expiries
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("worker", ["trio"])
 @pytest.mark.parametrize("strict", [False, True])
 @pytest.mark.parametrize("method", ["enqueue", "transact", "start"])
-@simulated
+@in_memory_and_simulated
 def test_a_cancelled_call_is_cancelled_again_or_reported(tasks, worker, method, strict):
     run, expiries = start_late_call(tasks, worker, method, [1.1], strict=strict)
     run.result(10)
@@ -232,9 +235,8 @@ def test_a_cancelled_call_is_cancelled_again_or_reported(tasks, worker, method, 
         assert (expiries, ["had cancelled" in each for each in info.warnings]) == ([True, False], [True])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("worker", ["trio"])
-@simulated
+@in_memory_and_simulated
 def test_a_call_that_is_cancelled_after_a_caught_error_is_cancelled_again(tasks, worker):
     run, expiries = start_late_call(tasks, worker, "transact", [1.1], strict=True, catches_error=True)
     run.result(10)
@@ -242,9 +244,8 @@ def test_a_call_that_is_cancelled_after_a_caught_error_is_cancelled_again(tasks,
     assert expiries == [True, True]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("worker", ["trio"])
-@simulated
+@in_memory_and_simulated
 def test_a_strict_run_stops_if_the_cancellation_comes_too_late(tasks, worker, monkeypatch):
     monkeypatch.setattr("huton.tasks._workflows.steps.BUSY_S", 0.2)
     run, expiries = start_late_call(tasks, worker, "transact", [1.1], strict=True)
@@ -254,9 +255,8 @@ def test_a_strict_run_stops_if_the_cancellation_comes_too_late(tasks, worker, mo
     assert "would finish the call 'offer', which the workflow had cancelled" in run.info().errors[-1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("worker", ["trio"])
-@simulated
+@in_memory_and_simulated
 def test_a_saved_call_that_only_a_replay_cancels_is_reported(tasks, worker):
     run, expiries = start_late_call(tasks, worker, "enqueue", [0, 1.1], strict=False)
     run.result(10)
@@ -265,10 +265,9 @@ def test_a_saved_call_that_only_a_replay_cancels_is_reported(tasks, worker):
     assert "without reaching the saved step 'enqueue " in run.info().warnings[0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("worker", ["trio"])
 @pytest.mark.parametrize("error", ["in a step", "outside a step"])
-@simulated
+@in_memory_and_simulated
 def test_a_cancelled_call_is_remembered_despite_an_unrelated_error(tasks, worker, error):
     expiries = []
 
@@ -279,7 +278,7 @@ def test_a_cancelled_call_is_remembered_despite_an_unrelated_error(tasks, worker
     @tasks.workflow(backoff=0)
     async def flow(context):
         with trio.move_on_after(1) as scope:
-            await trio.to_thread.run_sync(time.sleep, 0 if expiries else 1.1)
+            await uncancellable_sleep(0 if expiries else 1.1)
             await context.transact("offer", lambda _: None)
         expiries.append(scope.cancelled_caught)
         if error == "in a step":
@@ -297,9 +296,8 @@ def test_a_cancelled_call_is_remembered_despite_an_unrelated_error(tasks, worker
     assert (expiries[:2], ["had cancelled" in each for each in run.info().warnings]) == ([True, False], [True])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cleanup_fails", [False, True])
-@simulated
+@in_memory_and_simulated
 def test_a_call_that_an_error_has_cancelled_may_finish_after_a_cleanup_step(tasks, cleanup_fails):
     tries = []
 
@@ -323,8 +321,7 @@ def test_a_call_that_an_error_has_cancelled_may_finish_after_a_cleanup_step(task
     assert (flow.enqueue().result(5), len(tries)) == (7, 2)
 
 
-@pytest.mark.slow
-@simulated
+@in_memory_and_simulated
 def test_a_step_that_an_error_has_cancelled_before_a_cleanup_step_waits_for_a_retry(tasks):
     """Repeating it unasked could change the path, because the workflow may have cancelled it on purpose."""
     divisors = [1, 1, 1, 0]
@@ -353,7 +350,7 @@ def test_a_step_that_an_error_has_cancelled_before_a_cleanup_step_waits_for_a_re
 
 
 @pytest.mark.parametrize("has_cleanup", [False, True])
-@simulated
+@in_memory_and_simulated
 def test_a_call_that_a_failed_try_has_cancelled_may_finish(tasks, has_cleanup):
     errors = [ConnectionError()]
 
@@ -398,9 +395,8 @@ def test_own_loop_fails_a_run_whose_timeout_in_a_generator_is_due_under_awork(ta
     assert run.info().status == "failed"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_native", [False, True])
-@simulated
+@in_memory_and_simulated
 def test_a_heartbeat_stops_a_strict_run_only_with_a_native_sleep(tasks, is_native):
     @tasks.workflow(strict=True)
     async def flow(context):
@@ -425,7 +421,7 @@ def test_a_heartbeat_stops_a_strict_run_only_with_a_native_sleep(tasks, is_nativ
 
 
 @pytest.mark.parametrize("strict", [False, True])
-@simulated
+@in_memory_and_simulated
 def test_a_branch_that_is_on_its_way_to_a_saved_step_raises_no_alarm(tasks, strict):
     @tasks.workflow(strict=strict)
     async def flow(context):
@@ -446,8 +442,7 @@ def test_a_branch_that_is_on_its_way_to_a_saved_step_raises_no_alarm(tasks, stri
     assert (run.info().errors, run.info().warnings) == ([], [])
 
 
-@pytest.mark.slow
-@simulated
+@in_memory_and_simulated
 def test_a_branch_that_is_always_busy_does_not_hide_a_second_path(tasks):
     names = ["accept", "reject"]
 
@@ -469,7 +464,7 @@ def test_a_branch_that_is_always_busy_does_not_hide_a_second_path(tasks):
 
 
 @pytest.mark.parametrize("reaction", ["step", "enqueue"])
-@simulated
+@in_memory_and_simulated
 def test_a_strict_run_may_skip_its_reaction_to_a_failure_that_is_repeated(tasks, reaction):
     divisors, notify = [1, 0], tasks.task(lambda: None, name="notify")
 
@@ -492,10 +487,9 @@ def test_a_strict_run_may_skip_its_reaction_to_a_failure_that_is_repeated(tasks,
     assert len(run.info().warnings) == (reaction == "step")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strict", [False, True])
 @pytest.mark.parametrize("reaction", ["step", "enqueue"])
-@simulated
+@in_memory_and_simulated
 def test_a_retry_warns_once_it_has_gone_past_a_compensation(tasks, caplog, reaction, strict):
     divisors, refund = [1, 0, 0], tasks.task(lambda: None, name="refund")
 
@@ -519,7 +513,7 @@ def test_a_retry_warns_once_it_has_gone_past_a_compensation(tasks, caplog, react
     assert caplog.text.count("may have changed its path") == 1
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_retry_that_reaches_its_saved_cleanup_does_not_warn(tasks):
     divisors = [1, 0]
 

@@ -13,10 +13,10 @@ import trio
 import huton
 from huton._runtime.runs.admin import reads
 from huton._runtime.runs.records import State, keys_of
-from huton.tasks import TaskFailed, Tasks
+from huton.tasks import TaskFailed
 from huton.tasks._workflows import timeouts
 from tests.tasks.random_workflows import concurrently
-from tests.tasks.simulated import simulated, start_worker
+from tests.tasks.simulated import in_memory_and_simulated, simulated, start_worker, start_worker_on
 from tests.tasks.timeout_styles import with_fail_after, with_timeout, with_wait, with_wait_for
 
 
@@ -116,16 +116,10 @@ async def move_on_events(worker, move, events):
     return count
 
 
-def run_with_worker(tasks, worker, client):
-    with huton.testing.open_cluster(nodes=1) as cluster:
-        cluster.start_main(tasks.work) if worker == "threads" else cluster.start_main(tasks.awork, loop=worker)
-        cluster.start_main(client).wait()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("limit", LIMITS)
-def test_a_timeout_covers_all_waits_in_its_block_and_ends_alike_in_every_replay(limit):
-    tasks, outcomes = Tasks("unused"), {"in time": [], "late": []}
+@pytest.mark.parametrize(("limit", "worker"), LIMITS.items())
+@in_memory_and_simulated
+def test_a_timeout_covers_all_waits_in_its_block_and_ends_alike_in_every_replay(tasks, limit, worker):
+    outcomes = {"in time": [], "late": []}
 
     @tasks.workflow(tries=1)
     async def flow(context, name):
@@ -138,25 +132,23 @@ def test_a_timeout_covers_all_waits_in_its_block_and_ends_alike_in_every_replay(
         outcomes[name].append((answer, round(await context.step("end", time.time) - began)))
         await context.sleep("rest", 4)
 
-    def client():
-        runs = [flow.enqueue(name) for name in outcomes]
+    start_worker_on(tasks, worker)
+    runs = [flow.enqueue(name) for name in outcomes]
+    time.sleep(2)
+    for run, expected in zip(runs, [("sleeping", "pause"), ("waiting", "answer")], strict=True):
+        assert (runs[1].info().status, runs[1].info().waiting_for) == expected
         time.sleep(2)
-        for run, expected in zip(runs, [("sleeping", "pause"), ("waiting", "answer")], strict=True):
-            assert (runs[1].info().status, runs[1].info().waiting_for) == expected
-            time.sleep(2)
-            assert run.send("answer", "yes")
-        for run in runs:
-            run.result(timeout=10)
-
-    run_with_worker(tasks, LIMITS[limit], client)
+        assert run.send("answer", "yes")
+    for run in runs:
+        run.result(timeout=10)
 
     assert outcomes == {"in time": [("yes", 4)] * 2, "late": [(None, 5)] * 2}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("worker", ["threads", "asyncio", "trio"])
-def test_nested_and_concurrent_timeouts_each_end_at_their_own_time(worker):
-    tasks, limit = Tasks("unused"), with_move_on_after if worker == "trio" else with_timeout
+@in_memory_and_simulated
+def test_nested_and_concurrent_timeouts_each_end_at_their_own_time(tasks, worker):
+    limit = with_move_on_after if worker == "trio" else with_timeout
 
     @tasks.workflow(tries=1)
     async def flow(context):
@@ -174,16 +166,16 @@ def test_nested_and_concurrent_timeouts_each_end_at_their_own_time(worker):
         await concurrently(*[partial(branch, *arm) for arm in [("long", 6), ("outer", 4, nested), ("short", 3)]])
         return ends
 
-    def client():
-        assert flow.enqueue().result(timeout=10) == {"first": 1, "second": 2, "short": 3, "outer": 4, "long": 6}
-
-    run_with_worker(tasks, worker, client)
+    start_worker_on(tasks, worker)
+    assert flow.enqueue().result(timeout=10) == {"first": 1, "second": 2, "short": 3, "outer": 4, "long": 6}
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("limit", [with_timeout, with_wait, with_move_on_after])
-def test_a_timeout_beside_a_running_step_expires_in_every_replay(limit):
-    tasks, seen = Tasks("unused"), []
+@pytest.mark.parametrize(
+    ("limit", "worker"), [(each, LIMITS[each]) for each in (with_timeout, with_wait, with_move_on_after)]
+)
+@in_memory_and_simulated
+def test_a_timeout_beside_a_running_step_expires_in_every_replay(tasks, limit, worker):
+    seen = []
 
     @tasks.workflow(tries=1)
     async def flow(context):
@@ -196,21 +188,19 @@ def test_a_timeout_beside_a_running_step_expires_in_every_replay(limit):
         await concurrently(ask, work)
         await context.sleep("pause", 1)
 
-    def client():
-        run = flow.enqueue()
-        time.sleep(1.5)
-        run.send("a", "late")
-        run.result(timeout=10)
-
-    run_with_worker(tasks, LIMITS[limit], client)
+    start_worker_on(tasks, worker)
+    run = flow.enqueue()
+    time.sleep(1.5)
+    run.send("a", "late")
+    run.result(timeout=10)
 
     assert seen == [None, None, "done"] * 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("worker", ["asyncio", "trio"])
-def test_a_moved_deadline_holds_in_every_replay(worker):
-    tasks, outcomes = Tasks("unused"), {name: [] for name in MOVES}
+@in_memory_and_simulated
+def test_a_moved_deadline_holds_in_every_replay(tasks, worker):
+    outcomes = {name: [] for name in MOVES}
 
     @tasks.workflow(tries=1)
     async def flow(context, name):
@@ -219,22 +209,19 @@ def test_a_moved_deadline_holds_in_every_replay(worker):
         outcomes[name].append((count, round(await context.step("end", time.time) - began)))
         await context.sleep("rest", 3)
 
-    def client():
-        runs = [flow.enqueue(name) for name in MOVES]
-        for event in "ab":
-            time.sleep(2)
-            for run in runs:
-                run.send(event)
+    start_worker_on(tasks, worker)
+    runs = [flow.enqueue(name) for name in MOVES]
+    for event in "ab":
+        time.sleep(2)
         for run in runs:
-            run.result(timeout=15)
-
-    run_with_worker(tasks, worker, client)
+            run.send(event)
+    for run in runs:
+        run.result(timeout=15)
 
     assert outcomes == {name: [(1 if end < 4 else 2, end)] * 2 for name, (_, end) in MOVES.items()}
 
 
-@pytest.mark.slow
-@simulated
+@in_memory_and_simulated
 def test_a_deadline_moves_as_of_its_event_although_the_old_one_passes_without_a_worker(tasks):
     @tasks.workflow(tries=1)
     async def flow(context, name):
@@ -256,7 +243,7 @@ def test_a_deadline_moves_as_of_its_event_although_the_old_one_passes_without_a_
     assert [run.result(10) for run in runs] == [2, 2]
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_timeout_that_is_switched_off_does_not_expire(tasks):
     @tasks.workflow(tries=1)
     async def flow(context):
@@ -290,7 +277,7 @@ def test_a_summary_names_the_step_within_a_timeout(tasks):
     assert summary["waiting"] == {"kind": "sleep", "name": "night", "until": state.wakes_at}
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_timeout_holds_without_a_worker_and_a_retry_starts_it_again(tasks):
     @tasks.workflow(tries=1)
     async def flow(context):
@@ -310,7 +297,7 @@ def test_a_timeout_holds_without_a_worker_and_a_retry_starts_it_again(tasks):
     assert [early.result(0), late.result(0)] == [1, 2]
 
 
-@simulated
+@in_memory_and_simulated
 def test_a_loop_that_polls_too_often_fails_its_run(tasks, monkeypatch):
     monkeypatch.setattr(timeouts, "EXPIRED_MAX", 2)
 
