@@ -2,7 +2,7 @@
 
 The contexts, the worker's ``execute`` and ``RunStore`` are the real ones. A dict takes the place of the bucket, and a
 list that of the queue. Jobs run one at a time, on virtual time, and the test continues only between them. There are no
-leases, limits, TTLs, watches or time limits of tasks, and only a plain step may use a thread.
+leases, limits, TTLs or time limits of tasks, and only a plain step may use a thread.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import time
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar, copy_context
 from functools import partial
-from itertools import count
+from itertools import count, groupby
 from math import inf
 from queue import SimpleQueue
 from random import Random
@@ -66,7 +66,7 @@ class Bucket:
     """What ``RunStore`` needs of a bucket."""
 
     def __init__(self):
-        self.entries, self.revision = {}, 1
+        self.entries, self.revision, self.changes = {}, 1, []
 
     def get(self, key):
         return self.get_many([key])[0] and self.entries[_encode(key)].value
@@ -80,6 +80,7 @@ class Bucket:
     def set(self, key, value, ttl=None):
         old = self.entries.get(key := _encode(key))
         self.entries[key] = Entry(key, value, old.create_revision if old else self.revision, self.revision)
+        self.changes.append(SimpleNamespace(kind="set", key=key, value=value, mod_revision=self.revision))
 
     def set_many(self, items, ttl=None):
         for key, value in items.items():
@@ -87,12 +88,39 @@ class Bucket:
 
     def delete(self, *keys):
         for key in keys:
-            self.entries.pop(_encode(key), None)
+            if entry := self.entries.pop(_encode(key), None):
+                self.changes.append(
+                    SimpleNamespace(kind="deleted", key=entry.key, value=None, mod_revision=self.revision)
+                )
 
     def expire(self, key, ttl=None):
         pass
 
     persist = expire
+
+    def watch(self, prefix, since):
+        return Watch(
+            [each for each in self.changes if each.key.startswith(prefix.encode()) and each.mod_revision > since]
+        )
+
+
+class Watch:
+    """Delivers *changes*, in one batch for each revision."""
+
+    def __init__(self, changes):
+        self._batches = groupby(changes, lambda change: change.mod_revision)
+
+    def __enter__(self):
+        return self
+
+    def next(self, timeout):
+        for revision, changes in self._batches:
+            return SimpleNamespace(reset=False, revision=revision, changes=list(changes))
+        time.sleep(timeout)
+        raise TimeoutError
+
+    def close(self):
+        pass
 
 
 def _encode(key):
@@ -115,8 +143,8 @@ class Memory:
     """The node, its transactions, its clock, and the supervisor of its worker.
 
     Attributes:
-        commits: how many transactions have ended.
-        attempts: those of all replays so far.
+        commits: how many transactions the worker has made.
+        crash_at: after this many, the current job can commit nothing more, and is delivered again.
         latency_s: see ``LATENCY_S``.
     """
 
@@ -124,7 +152,7 @@ class Memory:
 
     def __init__(self):
         self.clock = trio.testing.MockClock(autojump_threshold=0)
-        self.commits, self.attempts, self.latency_s = 0, [], LATENCY_S
+        self.commits, self.crash_at, self.latency_s = 0, inf, LATENCY_S
         self._bucket, self._jobs, self._numbers = Bucket(), [], count(1)
         self._worker, self._style, self._is_working = None, "asyncio", False
 
@@ -133,22 +161,24 @@ class Memory:
     def bucket(self, _name):
         return self._bucket
 
-    def queue(self, name, *, tries, **_options):
+    def queue(self, name, tries=None, **_options):
         def put(data, delay, priority):
             self._jobs.append(Job(name, data, time.monotonic() + delay, tries, next(self._numbers)))
 
-        return SimpleNamespace(put=put)
+        return SimpleNamespace(put=put, delete=lambda _id: None)  # A worker skips an obsolete job.
 
-    def transact(self, function):
-        entries, jobs = self._bucket.entries.copy(), self._jobs.copy()
+    def transact(self, function, holding=None):
+        if holding is not None and self.commits >= self.crash_at:
+            raise huton.LeaseLost("the worker has crashed")
+        entries, changes, jobs = self._bucket.entries.copy(), self._bucket.changes.copy(), self._jobs.copy()
         self._bucket.revision += 1
         try:
             return function(self)
         except BaseException:
-            self._bucket.entries, self._jobs = entries, jobs
+            self._bucket.entries, self._bucket.changes, self._jobs = entries, changes, jobs
             raise
         finally:
-            self.commits += 1
+            self.commits += holding is not None
 
     async def request(self, runtime, function):
         await runtime.sleep(self.latency_s)
@@ -176,12 +206,12 @@ class Memory:
             outcome = execute(application, self, Delivery(job.data, None, token, job.attempt, job.tries))
             self._is_working = False
             if outcome.action in ("retry", "release"):
+                self.crash_at = inf if self.commits >= self.crash_at else self.crash_at
                 job.due = time.monotonic() + (outcome.delay or 0)
                 self._jobs.append(job)
         raise AssertionError(f"the worker is still busy after {JOBS_MAX} jobs")
 
     async def call(self, _runtime, attempt, _state, function):
-        self.attempts.append(attempt)
         running = Running()
 
         def main():
@@ -289,8 +319,8 @@ def open_memory():
         real = getattr(time, name)
         return mock.patch.object(time, name, lambda *args: (function if current.get() is memory else real)(*args))
 
-    async def transact(connection, runtime, change, *_):
-        return await memory.request(runtime, lambda: memory.transact(lambda it: change(connection.store(it))))
+    async def transact(connection, runtime, change, holding=None, _known=None):
+        return await memory.request(runtime, partial(memory.transact, lambda it: change(connection.store(it)), holding))
 
     async def node_for(_connection, _runtime):
         return memory

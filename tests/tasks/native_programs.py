@@ -52,6 +52,8 @@ import trio
 
 import huton
 from huton.tasks import EventTimeout, StepFailed, Tasks
+from tests.tasks.in_memory import open_memory
+from tests.tasks.simulated import start_worker_on
 
 WORKERS = ("threads", "asyncio", "trio")
 LEAVES = ("step", "step", "plain", "sleep", "retried", "rejected")
@@ -281,8 +283,8 @@ def has_stopped(info):
     return not info.finished_at and any("ReplayMismatch" in each for each in info.errors)
 
 
-def check(seeds):
-    """Return the verdict for each of *seeds*, which must share a kind of worker."""
+def check(seeds, *, in_memory=False):
+    """Return the verdict for each of *seeds*, which must share a kind of worker. In memory, pass one at a time."""
     tasks = Tasks("unused")
     child = tasks.task(lambda name: None, name="child")
     programs = {seed: attrs.evolve(Program.of(seed), child=child) for seed in seeds}
@@ -304,12 +306,17 @@ def check(seeds):
         return infos
 
     (worker,) = {each.worker for each in programs.values()}
-    with huton.testing.open_cluster(nodes=1) as cluster:
-        if worker == "threads":
-            cluster.start_main(partial(tasks.work, concurrency=len(programs)))
-        else:
-            cluster.start_main(partial(tasks.awork, concurrency=len(programs)), loop=worker)
-        infos = cluster.start_main(client).wait(within=100)["n1"]
+    if in_memory:
+        with open_memory():
+            start_worker_on(tasks, worker)
+            infos = client()
+    else:
+        with huton.testing.open_cluster(nodes=1) as cluster:
+            if worker == "threads":
+                cluster.start_main(partial(tasks.work, concurrency=len(programs)))
+            else:
+                cluster.start_main(partial(tasks.awork, concurrency=len(programs)), loop=worker)
+            infos = cluster.start_main(client).wait(within=100)["n1"]
     return {seed: programs[seed].verdict(info) for seed, info in infos.items()}
 
 

@@ -23,7 +23,6 @@ import time
 from collections import Counter
 from contextlib import contextmanager, suppress
 from dataclasses import make_dataclass
-from functools import partial
 from random import Random
 
 import attrs
@@ -34,7 +33,9 @@ from huton.tasks import Tasks
 from huton.tasks._calls.attempt import current_attempt
 from huton.tasks._calls.runtimes import ASYNCIO, TRIO
 from huton.tasks._replay import Replayer
+from tests.tasks.in_memory import open_memory
 from tests.tasks.random_workflows import concurrently
+from tests.tasks.simulated import work
 
 STYLES = ("plain", "asyncio", "trio", "awork")
 WAITS = ("event", "sleep", "first")
@@ -209,12 +210,7 @@ class World:
         """Make a worker replay *run*, and return whether it has stopped."""
         store = tasks._connection.store
         tasks.node.transact(lambda it: wake(store(it), run.id))
-        if self.style == "trio":
-            trio.run(partial(tasks.awork, burst=True))
-        elif self.style == "awork":
-            asyncio.run(tasks.awork(burst=True))
-        else:
-            tasks.work(burst=True)
+        work(tasks, self.style)
         for attempt, name, ending in self.seen:
             assert self.endings.get(name, ending) == ending, f"{name} ended with {self.endings[name]}, then {ending}"
             if attempt.refusal is None:  # A replay that stops saves nothing, and has begun no step on that basis.
@@ -308,10 +304,13 @@ def play_in_block(random, world):
     return Counter([(verdict, has_stopped)])
 
 
-def check_seed(seed, scenario=play):
+def check_seed(seed, scenario=play, *, in_memory=False):
     """Return the number of deployments by their verdict, and by whether they have stopped the run."""
     world = World(STYLES[seed % len(STYLES)])
     try:
+        if in_memory:
+            with open_memory():
+                return scenario(Random(seed), world)
         with huton.testing.open_cluster(nodes=1) as cluster:
             return cluster.start_main(scenario, Random(seed), world).wait(within=500)["n1"]
     except BaseException as error:

@@ -13,9 +13,12 @@ import trio
 
 import huton
 from huton.tasks import Tasks
+from huton.tasks._calls.runtimes import complete
 from tests.tasks.in_memory import current, open_memory
 
 WORKERS = ("threads", pytest.param("asyncio", marks=pytest.mark.long), "trio")
+
+every_style = pytest.mark.parametrize("style", ["plain", "asyncio", "trio"])
 
 _requested = []
 
@@ -62,6 +65,13 @@ def in_memory_and_simulated(test):
     first = inspect.Parameter("harness", inspect.Parameter.POSITIONAL_OR_KEYWORD)
     wrapper.__signature__ = inspect.Signature([first, *inspect.signature(simulated(test)).parameters.values()])
     return wrapper
+
+
+def declare(tasks, style, flow, **options):
+    """Declare the async function *flow* as a workflow. In the style "plain", it gets a plain context."""
+    return tasks.workflow(
+        (lambda context: complete(flow(context))) if style == "plain" else flow, name="flow", **options
+    )
 
 
 def start_worker(tasks, **options):

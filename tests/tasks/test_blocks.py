@@ -12,16 +12,10 @@ import pytest
 
 from huton.tasks import Retry, StepFailed, TaskFailed
 from huton.tasks._calls.replay_log import ReplayLog
-from huton.tasks._calls.runtimes import ASYNCIO, complete
+from huton.tasks._calls.runtimes import ASYNCIO
 from huton.tasks._replay import Finding, Replayer
 from tests.tasks.random_workflows import concurrently, resolved
-from tests.tasks.simulated import in_memory_and_simulated, simulated, start_worker, work
-
-every_style = pytest.mark.parametrize("style", ["plain", "asyncio", "trio"])
-
-
-def declare(tasks, style, flow):
-    return tasks.workflow((lambda context: complete(flow(context))) if style == "plain" else flow, name="flow")
+from tests.tasks.simulated import declare, every_style, in_memory_and_simulated, simulated, start_worker, work
 
 
 @every_style

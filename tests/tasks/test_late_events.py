@@ -9,17 +9,9 @@ from contextlib import suppress
 import pytest
 
 from huton.tasks import EventTimeout, TaskFailed
-from huton.tasks._calls.runtimes import complete
 from tests.tasks import timeout_styles
 from tests.tasks.random_workflows import resolved
-from tests.tasks.simulated import in_memory_and_simulated, simulated, work
-
-every_style = pytest.mark.parametrize("style", ["plain", "asyncio", "trio"])
-
-
-def declare(tasks, style, flow):
-    function = (lambda context: complete(flow(context))) if style == "plain" else flow
-    return tasks.workflow(function, name="flow", strict=True)
+from tests.tasks.simulated import declare, every_style, in_memory_and_simulated, simulated, work
 
 
 @every_style
@@ -34,7 +26,7 @@ def test_each_replay_reads_the_event_in_the_same_wait(tasks, style):
                 break
         await resolved(context.sleep("pause", 1))
 
-    run = declare(tasks, style, flow).enqueue()
+    run = declare(tasks, style, flow, strict=True).enqueue()
     work(tasks, style, 1.1)
     time.sleep(1.1)
     assert run.send("paid", "receipt")
@@ -52,7 +44,7 @@ def test_a_native_timeout_leaves_the_event_for_another_wait(tasks, limit):
         early = await getattr(timeout_styles, limit)(1, lambda: context.event("paid"))
         return [early, await context.event("paid")]
 
-    run = declare(tasks, style, flow).enqueue()
+    run = declare(tasks, style, flow, strict=True).enqueue()
     work(tasks, style, 1.1)
     assert run.send("paid", "receipt")
     work(tasks, style)
@@ -69,7 +61,7 @@ def test_the_second_wait_has_its_own_deadline_and_a_retry_starts_it_again(tasks,
         await resolved(context.step("remind", int))
         return await resolved(context.event("paid", timeout=4))
 
-    run = declare(tasks, style, flow).enqueue()
+    run = declare(tasks, style, flow, strict=True).enqueue()
     work(tasks, style, 1.1, 2)
     deadline = run.info().wakes_at
     assert deadline == pytest.approx(time.time() + 2, abs=0.5)
@@ -99,7 +91,7 @@ def test_a_saved_event_timeout_is_final(tasks, style):
             return await resolved(context.event("paid"))
         return "too late"
 
-    run = declare(tasks, style, flow).enqueue()
+    run = declare(tasks, style, flow, strict=True).enqueue()
     work(tasks, style)
     time.sleep(3)
     assert not run.send("paid", "receipt")
@@ -118,7 +110,7 @@ def test_a_wait_that_was_not_interrupted_uses_up_the_name(tasks, first_wait):
             await context.event("paid", timeout=1)
         await context.event("paid")
 
-    run = declare(tasks, "asyncio", flow).enqueue()
+    run = declare(tasks, "asyncio", flow, strict=True).enqueue()
     if first_wait == "returned":
         run.send("paid")
     work(tasks, "asyncio", 1.1)
@@ -141,7 +133,7 @@ def test_a_child_outlives_the_timeout_of_its_parent(tasks, style, stops):
             await resolved(context.step("stop", slow.run(child.id).cancel))
         return child.id
 
-    run = declare(tasks, style, flow).enqueue()
+    run = declare(tasks, style, flow, strict=True).enqueue()
     work(tasks, style, 1.1)
     child = slow.run(run.result(0))
     assert child.info().status == ("cancelled" if stops else "sleeping")
