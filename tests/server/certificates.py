@@ -26,13 +26,17 @@ def member(directory: Path, name: str, authority: trustme.CA = AUTHORITY) -> x50
 
 
 def write_list(
-    path: Path, *revoked: x509.Certificate, authority: trustme.CA = AUTHORITY, until: timedelta = 30 * DAY
+    path: Path,
+    *revoked: x509.Certificate,
+    authority: trustme.CA = AUTHORITY,
+    since: timedelta = -60 * DAY,
+    until: timedelta = 30 * DAY,
 ) -> Path:
     """Write a CRL signed by *authority*."""
     now = datetime.now(UTC)
     issuer = x509.load_pem_x509_certificate(authority.cert_pem.bytes())
     builder = x509.CertificateRevocationListBuilder().issuer_name(issuer.subject)
-    builder = builder.last_update(now - 60 * DAY).next_update(now + until)
+    builder = builder.last_update(now + since).next_update(now + until)
     for one in revoked:
         entry = x509.RevokedCertificateBuilder().serial_number(one.serial_number).revocation_date(now - DAY)
         builder = builder.add_revoked_certificate(entry.build())

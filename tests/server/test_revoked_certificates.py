@@ -10,6 +10,7 @@ import pytest
 import trustme
 
 from huton._runtime.node.tls_reload import read_revocations
+from huton._util.security.tls import _CRL_ERRORS
 from huton.errors import ConfigError
 from tests.server.certificates import AUTHORITY, DAY, member, tls_of, write_list
 from tests.support.tls import handshake
@@ -49,18 +50,23 @@ def test_without_cryptography_a_changed_list_counts_as_a_revocation(tmp_path, mo
     assert read_revocations(after) == read_revocations(after)
 
 
-@pytest.mark.parametrize(
-    ("what", "message"),
-    [
-        ("missing", "No such file"),
-        ("a text", "contains no CRL"),
-        ("the authority", "contains no CRL"),
-        ("both", "also contains certificates"),
-        ("another authority's", "not signed by the CA"),
-        ("old", "has expired"),
-        ("this node", "this node's own certificate"),
-    ],
-)
+INVALID_LISTS = {
+    "missing": "No such file",
+    "a text": "contains no CRL",
+    "the authority": "contains no CRL",
+    "both": "also contains certificates",
+    "another authority's": "not signed by the CA",
+    "early": "not valid yet",
+    "old": "has expired",
+    "this node": "this node's own certificate",
+}
+
+
+def test_each_explained_error_has_a_case() -> None:
+    assert [text for text in _CRL_ERRORS.values() if not any(part in text for part in INVALID_LISTS.values())] == []
+
+
+@pytest.mark.parametrize(("what", "message"), INVALID_LISTS.items())
 def test_invalid_revocation_list_is_rejected_on_load(tmp_path: Path, what: str, message: str) -> None:
     """Such a list would later reject all members, or trust too many. The error names the file."""
     own = member(tmp_path, "a")
@@ -74,6 +80,8 @@ def test_invalid_revocation_list_is_rejected_on_load(tmp_path: Path, what: str, 
         path.write_bytes(path.read_bytes() + AUTHORITY.cert_pem.bytes())
     elif what == "another authority's":
         write_list(path, authority=trustme.CA())
+    elif what == "early":
+        write_list(path, since=DAY)
     elif what == "old":
         write_list(path, until=-DAY)
     elif what == "this node":

@@ -9,7 +9,14 @@ import pytest
 import trustme
 
 from huton._runtime.shared.config import describe_deployment, describe_settings, node_environment
-from huton._runtime.shared.deployments import RESTART_GRACE_S, SETTLE_S, DataVersionHold, Deployment, DeploymentChoice
+from huton._runtime.shared.deployments import (
+    LIMITS,
+    RESTART_GRACE_S,
+    SETTLE_S,
+    DataVersionHold,
+    Deployment,
+    DeploymentChoice,
+)
 from huton._runtime.shared.legacy import inherit_settings
 from huton.config import load_tls, make_directory_config
 from huton.core.raft.types import DATA_VERSION
@@ -98,6 +105,17 @@ def test_obstacle_is_named_once_no_program_can_have_the_node(running, programs, 
     for now, expected in ((0, ""), (RESTART_GRACE_S - 1, ""), (RESTART_GRACE_S, obstacle)):
         choice.update(1000 + now, programs, DATA_VERSION, has_legacy_programs=legacy)
         assert expected in choice.obstacle if expected else not choice.obstacle
+
+
+@pytest.mark.parametrize("name", LIMITS)
+def test_only_a_higher_limit_extends_the_default(name: str) -> None:
+    default = int(float(SHELL.settings[name]))
+    lower, higher = (
+        attrs.evolve(SHELL, settings=SHELL.settings | {name: str(default + change)}, given=frozenset([name]))
+        for change in (-1, 1)
+    )
+
+    assert (lower.extends(SHELL), higher.extends(SHELL)) == (False, True)
 
 
 def test_limit_that_equals_the_running_one_in_another_spelling_is_not_lower() -> None:
