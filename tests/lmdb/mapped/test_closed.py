@@ -17,11 +17,15 @@ import pytest
 import huton.sync
 from huton._api.bridge import closable
 from huton._lmdb import directory, markers
+from huton._lmdb.env import create_environment
 from huton._lmdb.mapped import closed
 from huton._lmdb.mapped.closed import CLOSED_FILE, load_closed_state
+from huton._lmdb.state import LmdbState
 from huton._runtime.shared.directory import AGENT_FILE
 from huton._util.declined import DECLINED
 from huton.core.kv import keyspace, limits
+from huton.core.raft.types import DATA_VERSION, Index, Snapshot, Term
+from tests.core.storage.harness import CLUSTER_INFO
 from tests.support.closed_directories import write_and_close
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.system.web_servers.server import kill, node_processes, wait_for_node_exit
@@ -66,6 +70,31 @@ def path(tmp_path: Path) -> Path:
     write_and_close(tmp_path / "data", lambda node: node.bucket("b").set("plain", b"1"))
     assert load_closed_state(tmp_path / "data") is not None
     return tmp_path / "data"
+
+
+PREFIX = keyspace.numbered_prefix(1)
+
+
+def record(value: bytes, expiry: int = 0) -> bytes:
+    return keyspace.pack_header(1, 1, 1, DATA_VERSION, expiry) + value
+
+
+def build_directory(path: Path, changes: dict[bytes, bytes | None], **fields: int) -> closed.ClosedState | None:
+    """Load a directory that no node has made, so that it can have any *changes*, and any *fields* in its summary."""
+    (path / "log").mkdir()
+    for name in ("format", "journal", closed.LOG_FILE):
+        (path / name).write_bytes(bytes(1000))
+    create_environment(path / "state.0", 1 << 20, {})
+    state = LmdbState(path / "state.0", 0, 1 << 20)
+    state.set_salt(5)
+    stored = [(keyspace.bucket_key(b"b"), keyspace.BUCKET_COUNT.pack(1) + PREFIX), (PREFIX + b"old", record(b"old"))]
+    state.write(stored, Snapshot(Index(1), Term(1), 0, CLUSTER_INFO.configuration))
+    with state.environment.read() as transaction:
+        summary = closed.Summary(DATA_VERSION, state.reader.checksum_seed, 500, 0, transaction.id(), 0, 100, 0)
+    state.environment.close()
+    parts = closed.encode_closed_state(str(path), "n\u00f6de", summary._replace(**fields), changes)
+    (path / CLOSED_FILE).write_bytes(b"".join(parts))
+    return load_closed_state(path)
 
 
 def test_the_copied_constants_match_their_sources() -> None:
@@ -116,6 +145,82 @@ def test_a_damaged_byte_never_changes_an_answer(path: Path) -> None:
         assert state is None or state.try_get(b"b", b"plain") in (b"1", DECLINED)
 
 
+def test_each_change_is_found_in_its_group(tmp_path: Path) -> None:
+    values = {b"%d" % number: None if number % 3 else b"v" * number for number in range(40)} | {b"old": None}
+    changes = {PREFIX + key: None if value is None else record(value) for key, value in values.items()}
+    state = build_directory(tmp_path, changes | {keyspace.bucket_key(b"v1"): keyspace.BUCKET_COUNT.pack(1)})
+
+    assert {key: state.try_get(b"b", key) for key in values} == values
+    assert (state.name, state.try_get(b"v1", b"0"), state.try_get(b"b", b"0", 1)) == ("n\u00f6de", DECLINED, DECLINED)
+
+
+def test_a_key_expires_by_the_stored_time_and_is_in_doubt_shortly_before_the_current_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    last_in_doubt = 1000 + 50 + closed.CLOCK_MARGIN_NS
+    expected = {1: None, 100: None, 101: DECLINED, last_in_doubt: DECLINED, last_in_doubt + 1: b"value"}
+    changes = {PREFIX + b"%d" % expiry: record(b"value", expiry) for expiry in expected}
+    state = build_directory(tmp_path, changes, wall_offset=50)
+    monkeypatch.setattr(time, "time_ns", lambda: 1000)
+
+    assert {expiry: state.try_get(b"b", b"%d" % expiry) for expiry in expected} == expected
+
+
+def test_a_newer_data_version_is_left_to_a_node(tmp_path: Path) -> None:
+    assert build_directory(tmp_path, {}, data_version=DATA_VERSION + 1) is None
+
+
+def test_another_format_is_left_to_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(closed, "MAGIC", b"huton-c2")
+        assert build_directory(tmp_path, {}) is not None
+
+    assert load_closed_state(tmp_path) is None
+
+
+def flip(path: Path, offset: int) -> None:
+    with path.open("r+b") as file:
+        os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, offset)[0] ^ 1]), offset)
+
+
+@pytest.mark.parametrize(
+    ("name", "offset"), [("format", 999), ("journal", 999), (closed.LOG_FILE, 700), ("state.0/data.mdb", 250)]
+)
+def test_a_write_is_noticed_without_file_times(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, offset: int
+) -> None:
+    """A reader that is already open watches only the log, which each node writes first."""
+    monkeypatch.setattr(closed, "_identify", lambda file: (os.stat(file).st_ino, 0, 0, 0))  # noqa: PTH116
+    state = build_directory(tmp_path, {})
+
+    flip(tmp_path / name, offset)
+    assert load_closed_state(tmp_path) is None
+    answer = state.try_get(b"b", b"old")
+    flip(tmp_path / name, offset)
+
+    assert answer == state.try_get(b"b", b"old") == (DECLINED if name == closed.LOG_FILE else b"old")
+
+
+@pytest.mark.parametrize("event", ["touched", "replaced", "deleted", "replaced by a file", "closed"])
+def test_an_open_reader_notices_what_happens_to_its_directory(tmp_path: Path, event: str) -> None:
+    (path := tmp_path / "data").mkdir()
+    state = build_directory(path, {})
+    assert (state.try_get(b"b", b"old"), state.is_lost()) == (b"old", False)
+
+    if event == "touched":
+        os.utime(path / closed.LOG_FILE, (1, 1))
+    elif event == "closed":
+        state.close()
+    else:
+        path.rename(tmp_path / "moved")
+    if event == "replaced":
+        shutil.copytree(tmp_path / "moved", path)
+    elif event == "replaced by a file":
+        path.touch()
+
+    assert (state.try_get(b"b", b"old"), state.is_lost()) == (DECLINED, event not in ("touched", "closed"))
+
+
 CHANGES = {
     "a missing journal": lambda path: (path / "journal").unlink(),
     "a truncated state": lambda path: os.truncate(path / "state.0/data.mdb", 100),
@@ -137,7 +242,9 @@ def test_a_changed_directory_is_left_to_a_node(path: Path, change: str) -> None:
 def test_a_missing_permission_is_left_to_a_node(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Root has every permission, so the refusal is imitated."""
     for name in ("data", "journal", "lock.mdb"):
-        monkeypatch.setattr(os, "access", lambda file, *_, name=name, **__: not file.endswith(name))
+        monkeypatch.setattr(
+            os, "access", lambda file, _, effective_ids, name=name: not (effective_ids and file.endswith(name))
+        )
         assert load_closed_state(path) is None
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -14,6 +15,7 @@ from huton._lmdb import reads as lmdb_reads
 from huton._lmdb.mapped import tree as tree_module
 from huton._lmdb.mapped.tree import MappedTree, Unreadable
 from huton.core.storage import layout
+from huton.core.storage.long_keys import PLAIN_KEY_BYTES_MAX
 
 SEED = 7
 
@@ -76,6 +78,8 @@ def test_tree_is_unreadable_after_the_next_commit(environment: lmdb.Environment)
     with pytest.raises(Unreadable):
         tree.get(b"b")
     with pytest.raises(Unreadable):
+        next(tree.scan(b"", None, False))
+    with pytest.raises(Unreadable):
         open_tree(environment, age=1)
     commit(environment, {b"c": b"3"})
     with pytest.raises(Unreadable):
@@ -88,7 +92,7 @@ def test_corrupt_file_never_yields_a_wrong_value(environment: lmdb.Environment) 
     expected = {b"%04d" % number: rng.randbytes(rng.choice((40, 40, 3000))) for number in range(120)}
     commit(environment, dict(expected))
     path, transaction = Path(environment.path(), "data.mdb"), environment.info()["last_txnid"]
-    intact, answers = path.read_bytes(), 0
+    intact, answers, scans = path.read_bytes(), 0, 0
     for _ in range(40):
         data = bytearray(intact)
         for page in range(0, len(data), 4096):
@@ -101,4 +105,49 @@ def test_corrupt_file_never_yields_a_wrong_value(environment: lmdb.Environment) 
                 with suppress(Unreadable):
                     assert tree.get(key) == value
                     answers += 1
-    assert answers > 1000
+            scans += 1
+            assert list(tree.scan(b"", None, False)) == list(expected.items())
+    assert (answers > 1000, scans > 10) == (True, True)
+
+
+def test_scan_covers_its_range_and_leaves_long_keys_to_the_node(environment: lmdb.Environment) -> None:
+    longest = b"c" * PLAIN_KEY_BYTES_MAX
+    commit(environment, {b"a": b"1", b"b": b"2", longest: b"3", b"d" * (PLAIN_KEY_BYTES_MAX + 1): b"a slot"})
+    tree = open_tree(environment)
+
+    assert list(tree.scan(b"b", b"d", True)) == [(longest, b"3"), (b"b", b"2")]
+    assert (list(tree.scan(longest, b"d", False)), tree.get(longest)) == ([(longest, b"3")], b"3")
+    for start, stop in ((b"d", None), (longest + b"c", b"d"), (b"a", longest + b"c")):
+        with pytest.raises(Unreadable):
+            list(tree.scan(start, stop, False))
+
+
+def test_value_sizes_up_to_the_limit_are_read(environment: lmdb.Environment, monkeypatch: pytest.MonkeyPatch) -> None:
+    """LMDB stores a size in two halves of 16 bits."""
+    value = Random(3).randbytes(200_000)
+    monkeypatch.setattr(tree_module, "VALUE_BYTES_MAX", len(layout.encode_value(SEED, b"a", value)))
+    commit(environment, {b"a": value, b"b": value + b"."})
+    tree = open_tree(environment)
+
+    assert tree.get(b"a") == value
+    with pytest.raises(Unreadable):
+        tree.get(b"b")
+
+
+def test_record_without_a_checksum_is_unreadable(environment: lmdb.Environment) -> None:
+    with environment.begin(write=True) as transaction:
+        transaction.put(layout.STATE_PREFIX + b"a", b"1")
+
+    with pytest.raises(Unreadable):
+        open_tree(environment).get(b"a")
+
+
+def test_item_inside_a_value_is_not_listed_by_halves_of_two_offsets(environment: lmdb.Environment) -> None:
+    """The values repeat the size and the key of the missing item, so some copies lie at such a false offset."""
+    rng = Random(4)
+    for _ in range(40):
+        commit(
+            environment, {b"%02d" % number: struct.pack("=H2s", 2, b"sz") * rng.randrange(40) for number in range(30)}
+        )
+
+        assert open_tree(environment).get(b"z") is None

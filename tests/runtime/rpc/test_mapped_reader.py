@@ -10,9 +10,13 @@ import os
 import stat
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from random import Random
+from threading import Event
 from zlib import crc32
 
 import pytest
@@ -25,10 +29,22 @@ from huton._runtime.rpc import mapped_reader
 from huton._runtime.rpc.mapped_reader import MappedReader
 from huton._util.declined import DECLINED, Declined
 from huton.core.kv.keyspace import BUCKET_COUNT, bucket_key, numbered_prefix, pack_header
-from huton.core.kv.queries import DIRECT_BYTES_MAX, DIRECT_RECORDS_MAX, EntriesQuery, PageQuery, ReadContext, ScanQuery
+from huton.core.kv.queries import (
+    DIRECT_BYTES_MAX,
+    DIRECT_RECORDS_MAX,
+    BucketsQuery,
+    EntriesQuery,
+    PageQuery,
+    ReadContext,
+    ScanQuery,
+    ValueQuery,
+)
 from huton.core.raft.types import DATA_VERSION, Index, Snapshot, Term
+from huton.core.storage.long_keys import PLAIN_KEY_BYTES_MAX
+from huton.core.storage.memory import MemoryState
 from huton.core.storage.overlay import Overlay
 from tests.core.storage.harness import CLUSTER_INFO
+from tests.support.waiting import DEADLINE_S
 
 PREFIX = numbered_prefix(1)
 SNAPSHOT = Snapshot(Index(1), Term(1), 0, CLUSTER_INFO.configuration)
@@ -57,13 +73,13 @@ class Store:
     def publish(self, *, is_linearizable: bool = True, data_version: int = DATA_VERSION) -> None:
         self.publisher.publish(self.revision, data_version, is_linearizable=is_linearizable)
 
-    def write(self, values: dict[bytes, bytes | None], expiry: int = 0) -> None:
+    def write(self, values: dict[bytes, bytes | None], expiry: int = 0, kind: int = 0) -> None:
         transaction = self.overlay.begin()
         for key, value in values.items():
             if value is None:
                 transaction.delete(PREFIX + key)
             else:
-                transaction.put(PREFIX + key, pack_header(1, 1, 1, DATA_VERSION, expiry) + value)
+                transaction.put(PREFIX + key, pack_header(1, 1, 1, DATA_VERSION, expiry, kind=kind) + value)
         transaction.commit()
         self.revision += 1
         self.publish()
@@ -197,10 +213,11 @@ def test_published_files_shrink_with_the_state(store: Store) -> None:
     store.write({b"%d" % number: bytes(20 * number) for number in range(100)})
     store.checkpoint()
     store.write({b"a": bytes(2000)})
+    assert min(file.stat().st_size for file in store.path.glob("shared.*")) > 8000
     store.overlay.rebase(store.new_state({}).reader)
     store.publish()
 
-    assert store.file.stat().st_size + (store.path / layout.VALUES_FILE).stat().st_size < 8000
+    assert sum(file.stat().st_size for file in store.path.glob("shared.*")) < 8000
     assert store.get(b"a") == bytes(2000)
 
 
@@ -280,10 +297,13 @@ def test_newer_data_version_is_declined(store: Store) -> None:
     assert store.get(b"a") is DECLINED
 
 
+@pytest.mark.parametrize("is_short_write", [False, True])
 def test_publisher_withdraws_after_a_disk_error_until_the_next_checkpoint(
-    store: Store, monkeypatch: pytest.MonkeyPatch
+    store: Store, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, is_short_write: bool
 ) -> None:
     def fail(*_: object) -> int:
+        if is_short_write:
+            return 1
         raise OSError(errno.ENOSPC, "No space left on device")
 
     assert store.get(b"a") is None
@@ -292,6 +312,7 @@ def test_publisher_withdraws_after_a_disk_error_until_the_next_checkpoint(
         store.write({b"a": b"1"})
     store.write({b"b": b"2"})
     assert store.get(b"a") is DECLINED
+    assert (list(store.path.glob("shared.*")), len(caplog.records), store.overlay.recorded) == ([], 1, None)
 
     store.checkpoint()
     assert store.get(b"a") == b"1"
@@ -305,7 +326,7 @@ def test_file_is_accessible_to_the_users_who_may_write_to_the_directory(
     store.path.chmod(directory_mode)
     store.checkpoint()
 
-    assert stat.S_IMODE(store.file.stat().st_mode) == file_mode
+    assert [stat.S_IMODE(file.stat().st_mode) for file in store.path.glob("shared.*")] == [file_mode] * 2
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
@@ -335,12 +356,16 @@ def test_reader_imports_neither_raft_nor_lmdb() -> None:
 
 
 def test_key_that_expired_during_a_suspend_is_left_to_the_node(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    store.overlay.cluster_time = 5
+    store.write({b"expired": b"0"}, expiry=5)
     store.write({b"short": b"1"}, expiry=10)
     store.write({b"long": b"2"}, expiry=11)
     store.publisher.publish(store.revision, DATA_VERSION, is_linearizable=True, clock_offset=-90)
     monkeypatch.setattr(mapped_reader, "boot_clock_ns", lambda: 100)
 
-    assert (store.get(b"short"), store.get(b"long")) == (DECLINED, b"2")
+    keys = (b"short", b"long", b"missing", b"expired")
+    assert [store.get(key) for key in keys] == [DECLINED, b"2", None, None]
+    assert [store.reader.try_query(ValueQuery(b"b", key), None) for key in keys] == [DECLINED, b"2", None, None]
 
 
 def scan(prefix: bytes = b"", limit: int | None = None, *, reverse: bool = False) -> ScanQuery:
@@ -405,3 +430,242 @@ def test_scan_sees_one_state(store: Store, monkeypatch: pytest.MonkeyPatch, even
     found = store.reader.try_query(scan(), None)
 
     assert found is DECLINED if expected is None else [entry.value for entry in found] == [expected] * 4
+
+
+def test_deletions_delay_the_next_attempt_at_a_scan_only_until_the_checkpoint(store: Store) -> None:
+    store.write(dict.fromkeys([b"%03d" % number for number in range(DIRECT_RECORDS_MAX + 1)]))
+    assert store.reader.try_query(scan(limit=1), None) is DECLINED
+    store.write({b"0": b""})
+
+    assert store.reader.try_query(scan(limit=1), None) is DECLINED
+    store.checkpoint()
+    assert len(store.reader.try_query(scan(limit=1), None)) == 1
+
+
+def test_reader_remembers_a_limited_number_of_large_queries(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mapped_reader, "LARGE_SHAPES_MAX", 2)
+    keys = [b"key%03d" % number for number in range(DIRECT_RECORDS_MAX + 1)]
+    store.write(dict.fromkeys(keys, b""))
+    queries = [scan(b"key"[:length]) for length in range(4)]
+    assert [store.reader.try_query(query, None) for query in queries] == [DECLINED] * 4
+
+    store.write(dict.fromkeys(keys))
+    store.checkpoint()
+
+    assert [store.reader.try_query(query, None) for query in queries] == [[], [], DECLINED, DECLINED]
+
+
+def test_errors_and_other_queries_are_left_to_the_node(store: Store) -> None:
+    store.write({b"collection": b""}, kind=1)
+
+    assert store.get(b"collection") is store.reader.guess(b"b", b"collection") is DECLINED
+    assert store.reader.try_query(BucketsQuery(), None) is DECLINED
+
+
+def test_guess_follows_the_writes_without_permission_for_linearizable_reads(store: Store) -> None:
+    store.publish(is_linearizable=False)
+    assert store.reader.guess(b"b", b"a") is None
+    store.write({b"a": b"1"})
+    store.publish(is_linearizable=False)
+    assert [store.reader.guess(b"b", b"a") for _ in range(2)] == [b"1", b"1"]
+
+    store.start_checkpoint()
+
+    assert store.reader.guess(b"b", b"missing") is DECLINED
+
+
+def during_catch_up(store: Store, monkeypatch: pytest.MonkeyPatch, action: Callable[[], object]) -> None:
+    """Let the reader read a new change, and call *action* in the middle of that."""
+
+    def read(fd: int, size: int, offset: int) -> bytes:
+        actions.pop()()
+        return os.pread(fd, size, offset)
+
+    actions = [action]
+    store.write({b"a": b"new"})
+    with monkeypatch.context() as patch:
+        patch.setattr("huton._util.system.files.pread", read)
+        store.reader.prefetch()
+    assert not actions
+
+
+def test_signal_handler_does_not_wait_for_the_read_that_it_interrupts(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    results = []
+
+    during_catch_up(store, monkeypatch, lambda: results.extend([store.get(b"a"), store.reader.guess(b"b", b"a")]))
+
+    assert (results, store.get(b"a")) == ([DECLINED, DECLINED], b"new")
+
+
+@pytest.mark.real_time
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@pytest.mark.parametrize("method", ["try_get", "guess"])
+def test_child_that_was_forked_during_a_read_can_read(
+    store: Store, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    def fork() -> None:
+        if not (pid := os.fork()):
+            try:
+                monkeypatch.setattr("huton._util.system.files.pread", os.pread)
+                os._exit(read() != b"new")
+            finally:
+                os._exit(2)
+        statuses.append(os.waitpid(pid, 0)[1])
+
+    statuses, read = [], partial(store.get, b"a") if method == "try_get" else partial(store.reader.guess, b"b", b"a")
+
+    during_catch_up(store, monkeypatch, fork)
+
+    assert statuses == [0]
+
+
+@pytest.mark.real_time
+def test_guess_of_a_worker_thread_waits_for_the_thread_that_reads_the_changes(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def start_guess() -> None:
+        guesses.append(pool.submit(store.reader.guess, b"b", b"a"))
+        assert is_waiting.wait(DEADLINE_S)
+
+    guesses, is_waiting = [], Event()
+    monkeypatch.setattr(mapped_reader, "CATCH_UP_WAIT_S", DEADLINE_S)
+    monkeypatch.setattr(mapped_reader, "main_thread", is_waiting.set)
+    with ThreadPoolExecutor(1) as pool:
+        during_catch_up(store, monkeypatch, start_guess)
+
+    assert guesses[0].result() == b"new"
+    store.write({b"a": b"newer"})
+    assert store.get(b"a") == b"newer"
+
+
+@pytest.mark.parametrize("damage", ["changed", "truncated"])
+def test_damaged_large_value_is_declined(store: Store, damage: str) -> None:
+    store.write({b"a": b"x" * 2000})
+    path = store.path / layout.VALUES_FILE
+    data = path.read_bytes()
+
+    path.write_bytes(data[:-1] + (b"y" if damage == "changed" else b""))
+
+    assert store.get(b"a") is DECLINED
+
+
+def test_large_value_is_read_although_the_node_publishes_meanwhile(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store.write({b"a": bytes(2000)})
+    store.reader.prefetch()
+    monkeypatch.setattr("huton._util.system.files.pread", lambda *place: store.write({b"b": b""}) or os.pread(*place))
+
+    assert (store.get(b"a"), store.revision) == (bytes(2000), 2)
+
+
+@pytest.mark.parametrize("name", [layout.CHANGES_FILE, "state.0/data.mdb"])
+def test_empty_or_missing_file_is_declined(store: Store, name: str) -> None:
+    (store.path / name).rename(store.path / "moved")
+    assert store.get(b"a") is DECLINED
+    (store.path / name).touch()
+    assert store.get(b"a") is DECLINED
+
+
+def test_reader_does_not_follow_a_node_into_a_replaced_directory(store: Store) -> None:
+    reader = MappedReader(store.path, lambda: False)
+
+    assert [reader.try_get(b"b", b"a", None) for _ in range(2)] == [DECLINED] * 2
+
+
+def open_files(path: Path) -> set[str]:
+    """Return the names of the files below *path* that this process has open or mapped."""
+    links = [os.path.realpath(f"/proc/self/fd/{fd}") for fd in os.listdir("/proc/self/fd")]  # noqa: PTH208
+    lines = [*links, *Path("/proc/self/maps").read_text().splitlines()]
+    return {line.partition(f"{path}/")[2].removesuffix(" (deleted)") for line in lines} - {""}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.parametrize("event", ["compaction", "node stops", "node stops during a read", "reader closes"])
+def test_files_are_released_once_they_are_of_no_use(store: Store, event: str) -> None:
+    """Otherwise an idle program would keep their disk space."""
+    store.reader.release_replaced()
+    assert store.get(b"a") is None
+    store.states[0].environment.close()
+    store.reader.release_replaced()
+    assert "state.0/data.mdb" in open_files(store.path)
+
+    if event == "compaction":
+        store.overlay.rebase(store.new_state({}).reader)
+        store.publish()
+    else:
+        store.publisher.close()
+    if event == "reader closes":
+        store.reader.close()
+    elif event == "node stops during a read":
+        assert store.get(b"a") is DECLINED
+    else:
+        store.reader.release_replaced()
+
+    names = open_files(store.path)
+    assert "state.0/data.mdb" not in names if event == "compaction" else not names
+
+
+@pytest.mark.parametrize("checkpoints", range(3))
+def test_publisher_replaces_the_files_of_a_former_one_which_leaves_them_alone(store: Store, checkpoints: int) -> None:
+    for _ in range(checkpoints):
+        store.checkpoint()
+    former, store.publisher = store.publisher, ChangePublisher(store.path, store.overlay)
+    store.write({b"a": bytes(2000)})
+
+    former.close()
+
+    assert store.get(b"a") == bytes(2000)
+
+
+def test_state_outside_lmdb_is_not_published(store: Store) -> None:
+    store.overlay.restore(MemoryState())
+    store.publish()
+
+    assert (store.get(b"a"), store.file.exists()) == (DECLINED, False)
+
+
+def test_each_write_is_published_once(store: Store) -> None:
+    """Readers copy all that is appended."""
+    sizes = []
+    for number in range(4):
+        store.write({b"%d" % number: bytes(100)})
+        sizes.append(store.file.stat().st_size)
+
+    assert len({later - earlier for earlier, later in pairwise(sizes)}) == 1
+
+
+def test_reader_catches_up_with_many_small_changes_in_one_write(store: Store) -> None:
+    """No record may exceed what a reader takes in one step."""
+    store.write({b"%d" % number: None for number in range(4000)} | {b"a": b"1"})
+
+    store.reader.prefetch()
+
+    assert store.get(b"a") == b"1"
+
+
+def test_record_is_ignored_until_the_header_covers_it(store: Store) -> None:
+    store.write({b"a": b"1"})
+    header = store.file.read_bytes()[: layout.HEADER_BYTES]
+    store.write({b"a": b"2"})
+    store.overwrite(0, header)
+
+    assert store.get(b"a") == b"1"
+
+
+def test_no_header_equals_an_earlier_one(store: Store) -> None:
+    """A reader concludes from an equal header that nothing has happened in between."""
+    header = store.file.read_bytes()
+    store.publish()
+
+    assert store.file.read_bytes() != header
+
+
+def test_long_keys_are_read_from_the_checkpoint(store: Store) -> None:
+    lengths = [PLAIN_KEY_BYTES_MAX - len(PREFIX) + excess for excess in (0, 1, 3000)]
+    store.write({b"k" * length: b"%d" % length for length in lengths})
+    store.checkpoint()
+
+    assert [store.get(b"k" * length) for length in (*lengths, 2000)] == [*(b"%d" % length for length in lengths), None]
