@@ -17,7 +17,7 @@ import psutil
 
 ROOT: Final = Path(__file__).parents[2]
 
-POLL_S: Final = 0.5
+POLL_S: Final = 1
 
 
 class Stopped(Exception):
@@ -65,6 +65,7 @@ class Checkout:
             Stopped: the event *stop* is set.
         """
         temporary = tempfile.mkdtemp(prefix="m")
+        Path(temporary).chmod(0o755)  # Some tests act as other users.
         variables = {"CI": "true", "TMPDIR": temporary, "PATH": f"{self._bin}{os.pathsep}{os.environ['PATH']}"}
         environment = {**os.environ, **self._ports, **variables}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -81,17 +82,20 @@ class Checkout:
                 start_new_session=True,  # Ctrl-C must not look like a failed test.
             )
         used: dict[int, float] = {}
+        others: set[int] = set()
         try:
             while (code := process.poll()) is None and sum(used.values()) < cpu_s_max:
-                if self._stop.wait(POLL_S):
+                if self._stop.is_set():
                     raise Stopped
-                for each in _processes(temporary):
+                with suppress(subprocess.TimeoutExpired):
+                    process.wait(POLL_S)
+                for each in _processes(temporary, others):
                     with suppress(psutil.Error):
                         used[each.pid] = sum(each.cpu_times()[:2])
         finally:
             process.kill()
             process.wait()
-            while left := _processes(temporary):  # A standby may start another process at the last moment.
+            while left := _processes(temporary, others):  # A standby may start another process at the last moment.
                 for each in left:
                     with suppress(psutil.Error):
                         each.kill()
@@ -99,11 +103,24 @@ class Checkout:
         return code, sum(used.values())
 
 
-def _processes(temporary: str) -> list[psutil.Process]:
-    """Return the processes that have inherited the directory *temporary*. Shared nodes leave pytest's process tree."""
+def _processes(temporary: str, others: set[int]) -> list[psutil.Process]:
+    """Return the processes that have inherited the directory *temporary*. Shared nodes leave pytest's process tree.
+
+    Args:
+        others: the ids of the other processes at the last call, which this call updates.
+    """
     found = []
-    for pid in psutil.pids():
-        with suppress(psutil.Error, OSError):
-            if (process := psutil.Process(pid)).environ().get("TMPDIR") == temporary:
-                found.append(process)
+    pids = set(psutil.pids())
+    others &= pids
+    for pid in pids - others:
+        try:
+            process = psutil.Process(pid)
+            environment = process.environ()
+        except (psutil.Error, OSError):
+            others.add(pid)
+            continue
+        if environment.get("TMPDIR") == temporary:
+            found.append(process)
+        elif environment:  # It is empty during an exec.
+            others.add(pid)
     return found
