@@ -22,7 +22,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if config.option.record_lines and hasattr(config, "workerinput"):
+    if not hasattr(config, "workerinput"):  # This is xdist's controller, or a test has started this process.
+        config.option.record_lines = None
+    if config.option.record_lines:
         recorder.start(str(config.option.record_lines / f"{os.getpid()}.log"))
 
 

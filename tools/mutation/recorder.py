@@ -51,5 +51,5 @@ def start(path: str) -> None:
     monitoring.set_events(TOOL, monitoring.events.PY_START)
 
 
-if _path:
+if _path and __name__ == "line_recorder":  # The name of the copy that the .pth file imports.
     start(_path)
