@@ -16,6 +16,7 @@ from tests.support.releases import released_python
 ROOT = Path(__file__).parents[2]
 SOURCE = Path(raft_cluster.__file__).read_text()
 GUIDE = (ROOT / "docs/guide/raft.md").read_text()
+DRIVER = GUIDE.partition("# A single member")[2].partition("```python")[2].partition("```")[0]
 OUTPUT = GUIDE.partition("$ python examples/raft_cluster.py\n")[2].partition("```")[0]
 
 
@@ -51,7 +52,7 @@ def test_the_reference_lists_the_names_that_the_example_and_the_guide_import():
     rows = re.findall(r"(?m)^\| `(huton[\w.]+)` \|(.*?)\|", (ROOT / "docs/reference/core.md").read_text())
     listed = {(module, name) for module, names in rows for name in re.findall(r"`(\w+)`", names)}
 
-    assert imported_names(SOURCE) | imported_names(GUIDE.partition("```python")[2].partition("```")[0]) <= listed
+    assert imported_names(SOURCE) | imported_names(DRIVER) <= listed
     assert [(module, name) for module, name in listed if not hasattr(import_module(module), name)] == []
 
 
