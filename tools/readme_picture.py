@@ -1,11 +1,12 @@
 """Draw the simulator's timeline for the README: ``python -m tools.readme_picture``. This needs Chromium.
 
-The picture is the timeline from the page that ``python -m huton.sim show`` writes for ``SCHEDULE``. A script on that
-page draws it, so the tool opens the page in a browser and saves the result.
+The picture is a part of the timeline on the page that ``python -m huton.sim show`` writes for ``SCHEDULE``. A script on
+that page draws it, so the tool opens the page in a browser and saves the result.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -23,12 +24,42 @@ SCHEDULE: Final = ROOT / "docs/internals/failover.jsonl"
 PICTURE: Final = SCHEDULE.with_suffix(".svg")
 WIDTH: Final = 880
 
+MESSAGES: Final = (
+    *(("n1", "n2", "entry 3"), ("n2", "n1", "ack 3")),
+    *(("n2", "n3", "RequestVote, term 2"), ("n3", "n2", "vote granted, term 2")),
+    *(("n2", "n3", "entry 6"), ("n3", "n2", "ack 6")),
+)
+"""The sender, recipient and label of the messages in the picture: a write, the election, and another write."""
+
 PREPARE: Final = f"""<script>
+const shown = {json.dumps(MESSAGES)};
 lanes.style.width = "{WIDTH}px";
-byId("whole").click();
-for (const interactive of lanes.querySelectorAll("title, .hit, .now")) interactive.remove();
+data.messages = shown.map((wanted) => data.messages.find(
+  (message) => `${{[data.members[message[1]], data.members[message[2]], message[8]]}}` === `${{wanted}}`));
+data.marks = [];
+data.requests = data.requests.slice(0, 2);
+
+// Space these events evenly. Each message is followed by room for its label.
+const room = (time, text) => Array.from({{length: 2 + text.length / 3}}, (_, step) => time + step);
+const times = data.messages.flatMap((message) => [message[0], ...room(message[3][0], message[8])]);
+knots.splice(0, Infinity, ...room(times[0] - 9, ""), ...times, ...room(data.faults[0][0], "before the election"));
+knots.sort((one, other) => one - other);
+[even, from, to] = [true, 0, knots.length - 1];
+drawAll();
+for (const part of lanes.querySelectorAll("title, .hit, .now, .grid, .unsynced, #lanes > .small")) part.remove();
+for (const role of lanes.querySelectorAll(".role")) if (!/leader|down/.test(role.textContent)) role.remove();
+
+const texts = [...lanes.querySelectorAll("text")];
+const points = [...lanes.querySelectorAll(".arrow")].flatMap((arrow) =>
+  Array.from({{length: arrow.getTotalLength()}}, (_, step) => arrow.getPointAtLength(step)));
+const meet = (a, b) =>
+  a.x < b.x + (b.width ?? 0) && b.x < a.x + a.width && a.y < b.y + (b.height ?? 0) && b.y < a.y + a.height;
+const isCovered = (text) => [...points, ...texts.filter((other) => other !== text).map((other) => other.getBBox())]
+  .some((other) => meet(text.getBBox(), other));
+const covered = texts.filter(isCovered).map((text) => text.textContent);
+document.title = `Overlapping labels: ${{covered.join("; ") || "none"}}`;
 </script>"""
-"""Shows the whole run, and removes the parts that only serve the mouse."""
+"""Reduces the page to those messages, and reports in its title which labels meet an arrow or another label."""
 
 
 def write_page(directory: Path) -> Path:
@@ -55,6 +86,8 @@ def draw(page: Path) -> str:
         command.append("--no-sandbox")
     command += "--dump-dom", prepared.as_uri()
     drawn = subprocess.run(command, capture_output=True, encoding="utf-8", check=True).stdout
+    if "<title>Overlapping labels: none</title>" not in drawn:
+        sys.exit(f"the picture does not fit, or the run lacks one of MESSAGES: {re.findall('<title>(.*?)<', drawn)[0]}")
     (style,) = re.findall(r"(?s)<style>.*?</style>", drawn)
     ((height, shapes),) = re.findall(r'(?s)<svg id="lanes"[^>]* height="(\d+)"[^>]*>(.*?)</svg>', drawn)
     return (

@@ -5,9 +5,11 @@ from __future__ import annotations
 import inspect
 import re
 from importlib import import_module
+from typing import get_args
 
 import pytest
 
+from huton._api.codecs import CodecName
 from huton.cli.main import env_var_names, main
 from tests.support.files import find_files
 from tools.reference import ROOT, pages
@@ -98,3 +100,10 @@ def test_a_docstring_becomes_markdown() -> None:
 def test_no_section_of_a_docstring_is_left_as_prose() -> None:
     """If this fails, put a blank line before the section, and none inside it."""
     assert re.findall(r".*\b(?:Args|Attributes|Raises|Yields): .*", api_text()) == []
+
+
+def test_the_index_lists_every_codec_name() -> None:
+    index = (ROOT / "docs/reference/python/README.md").read_text(encoding="utf-8")
+    (row,) = re.findall(r"(?m)^\| `CodecName` \|.*", index)
+
+    assert tuple(re.findall(r'"(.*?)"', row)) == get_args(CodecName)
