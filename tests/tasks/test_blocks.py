@@ -12,10 +12,19 @@ import pytest
 
 from huton.tasks import Retry, StepFailed, TaskFailed
 from huton.tasks._calls.replay_log import ReplayLog
-from huton.tasks._calls.runtimes import ASYNCIO
+from huton.tasks._calls.runtimes import ASYNCIO, TRIO
 from huton.tasks._replay import Finding, Replayer
+from huton.tasks._workflows.blocks import Expired
 from tests.tasks.random_workflows import concurrently, resolved
-from tests.tasks.simulated import declare, every_style, in_memory_and_simulated, simulated, start_worker, work
+from tests.tasks.simulated import (
+    declare,
+    every_style,
+    in_memory,
+    in_memory_and_simulated,
+    simulated,
+    start_worker,
+    work,
+)
 
 
 @every_style
@@ -659,3 +668,83 @@ def test_as_with_asyncio_a_timeout_cancels_only_the_tasks_that_its_block_awaits(
 
     start_worker(tasks)
     assert flow.enqueue().result(5) == asyncio.run(native()) == is_awaited
+
+
+@every_style
+@pytest.mark.parametrize("calls", ["reserve", "approved", "audit reserve", "audit approved", "", "strict"])
+@in_memory
+def test_an_expired_block_needs_the_interrupted_call_or_the_one_before_it(tasks, style, calls):
+    effects, names = [], ["first", "reserve", "approved", "ship"]
+
+    async def flow(context):
+        with suppress(TimeoutError), context.timeout("order", 1):
+            for name in names:
+                await resolved(context.event(name) if name == "approved" else context.step(name, effects.append, name))
+        await resolved(context.event("archived"))
+
+    run = declare(tasks, style, flow, strict=calls == "strict").enqueue()
+    work(tasks, style, 1.1)
+    names[1:3] = calls.removeprefix("strict").split()
+    run.send("archived")
+    work(tasks, style)
+
+    assert effects == ["first", "reserve", *["audit"] * ("audit" in calls), *["ship"] * (not calls)]
+    assert run.info().status == ("ready" if calls in ("", "strict") else "successful")
+    assert calls or "would now end in time" in run.info().errors[-1]
+
+
+@every_style
+@in_memory
+def test_a_block_that_has_ended_in_time_leaves_no_timer_and_no_expiry(tasks, style):
+    async def flow(context):
+        with context.timeout("limit", 1):
+            await resolved(context.step("first", int))
+        await resolved(context.step("second", time.sleep, 2))
+        await resolved(context.step("third", lambda: run.send("late")))
+        await resolved(context.event("never"))
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+
+    assert (run.info().status, run.info().wakes_at) == ("waiting", None)
+    assert tasks.node.bucket("tasks").scan(f"{run.id}/event/<") == []
+    assert Replayer(tasks, TRIO if style == "trio" else ASYNCIO, 600).check(run.id).names == ()
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@in_memory
+def test_a_block_takes_back_its_own_cancellation_and_no_other(tasks, is_cancelled):
+    @tasks.workflow
+    async def flow(context):
+        async def branch():
+            with suppress(TimeoutError), context.timeout("limit", 1):
+                try:
+                    await context.event("never")
+                except asyncio.CancelledError:
+                    if is_cancelled:
+                        task.cancel()
+                    raise
+
+        await asyncio.wait([task := asyncio.create_task(branch())])
+        return [task.cancelled(), task.cancelling()]
+
+    start_worker(tasks)
+    assert flow.enqueue().result(5) == [is_cancelled, int(is_cancelled)]
+
+
+@pytest.mark.parametrize("others", [0, 1])
+@in_memory
+def test_an_expiry_in_a_group_hides_no_other_error(tasks, others):
+    @tasks.workflow(tries=1)
+    def flow(context):
+        with suppress(TimeoutError), context.timeout("limit", 1):
+            try:
+                context.event("never")
+            except Expired as error:
+                raise BaseExceptionGroup("threads", [error, *[ConnectionError()] * others]) from None
+
+    run = flow.enqueue()
+    work(tasks, "plain", 1.1)
+
+    assert run.info().status == ("failed" if others else "successful")
+    assert not others or "the timeout 'limit' has interrupted this call" in run.info().errors[-1]

@@ -1,22 +1,26 @@
-"""A call of ``enqueue`` that a timeout or another branch has interrupted ends the same way in each replay."""
+"""Each replay recognizes its calls of ``enqueue``, and one that was interrupted ends the same way again."""
 
 from __future__ import annotations
 
 import asyncio
 import time
 from contextlib import suppress
-from dataclasses import make_dataclass
+from dataclasses import field, make_dataclass
+from functools import partial
+from itertools import count
 
 import pytest
 import trio
 
+import huton
 from huton.tasks import Task, TaskFailed, Tasks
 from huton.tasks._calls.replay_log import ReplayLog
 from huton.tasks._calls.runtimes import ASYNCIO, TRIO, complete, current_runtime
 from huton.tasks._replay import Replayer
+from huton.tasks._workflows import enqueues
 from tests.tasks import random_deployments
-from tests.tasks.random_workflows import resolved
-from tests.tasks.simulated import in_memory_and_simulated, work
+from tests.tasks.random_workflows import concurrently, resolved
+from tests.tasks.simulated import in_memory, in_memory_and_simulated, work
 from tests.tasks.timeout_styles import with_fail_after, with_timeout, with_wait_for
 
 
@@ -228,3 +232,124 @@ def test_a_call_in_a_cancelled_scope_returns_in_no_replay(tasks):
 @pytest.mark.slow
 def test_a_timeout_that_expires_together_with_a_sleep():
     assert random_deployments.check_seed(14391837).total() == random_deployments.ROUNDS
+
+
+def mailer(script, mails, *, fields=(), style="plain"):
+    """Return tasks whose workflow enqueues a mail for each letter of *script*, and waits at each digit."""
+    tasks, line = Tasks("unused"), make_dataclass("Line", [("text", str), *fields])
+    kind = make_dataclass("Mail", [("lines", list[line])])
+
+    def send(mail):
+        mails.append(mail.lines[0].text)
+
+    send.__annotations__["mail"] = kind
+    task = tasks.task(send)
+
+    async def order(context):
+        async def call(letter):
+            ids.append((await resolved((task.enqueue if style == "plain" else task.aenqueue)(kind([line(letter)])))).id)
+
+        ids = []
+        for word in script.split():
+            if word.isdigit():
+                await resolved(context.event(word))
+            elif style == "plain":
+                for letter in word:
+                    await call(letter)
+            else:
+                await concurrently(*[partial(call, letter) for letter in word])
+        return len(set(ids))
+
+    function = (lambda context: complete(order(context))) if style == "plain" else order
+    tasks.workflow(function, name="order")
+    return tasks
+
+
+SERIAL = [("serial", int, field(default_factory=count().__next__))]
+
+
+@pytest.mark.parametrize("style", ["plain", "asyncio"])
+@pytest.mark.parametrize("fields", [[], SERIAL], ids=["same class", "new field"])
+@pytest.mark.parametrize(
+    ("before", "after", "added"),
+    [
+        ("a a b", "a a b", ""),
+        ("a a b", "b a a", ""),
+        ("a a", "a a a", "a"),
+        ("ab", "ba c", "c"),
+        ("a 1 b", "1 b", ""),
+        ("a 1 b", "1 b a", ""),
+        ("a 1 b", "1 b c", "c"),
+        ("a 1 b", "1 c b", None),
+        ("a", "b a", None),
+        ("a", "b", None),
+    ],
+)
+@in_memory
+def test_a_replay_recognizes_its_saved_calls_and_fails_at_a_new_one_before_them(
+    _tasks, style, fields, *, before, after, added
+):
+    run = (tasks := mailer(f"{before} 2", mails := [], style=style)).registered["order"].enqueue()
+    for event in "12":
+        work(tasks, style)
+        run.send(event)
+    mails.clear()
+    work(mailer(f"{after} 2", mails, fields=fields, style=style), style)
+
+    assert "".join(mails) == (added or "")
+    if added is None:
+        assert ["with other arguments" in each for each in run.info().errors] == [True]
+    else:
+        assert run.result(0) == sum(map(str.isalpha, after))
+
+
+@pytest.mark.parametrize("is_expired", [False, True])
+@pytest.mark.parametrize("is_large", [False, True])
+@in_memory
+def test_large_arguments_can_be_compared_only_while_their_run_exists(_tasks, is_large, is_expired):
+    padding = [("padding", str, "x" * enqueues.KEPT_CHARACTERS_MAX * is_large)]
+    run = (tasks := mailer("a 1", mails := [], fields=padding)).registered["order"].enqueue()
+    work(tasks, "plain")
+    if is_expired:
+        tasks.node.bucket("tasks").delete(f"{run.info().steps[0].value}/call")
+    run.send("1")
+    work(mailer("a 1", mails, fields=padding + SERIAL), "plain")
+
+    assert (mails, run.info().status) == (["a"], "failed" if is_large and is_expired else "successful")
+
+
+@in_memory
+def test_a_saved_call_that_no_longer_loads_is_not_taken_for_a_new_one(_tasks):
+    run = (tasks := mailer("a 1", mails := [], fields=[("note", str, "")])).registered["order"].enqueue()
+    work(tasks, "plain")
+    run.send("1")
+    work(mailer("a 1", mails, fields=[("note", int, 0)]), "plain")
+
+    assert (mails, run.info().status) == (["a"], "failed")
+
+
+@in_memory
+def test_a_rejected_call_is_rejected_again_and_counts_as_repeated(tasks):
+    mail, hooks = tasks.task(lambda: None, name="mail"), []
+
+    @tasks.on_enqueue
+    def refuse(_task, _headers):
+        if hooks:
+            raise huton.InvalidRequest(hooks.pop())
+
+    @tasks.workflow(strict=True)
+    def flow(context):
+        try:
+            mail.enqueue()
+        except huton.InvalidRequest as error:
+            context.event("go")
+            return str(error)
+
+    run = flow.enqueue()
+    hooks.append("refused")
+    work(tasks, "plain")
+    assert verdict(tasks, "plain", run) == "same"
+    run.send("go")
+    work(tasks, "plain")
+
+    assert run.result(0) == "refused"

@@ -4,17 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
+from typing import get_args
 
+import attrs
 import pytest
 import trio
 
 import huton
+from huton._runtime.runs.records import StepKind
 from huton.tasks import EventTimeout, StepFailed, TaskFailed, Tasks
 from huton.tasks._calls.runtimes import ASYNCIO
+from huton.tasks._calls.unwinding import Suspended
 from huton.tasks._replay import Replayer
+from huton.tasks._workflows.enqueues import Enqueues
+from huton.tasks._workflows.path_check import PathCheck
 from tests.tasks import native_programs
+from tests.tasks.random_workflows import concurrently
 from tests.tasks.simulated import in_memory_and_simulated, simulated, start_worker, start_worker_on
+from tests.tasks.stored_run import StoredRun
 
 
 @pytest.mark.slow
@@ -538,3 +546,134 @@ def test_strict_is_a_flag_of_workflows():
         Tasks("unused").task(print, strict=True)
     with pytest.raises(huton.InvalidRequest, match="True or False"):
         Tasks("unused").workflow(lambda context: None, strict="yes")
+
+
+def path_check(run, *reached, strict=False):
+    """Return the check of another replay, which has *reached* these steps."""
+    log = run.commit_and_replay()
+    run.attempt.is_strict = strict
+    return PathCheck(run.attempt, run.history, log, reached, Enqueues(run.attempt, run.history, log, None))
+
+
+@pytest.mark.parametrize("kind", get_args(StepKind))
+@pytest.mark.parametrize("error", [None, ["error", ""]], ids=["succeeded", "failed"])
+def test_a_path_check_misses_only_the_steps_that_had_an_effect(kind, error):
+    run = StoredRun()
+    run.save(kind, "skipped", error=error)
+    run.save("step", "reached")
+    has_effect = kind in ("step", "transact", "start") and error is None
+
+    assert path_check(run, "reached").skipped("new") == ("skipped" if has_effect else None)
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_a_path_check_stops_in_every_replay_but_warns_only_in_the_first(strict, caplog):
+    run = StoredRun()
+    for name in "ba":
+        run.save("step", name)
+    path_check(run).check("new")
+    assert "the saved step 'b'" in caplog.text
+
+    with pytest.raises(Suspended) if strict else nullcontext():
+        path_check(run, strict=strict).check("new")
+    assert (caplog.text.count("may have changed its path"), run.attempt.refusal is not None) == (1, strict)
+
+
+UNFINISHED = [{"waits": {("event", "a"): None}}, {"is_lost": True}, {"is_timed_out": True}]
+
+
+@pytest.mark.parametrize(("reached", "fields"), [(["after"], {}), ([], {}), *[([], each) for each in UNFINISHED]])
+def test_a_path_check_reports_a_saved_error_only_if_a_later_step_was_skipped(reached, fields):
+    run = StoredRun()
+    run.save("step", "before")
+    failures = [run.save("step", "failed", error=["error", ""])]
+    run.save("step", "after")
+    failures.append(run.save("step", "failed later", error=["error", ""]))
+    check, error = path_check(run, *reached), ConnectionError()
+    run.attempt.raised += [(error, each) for each in failures]
+    for name, value in fields.items():
+        setattr(run.attempt, name, value)
+
+    check.check_failure(ValueError("a temporary error"))
+    assert check.warning is None
+    check.check_failure(error)
+    assert ("the saved step 'after'" in (check.warning or "")) == (not reached and not fields)
+
+
+@pytest.mark.parametrize("fields", [{}, {"refusal": ValueError()}, *UNFINISHED[1:]], ids=str)
+@pytest.mark.parametrize("reached", [[], ["refund"]], ids=str)
+def test_a_path_check_warns_of_a_skipped_step_from_before_a_retry(reached, fields):
+    run = StoredRun()
+    run.save("event", "unread")
+    run.save("step", "charge", error=["error", ""])
+    run.save("step", "refund")
+    run.log.allow_restart()
+    path_check(run)
+    run.save("step", "after the retry")
+    check = path_check(run, *reached)
+    for name, value in fields.items():
+        setattr(run.attempt, name, value)
+
+    assert check.skipped(None) == "after the retry"
+    check.check_retry(has_returned=False)
+    assert check.warning is None
+    check.check_retry(has_returned=True)
+    assert (check.warning is not None) == (not reached and not fields)
+    assert check.warning is None or "'refund'" in check.warning
+
+
+@pytest.mark.parametrize("is_saved", [False, True])
+@pytest.mark.parametrize("cause", ["none", "earlier", "itself", "another outcome", "the end of the try"])
+def test_a_path_check_lists_a_cancelled_call_unless_only_this_replay_has_cancelled_it(is_saved, cause):
+    run = StoredRun()
+    other = run.save("event", "other")
+    own = run.save("transact", "call") if is_saved else attrs.evolve(other, name="call")
+    check = path_check(run, "call")
+    run.log.latest = other if cause == "earlier" else None
+
+    def cancel():
+        run.log.latest = {"itself": own, "another outcome": other}.get(cause, run.log.latest)
+        run.attempt.is_over = cause == "the end of the try"
+        raise asyncio.CancelledError
+
+    async def call():
+        with pytest.raises(asyncio.CancelledError), check.calling("transact", "call"):
+            cancel()
+
+    trio.run(call)
+    check.list_abandoned()
+    is_dropped = is_saved and cause in ("none", "earlier", "itself")
+
+    assert check.skipped(None) == ("call" if is_dropped else None)
+    assert path_check(run).is_abandoned("call") == (not is_dropped and cause != "the end of the try")
+
+
+@pytest.mark.parametrize(("next_step", "settled"), [("own", 3), ("cleanup", 1), ("of another task", 1)])
+def test_a_path_check_settles_the_cancelled_calls_of_a_task_that_goes_on(next_step, settled):
+    run = StoredRun()
+    run.log.put("abandoned/0", "earlier")
+    check = path_check(run)
+
+    async def settle():
+        check.settle()
+
+    async def calls():
+        for name in ("earlier", "a", "b"):
+            with suppress(asyncio.CancelledError), check.calling("transact", name):
+                raise asyncio.CancelledError
+        for _ in range(2):
+            check.list_abandoned()
+        if next_step == "own":
+            check.settle()
+        elif next_step == "cleanup":
+            try:
+                int("an error")
+            except ValueError:
+                check.settle()
+        else:
+            await concurrently(settle)
+
+    trio.run(calls)
+
+    assert [run.log.get(f"abandoned/{number}") for number in range(4)] == ["earlier", "a", "b", None]
+    assert run.log.settled_calls == settled
