@@ -69,9 +69,8 @@ def in_memory_and_simulated(test):
 
 def declare(tasks, style, flow, **options):
     """Declare the async function *flow* as a workflow. In the style "plain", it gets a plain context."""
-    return tasks.workflow(
-        (lambda context: complete(flow(context))) if style == "plain" else flow, name="flow", **options
-    )
+    function = (lambda context, *args: complete(flow(context, *args))) if style == "plain" else flow
+    return tasks.workflow(function, name="flow", **options)
 
 
 def start_worker(tasks, **options):

@@ -231,7 +231,6 @@ def test_a_timeout_ends_a_polling_step_after_all_its_steps_were_renamed(tasks):
     assert run.result(3) is None
 
 
-@pytest.mark.slow
 @simulated
 def test_a_step_that_moves_to_another_thread_finishes_after_the_deadline(tasks):
     @tasks.around

@@ -16,7 +16,7 @@ import pytest
 
 import huton
 from huton._runtime.runs.records import State, Step, timeout_name
-from huton.tasks import TaskFailed, Tasks
+from huton.tasks import TaskFailed
 from huton.tasks._calls.attempt import Attempt
 from huton.tasks._calls.connection import Connection
 from huton.tasks._calls.runtimes import BLOCKING, complete
@@ -30,6 +30,7 @@ from tests.tasks.simulated import (
     in_memory_and_simulated,
     simulated,
     start_worker,
+    start_worker_on,
     work,
 )
 from tests.tasks.stored_run import StoredRun
@@ -56,12 +57,12 @@ def test_a_worker_reads_only_the_changes_to_a_long_history(tasks, monkeypatch):
     assert len(reads) <= 4
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", ["plain", *WORKERS])
-def test_a_replay_spends_few_calls_on_each_earlier_child(kind, monkeypatch):
+@pytest.mark.parametrize("worker", ["plain", *WORKERS])
+@in_memory_and_simulated
+def test_a_replay_spends_few_calls_on_each_earlier_child(tasks, worker, monkeypatch):
     """Awaiting children one by one is close to linear only while this is tiny beside that of a new child."""
     monkeypatch.setattr(history, "KEPT_RECORDS_MIN", 0)
-    tasks, counts = Tasks("unused"), []
+    counts = []
     echo = tasks.task(lambda value: value, name="echo")
 
     async def flow(context):
@@ -71,17 +72,15 @@ def test_a_replay_spends_few_calls_on_each_earlier_child(kind, monkeypatch):
             sys.setprofile(lambda _frame, event, _argument, calls=calls: calls.append(event))
             try:
                 started = context.start(str(number), echo, number)
-                child = started if kind == "plain" else await started
-                assert (context.result(child) if kind == "plain" else await context.result(child)) == number
+                child = started if worker == "plain" else await started
+                assert (context.result(child) if worker == "plain" else await context.result(child)) == number
             finally:
                 sys.setprofile(profile)
                 gc.enable()
             counts.append(calls.count("call"))
 
-    task = tasks.workflow((lambda context: complete(flow(context))) if kind == "plain" else flow)
-    with huton.testing.open_cluster(nodes=1) as cluster:
-        cluster.start_main(tasks.awork, loop=kind) if kind in ("asyncio", "trio") else cluster.start_main(tasks.work)
-        cluster.start_main(lambda: task.enqueue().result()).wait()
+    start_worker_on(tasks, "threads" if worker == "plain" else worker)
+    declare(tasks, worker, flow).enqueue().result()
 
     assert max(counts[-6:-1]) <= 5
 

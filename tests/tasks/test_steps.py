@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 from collections import Counter
 from contextlib import suppress
@@ -19,7 +20,7 @@ from huton.tasks._calls.runtimes import current_runtime
 from huton.tasks._workflows import history, steps
 from tests.tasks.in_memory import current, open_memory
 from tests.tasks.random_workflows import concurrently, resolved
-from tests.tasks.simulated import declare, every_style, in_memory, start_worker, work
+from tests.tasks.simulated import declare, every_style, in_memory, simulated, start_worker, work
 
 pytestmark = pytest.mark.slow
 
@@ -354,3 +355,39 @@ def test_a_retry_repeats_no_failure_that_a_saved_step_has_followed(tasks, style,
     work(tasks, style)
 
     assert run.result(0) == 1
+
+
+@simulated
+def test_a_plain_workflow_is_suspended_only_after_the_steps_of_its_other_threads(tasks):
+    calls = []
+
+    @tasks.workflow
+    def flow(context):
+        threading.Thread(target=context.step, args=("slow", lambda: calls.append(time.sleep(1)))).start()
+        time.sleep(0.1)
+        context.event("go")
+
+    run = flow.enqueue()
+    work(tasks, "plain")
+
+    assert (calls, [step.name for step in run.info().steps]) == ([None], ["slow"])
+
+
+@every_style
+@in_memory
+def test_only_a_new_step_after_all_saved_ones_renews_the_tries(tasks, style):
+    mail, tries = tasks.task(lambda _: None, name="mail"), Counter()
+
+    async def flow(context, kind):
+        tries[kind] += 1
+        for number in range(min(tries[kind], 4)):
+            if kind == "enqueue":
+                await resolved(mail.enqueue(number) if style == "plain" else mail.aenqueue(number))
+            else:
+                await resolved(context.step(f"{number} {tries[kind] if kind == 'renamed' else ''}", int))
+        raise ConnectionError
+
+    declare(tasks, style, flow, tries=2, backoff=0).enqueue_many([("step",), ("renamed",), ("enqueue",)])
+    work(tasks, style)
+
+    assert tries == {"step": 5, "renamed": 2, "enqueue": 2}

@@ -16,6 +16,7 @@ import trio
 from huton.tasks import Retry, TaskFailed
 from huton.tasks._calls.runtimes import TRIO, current_runtime
 from huton.tasks._workflows import branches
+from tests.tasks.in_memory import current
 from tests.tasks.random_workflows import concurrently
 from tests.tasks.simulated import declare, in_memory, start_worker, work
 from tests.tasks.timeout_styles import with_fail_after, with_timeout
@@ -367,3 +368,184 @@ def test_a_timer_that_only_cleans_up_fires_once_it_is_due(tasks):
     start_worker(tasks)
 
     assert (flow.enqueue().result(5), fired) == (None, ["cleaned up"])
+
+
+@asyncio_styles
+@in_memory
+def test_a_branch_passes_nested_calls_of_gather_before_the_run_is_suspended(tasks, style):
+    sent, replays = [], []
+
+    async def nested(depth):
+        await (asyncio.gather(nested(depth - 1)) if depth else asyncio.sleep(0))
+
+    async def flow(context):
+        async def send():
+            await nested(10)
+            await context.step("send", sent.append, "sent")
+
+        replays.append(None)
+        await asyncio.gather(send(), context.event("withdrawn"))
+
+    declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+
+    assert (sent, len(replays)) == (["sent"], 1)
+
+
+@async_styles
+@in_memory
+def test_a_branch_reacts_to_its_outcome_before_another_gets_the_next_one(tasks, style):
+    async def flow(context):
+        async def branch(name, rounds):
+            await context.event(name)
+            for _ in range(rounds):
+                await native_sleep(0)
+            seen.append(name)
+
+        seen = []
+        await concurrently(partial(branch, "second", 0), partial(branch, "first", 4))
+        return seen
+
+    run = declare(tasks, style, flow).enqueue()
+    for name in ("first", "second"):
+        run.send(name)
+    work(tasks, style)
+
+    assert run.result(0) == ["first", "second"]
+
+
+@async_styles
+@pytest.mark.parametrize("order", ["block native event", "native block event", "event native block"])
+@in_memory
+def test_expiries_and_events_keep_their_order_without_a_worker(tasks, style, order):
+    seconds, seen = {name: number for number, name in enumerate(order.split(), 1)}, []
+
+    async def flow(context):
+        async def branch(name):
+            wait = partial(context.event, name)
+            with suppress(TimeoutError), context.timeout(name, seconds[name] if name == "block" else 60):
+                await (with_native(seconds[name], wait) if name == "native" else wait())
+            seen.append(name)
+
+        await concurrently(*[partial(branch, name) for name in sorted(seconds)])
+        await context.sleep("pause", 0)
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+    time.sleep(seconds["event"])
+    run.send("event")
+    time.sleep(4)
+    run.send("unrelated")
+    work(tasks, style)
+
+    assert (run.result(0), seen) == (None, order.split() * 2)
+
+
+@in_memory
+def test_a_task_that_outlives_its_block_gets_an_event_that_came_after_the_deadline(tasks):
+    def slow():
+        time.sleep(1.5)
+        run.send("answer", 7)
+        time.sleep(1)
+
+    @tasks.workflow
+    async def flow(context):
+        with suppress(TimeoutError), context.timeout("limit", 1):
+            answer = asyncio.create_task(context.event("answer"))
+            await context.step("slow", slow)
+            await context.event("never")
+        return await answer
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+
+    assert run.result(0) == 7
+
+
+@async_styles
+@in_memory
+def test_a_cancelled_wait_neither_wakes_the_run_nor_shows_in_its_state(tasks, style):
+    async def flow(context):
+        await with_native(0.5, partial(concurrently, partial(context.sleep, "cancelled", 60)))
+        await context.event("answer")
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style, 0.6)
+
+    assert (run.info().waiting_for, run.info().wakes_at) == ("answer", None)
+
+
+@in_memory
+def test_the_timers_that_a_step_leaves_behind_are_no_timeouts_of_the_workflow(tasks, caplog):
+    async def connect():
+        asyncio.get_running_loop().call_later(60, int)
+
+    @tasks.workflow
+    async def flow(context):
+        await context.step("connect", connect)
+        await context.event("answer")
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+
+    assert (run.info().status, run.info().wakes_at, caplog.text) == ("waiting", None, "")
+
+
+@async_styles
+@in_memory
+def test_a_wait_beside_a_long_step_costs_a_few_requests_per_second(tasks, style):
+    async def flow(context):
+        await concurrently(partial(context.step, "long", time.sleep, 2), partial(context.event, "answer"))
+
+    declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+
+    assert current.get().commits <= 4 + 2 / branches.LOOK_S
+
+
+@in_memory
+def test_a_future_that_the_suspension_itself_ends_causes_only_one_further_replay(tasks):
+    replays = []
+
+    @tasks.workflow
+    async def flow(context):
+        async def consume():
+            await ended
+            await context.step("clean up", int)
+
+        replays.append(ended := asyncio.Future())
+        task = asyncio.create_task(consume())
+        try:
+            await context.event("answer")
+        finally:
+            ended.set_result(None)
+        await task
+
+    run = flow.enqueue()
+
+    assert seconds_of_work(tasks, "asyncio") < 2 * branches.SUSPEND_DELAY_MIN_S
+    assert (run.info().status, len(replays)) == ("waiting", 2)
+
+
+@pytest.mark.parametrize("style", ["asyncio", "trio"])
+@pytest.mark.parametrize(("steps", "answer"), [(2, None), (3, "late")])
+@in_memory
+def test_an_expiry_beside_too_many_steps_leaves_no_record_and_stops_no_replay(tasks, style, steps, answer, monkeypatch):
+    monkeypatch.setattr(branches, "WATCHED_STEPS_MAX", 2)
+
+    async def flow(context):
+        async def ask():
+            answers.append(await with_native(0.5, partial(context.event, "answer")))
+
+        answers = []
+        await concurrently(*[partial(context.step, str(number), time.sleep, 1) for number in range(steps)], ask)
+        await context.event("go")
+        return answers
+
+    run = declare(tasks, style, flow).enqueue()
+    work(tasks, style)
+    run.send("answer", "late")
+    run.send("go")
+    work(tasks, style)
+
+    assert run.result(0) == [answer]
