@@ -11,6 +11,7 @@ from huton._runtime.backups.directory import backup_name
 from huton._runtime.backups.outdated import CopyGuard, StartCheck
 from huton._util.version import DATA_VERSION
 from huton.config import Config
+from huton.errors import CommandFailed
 from tests.core.kv.machine_harness import MachineHarness
 from tests.runtime.backups.disk import CLUSTER
 from tests.runtime.node.mock_time import MockTime
@@ -74,15 +75,13 @@ class FakeNode:
         return (SimpleNamespace(stamp=self.stamps[index]),)
 
     async def submit(self, encode):
-        self._apply_pending()
+        if self.pending:
+            raise CommandFailed("has-timeline", "another member was faster")
         result = self.machine.apply_bytes(encode())
         await trio.sleep(self.reply_s)
         return result
 
     async def _confirm_read(self):
         self.write(max(self.committed, self.last_write))
-        self._apply_pending()
-
-    def _apply_pending(self):
         while self.pending:
             self.machine.apply(self.pending.pop(0))

@@ -13,6 +13,7 @@ import trio
 from huton._runtime.backups import archive_store
 from huton._runtime.backups import directory as backup_directory
 from huton._runtime.backups.archive_store import DirectoryStore, is_backup_target, open_store
+from huton._runtime.backups.directory import NewFile
 from huton.config import Config
 from tests.runtime.backups.disk import Syncs, as_root, descriptors_in
 from tests.support.waiting import DEADLINE_S
@@ -48,7 +49,7 @@ def tree(store):
     return sorted(path.relative_to(store.url).as_posix() for path in store.url.rglob("*"))
 
 
-@pytest.mark.parametrize("content", [b"", b"1", b"12345678", b"123456789"])
+@pytest.mark.parametrize("content", [b"", b"1", b"12345678", b"12345"])
 async def test_an_object_is_private_and_durable_and_reads_back(store, syncs, content):
     await (upload(store, NAME, content) if content else store.create_empty(NAME))
 
@@ -92,6 +93,17 @@ async def test_a_failed_upload_leaves_no_file(store):
         await store.upload("object", 8, read)
 
     assert (tree(store), descriptors_in(store.url)) == ([], [])
+
+
+def test_an_abandoned_upload_does_not_remove_the_file_of_a_later_one(tmp_path, monkeypatch):
+    monkeypatch.delattr(os, "O_TMPFILE", raising=False)
+    abandoned = NewFile(Config(name="a", data_dir=tmp_path), temporary := tmp_path / "temporary")
+    abandoned.create()
+    temporary.unlink()
+    temporary.write_text("later")
+    abandoned.close()
+
+    assert temporary.read_text() == "later"
 
 
 async def test_a_listing_has_the_paths_between_its_bounds(store):

@@ -8,8 +8,9 @@ from huton._lmdb.directory import SNAPSHOTS_DIRECTORY
 from huton._runtime.backups import directory
 from huton._runtime.backups.target import StoredBackups
 from huton._runtime.backups.timeline import OwnTimeline
-from huton.core.archive.history import History, Timeline
+from huton.core.archive.history import History, Timeline, history_path
 from huton.core.archive.lineage import list_backups
+from huton.core.archive.plan import HISTORIES_KEPT
 from huton.core.archive.survey import Position
 from tests.guarantees.restore_on_start.world import Threads
 from tests.runtime.backups.disk import CLUSTER, SECOND, Syncs, save
@@ -71,9 +72,11 @@ async def test_new_writes_do_not_hide_a_copy_that_started_unchecked(tmp_path, ev
 @on_mock_time
 async def test_a_copy_applies_its_log_and_backs_up_only_writes_of_its_own(tmp_path, committed, has_writes):
     node = FakeNode(tmp_path, 0, unconfirmed=committed)
-    node.committed, target = committed, target_of(node)
-    store_names(3, 7)
+    node.committed, target = committed, StoredBackups(node.config, CLUSTER.hex(), None, node.guard)
+    store_names(3)
+    await save(StoredBackups(node.config, CLUSTER.hex()), 7)
 
+    assert await target.find(0, SECOND) is None, "the other copy's backup is not adopted"
     assert await target.has(committed) == (not has_writes)
     if has_writes:
         await save(target, committed)
@@ -97,11 +100,12 @@ async def test_a_member_that_lags_behind_its_leader_is_no_copy(tmp_path, committ
 @on_mock_time
 async def test_a_copy_keeps_its_alias_and_prunes_only_its_own_backups(tmp_path):
     store_names(1, 2, 7)
-    for revision in (5, 8, 9):
-        node = FakeNode(tmp_path, revision, unconfirmed=revision, seed=revision, backup_keep=1, backup_interval=1)
+    for start in (5, 7):
+        node = FakeNode(tmp_path, start, unconfirmed=start, seed=start, backup_keep=1, backup_interval=1)
         target = target_of(node)
-        await target.prune(await save(target, revision, revision))
-        assert await target.find(revision * SECOND, (revision + 1) * SECOND) is None, "a conflict is never adopted"
+        for revision in range(start, start + 3):
+            node.write(revision)
+            await target.prune(await save(target, revision, start + revision))
 
     assert stored() == {(OWN, 1), (OWN, 2), (OWN, 7), (node.guard.alias, 9)}
     assert len(MemoryStore.objects) == 4
@@ -178,6 +182,17 @@ async def test_backups_of_the_same_writes_share_an_entry_and_positions_expire_wi
 
     assert positions() == [Position(TIMELINE.name, second, 3, (11, 11)).path for second in (11, 12)]
     assert await target.find(12 * SECOND, 13 * SECOND) == backup
+
+
+@on_mock_time
+async def test_a_scheduled_backup_prunes_the_histories_of_idle_starts(tmp_path):
+    for number in range(HISTORIES_KEPT + 1):
+        idle = Timeline(0, f"{number:032}", counts_as_write=False)
+        MemoryStore.objects[history_path(idle.name)] = History(idle, (), {}).encode()
+    target = target_of(with_timeline(FakeNode(tmp_path, 5)))
+    await target.prune(await save(target, 5))
+
+    assert sum(name.endswith(".history") for name in MemoryStore.objects) == HISTORIES_KEPT
 
 
 @pytest.mark.parametrize("restore", [URL, None])

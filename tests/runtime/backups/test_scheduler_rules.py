@@ -159,6 +159,14 @@ async def test_each_interval_begins_with_a_backup_that_is_recorded(interval, del
     assert not caplog.records
 
 
+@on_mock_time
+async def test_a_late_backup_does_not_delay_the_next_one():
+    await trio.sleep(95)
+    await run_for(7, (member := Member()).run)
+
+    assert member.target.started == [95, pytest.approx(100, abs=1)]
+
+
 @pytest.mark.parametrize(("interval", "delay"), [(4, 1), (40, 5)])
 @on_mock_time
 async def test_the_last_writer_keeps_its_turn_until_it_is_late(interval, delay):

@@ -73,6 +73,16 @@ async def test_later_writes_of_the_source_raise_the_floor_and_only_a_rollback_re
 
 
 @on_mock_time
+async def test_a_restore_that_an_older_release_has_recorded_is_not_repeated(tmp_path):
+    MemoryStore.objects["huton-abababab-replaces-cdcdcdcd-5.lineage"] = b""
+    store_names(5, cluster=SOURCE)
+    store_names(FIRST + 1)
+    history = await timeline_of(FakeNode(tmp_path, FIRST + 1), ORIGIN, is_latest=True).get_history()
+
+    assert (history.timeline.floor, history.timeline.counts_as_write) == (FIRST + 1, True)
+
+
+@on_mock_time
 async def test_a_recovered_cluster_continues_the_line_of_the_lost_one(tmp_path):
     (node := FakeNode(tmp_path, BUMP)).machine.apply(begin_command(1, SOURCE, line=(1, 2)))
     timeline = (await timeline_of(node).get_history()).timeline

@@ -11,10 +11,13 @@ from huton._runtime import object_store
 from huton._runtime.node import restore
 from huton._runtime.node.restore import Origin, check_restore, make_origin, read_header, read_origin, save_origin
 from huton.config import Config
+from huton.core.archive.history import History, Timeline
 from huton.core.archive.lineage import ListedBackup
+from huton.core.kv.backup import backup_blocks
 from huton.core.kv.queues.state import LAST_JOB_ID_KEY
 from huton.core.replica.revisions import revision_record
 from huton.errors import BackupUnavailable, ConfigError, StorageError
+from tests.core.storage.dict_state import DictState
 from tests.runtime.backups.disk import Syncs, content
 
 BUMP = 1 << 40
@@ -44,6 +47,15 @@ def test_revisions_and_job_ids_start_at_the_first_revision(backup, origin, floor
 
     assert revision_record(floor) in records.items()
     assert int.from_bytes(records[LAST_JOB_ID_KEY], "big") == floor
+
+
+@pytest.mark.parametrize(("history", "gap"), [(None, BUMP), (History(Timeline(1, ""), (), {}), 0)])
+def test_job_ids_need_a_gap_unless_a_start_has_claimed_them(backup, history, gap):
+    state = DictState({LAST_JOB_ID_KEY: (50).to_bytes(8, "big")})
+    backup.write_bytes(b"".join(backup_blocks(state, revision=0, cluster_time=0, cluster_id=bytes(16), written_ns=0)))
+    records = dict(restore.restored_state(backup, Origin("", 0, 1, ""), history).records(bytes(16)))
+
+    assert int.from_bytes(records[LAST_JOB_ID_KEY], "big") == 50 + gap
 
 
 def test_the_origin_is_durable_and_a_pipe_erases_that_of_an_interrupted_restore(tmp_path, monkeypatch):

@@ -80,6 +80,7 @@ async def test_the_allowed_and_the_due_version(version, setting, age_s, minimum,
 @on_mock_time
 async def test_a_pinned_version_stays_and_its_hold_begins_afterwards():
     member = Follower(10)
+    assert member.offer == (DATA_VERSION, 10)
     member.hold.pin(True)
     assert (member.offer, member.hold.held_until(10)) == ((10, 10), None)
     with pytest.raises(NotUpgraded, match="a cluster member"):
