@@ -178,7 +178,7 @@ def test_at_accepts_the_times_that_huton_prints(monkeypatch: pytest.MonkeyPatch)
     assert time.time() - 600 <= _parse_seconds("10m ago") <= time.time() - 600
 
 
-def test_a_damaged_base_is_replaced_by_the_previous_one() -> None:
+def test_a_damaged_base_is_replaced_by_the_previous_one(caplog: pytest.LogCaptureFixture) -> None:
     with open_node("data", backup_dir="backups", backup_log_interval=0.1, backup_interval=1, backup_keep=10_000) as db:
         wait_until(lambda: ship(db, b"early") and len(archived("bases/*.base")) > 1)
         moment = ship(db, b"late")
@@ -186,6 +186,7 @@ def test_a_damaged_base_is_replaced_by_the_previous_one() -> None:
         path.write_bytes(path.read_bytes()[:-1])
 
     assert restored(str(archived("bases")[0].parent), "--at", moment) == b"late"
+    wait_until(lambda: "an older base was replayed" in caplog.text)
     archived("bases/*.base")[0].write_bytes(b"huton-archive 2\n")
     assert "newer version of huton" in run_restore(str(archived("bases")[0].parent), "--data-dir=refused").output
 

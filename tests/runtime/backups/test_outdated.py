@@ -19,7 +19,7 @@ from huton.core.archive.history import History, Timeline
 from huton.core.archive.survey import Position
 from huton.errors import CorruptRecord, FormatTooNew
 from tests.guarantees.restore_on_start.jobs import choices, copy_of, put, run_job, slow_down, take_backup
-from tests.guarantees.restore_on_start.model import Setup
+from tests.guarantees.restore_on_start.model import Setup, read_state
 from tests.guarantees.restore_on_start.world import Machine
 from tests.runtime.node.mock_time import on_mock_time
 from tests.support.memory_store import URL, MemoryStore
@@ -209,3 +209,28 @@ def test_each_copy_of_a_copy_gets_a_name_of_its_own():
         await run_job(second, settings, "z")
 
         assert await choices(deployment) == {frozenset("ab"), frozenset("axy"), frozenset("axz")}
+
+
+@pytest.mark.slow
+def test_an_old_segment_proves_that_the_backups_have_the_writes_of_a_copy():
+    """A brief survey leaves out the segments before the last three bases."""
+
+    @Setup(interval=2).run
+    async def _(deployment):
+        settings = deployment.settings | {"backup_keep": 10}
+        await (original := Machine(deployment.world)).start(**settings)
+        await trio.sleep(0.5)
+        await put(original, "a")
+        await original.stop()
+        copy = copy_of(original)
+        await original.start(**settings)
+        for key in "bcdef":
+            await put(original, key)
+            await trio.sleep(2)
+        await original.stop()
+        for path in deployment.world.backups.glob("*.backup"):
+            path.unlink()
+        assert len(list(deployment.world.backups.rglob("*.base"))) > 3
+
+        await copy.start(**settings)
+        assert (await read_state(copy.node)).keys == set("abcdef")

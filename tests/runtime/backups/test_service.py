@@ -82,6 +82,40 @@ def test_slow_storage_after_a_close_delays_only_one_write(request_timeout, delay
         machine.repair()
 
 
+def test_a_close_delays_no_write_once_another_member_has_joined(caplog):
+    @Setup().run
+    async def _(deployment):
+        first = Machine(deployment.world)
+        await first.start(**deployment.settings, bind=first.address)
+        await deployment.start_member(second := Machine(deployment.world), name=second.name, join=first.address)
+        await put(first, "a")
+        first.latency_s = 0.2
+
+        assert await first.close_program(trio.Event()) is None
+        assert await time_write(first) < 0.2
+        await second.stop()
+        second.requests_left = 0
+        await deployment.start_member(second)
+        assert "cannot check whether" not in caplog.text, "only a sole member compares its directory at the start"
+
+
+@pytest.mark.parametrize("log_interval", [1, None])
+def test_sigterm_during_the_replay_of_the_log_backs_up_the_writes_from_before_a_crash(log_interval):
+    @Setup(log_interval=log_interval).run
+    async def _(deployment):
+        machine = await start_and_settle(deployment)
+        await put(machine, "b")
+        await machine.kill()
+        await machine.start(until_ready=False, **deployment.settings)
+        while (driver := machine.node._backend.core.driver) is None:
+            await trio.lowlevel.checkpoint()
+        assert driver.replica.raft.applied < driver.replica.raft.log.last_index
+
+        assert await machine.receive_sigterm(trio.Event()) is None
+        await machine.kill()
+        assert (await read_state((await deployment.start_another()).node)).keys == {"a", "b"}
+
+
 @pytest.mark.parametrize("restores_on_start", [True, False])
 def test_a_failed_final_backup_is_an_error_only_if_the_disk_may_be_discarded(restores_on_start, caplog):
     @Setup(log_interval=None).run
