@@ -21,13 +21,14 @@ class LosesReplies:
 
     def __init__(self, link: DirectLink, on_reply: Callable[[], bytes]) -> None:
         self._link, self._socket, self._on_reply = link, link._socket, on_reply
-        link._socket = self
+        self.has_lost_a_reply, link._socket = False, self
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._socket, name)
 
     def recv(self, size: int) -> bytes:
         self._socket.recv(size)
+        self.has_lost_a_reply = True
         return self._on_reply()
 
     def close(self) -> None:

@@ -67,8 +67,9 @@ def test_writes_start_no_task(client: huton.sync.Node, monkeypatch: pytest.Monke
 
 @pytest.mark.parametrize("data", [b"", b"garbage"])
 def test_a_write_whose_reply_is_lost_is_applied_once(client: huton.sync.Node, data: bytes) -> None:
-    LosesReplies(open_link(client), lambda: data)
+    link = LosesReplies(open_link(client), lambda: data)
     assert [client.bucket("b").increment("n") for _ in range(2)] == [1, 2]
+    assert link.has_lost_a_reply
 
 
 def test_a_silent_link_is_replaced(client: huton.sync.Node) -> None:
@@ -171,10 +172,12 @@ def test_closing_leaves_a_sent_write_in_doubt(client: huton.sync.Node) -> None:
 
 
 def test_an_evicted_session_is_replaced(client: huton.sync.Node, server: huton.sync.Node) -> None:
-    command, results = encode_close_client_session(open_link(client).loan.session.id), []
+    evicted = open_link(client).loan.session.id
+    command, results = encode_close_client_session(evicted), []
     server._loop.run_sync(server._inner._backend.core.driver.start_write, command, results.append)
     wait_until(lambda: results)
     assert [client.bucket("b").increment("n") for _ in range(2)] == [1, 2]
+    assert open_link(client).loan.session.id != evicted
 
 
 def test_an_idle_link_is_closed(client: huton.sync.Node, monkeypatch: pytest.MonkeyPatch) -> None:
