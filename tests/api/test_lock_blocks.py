@@ -7,6 +7,7 @@ from math import inf
 
 import pytest
 import trio
+from trio.testing import assert_checkpoints
 
 import huton
 from huton import Closed, InvalidRequest, LockLost, LockTaken, NoLeader, PermissionDenied
@@ -150,7 +151,53 @@ async def test_an_unexpected_error_in_a_renewal_is_logged_and_ends_the_block(clu
         assert cluster.take_logs() == logs
 
 
+@on_fake_cluster
+async def test_a_lost_lock_is_released_at_once_and_may_be_requested_again_in_its_block(cluster):
+    node = cluster.node()
+    node.fail(PermissionDenied, Renew)
+    with pytest.raises(LockLost, match="was lost"):
+        async with node.lock("job") as lock:
+            await outlast_loss(lock)
+            with takes(0), trio.CancelScope(shield=True):
+                await node.lock("job").acquire()
+
+
+@on_fake_cluster
+async def test_a_block_whose_exit_an_interrupt_has_skipped_releases_its_lock(cluster):
+    lock = cluster.node().lock("job")
+    exit_method = lock.__aexit__
+    await lock.__aenter__()
+    del exit_method
+    await settle()
+
+    assert await is_free(cluster)
+
+
 # ------------------------------------------------------------------- acquiring
+
+
+@each_kind
+@on_fake_cluster
+async def test_a_waiter_follows_a_dead_holder_when_its_ttl_ends(cluster, new):
+    dead, node = cluster.node(), cluster.node()
+    await new(dead, ttl=3).acquire()
+    await dead.kill()
+    with takes(3):
+        await new(node).acquire()
+
+    assert len(node.sent()) == 2
+
+
+@on_fake_cluster
+async def test_a_wait_that_has_timed_out_asks_the_cluster_once_more(cluster):
+    node = cluster.node()
+    await cluster.node().lock("job").acquire()
+    call = cluster.start(node.lock("job").acquire, timeout=0.5)
+    await settle()
+    node.fail(NoLeader, Acquire)
+
+    with pytest.raises(NoLeader):
+        await call.result()
 
 
 @each_kind
@@ -273,7 +320,8 @@ async def test_release_does_not_end_another_tasks_wait(cluster):
     await holder.acquire()
     waiter = cluster.start(lock.acquire)
     await settle()
-    await lock.release()
+    with assert_checkpoints():
+        await lock.release()
     await holder.release()
 
     assert await waiter.result()
@@ -375,6 +423,15 @@ async def test_the_block_of_a_term_that_is_already_lost_is_cancelled_at_once(clu
     async with aclosing(node.lead("job")) as terms:
         term = await anext(terms)
         await outlast_loss(term)
-        with takes(0):
+        with takes(0), assert_checkpoints():
             async with term:
                 await trio.sleep(1)
+
+
+@on_fake_cluster
+async def test_a_candidate_does_not_fall_back_on_a_grant_that_came_too_late(cluster):
+    node = cluster.node()
+    node.delay(4, Acquire, applied=True)
+    node.fail(NoLeader, Acquire)
+    async with aclosing(node.lead("job", ttl=3)) as terms:
+        (await anext(terms)).check()

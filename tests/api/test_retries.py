@@ -8,7 +8,7 @@ from math import inf
 import pytest
 import trio
 
-from huton import Conflict, InvalidRequest, NoLeader
+from huton import Closed, Conflict, InvalidRequest, NoLeader
 from huton._api.retries import ATTEMPTS_MAX, TURNS_MAX, run_with_retries
 from huton._runtime.backend.transactions.turns import Turns
 from huton.core.kv.commands import Acquire, Release, TransactionCommand
@@ -111,7 +111,7 @@ async def test_a_group_is_retried_only_if_it_has_nothing_but_conflicts(cluster, 
 @on_fake_cluster
 async def test_a_caller_takes_a_turn_after_two_conflicts_and_keeps_it_for_three_more(cluster):
     caller = Caller(cluster)
-    assert await caller.transact("n" * 7) == 8
+    assert await caller.transact("n" * 7, before=lambda transaction: transaction.bucket("b").increment("quiet")) == 8
     await settle()
 
     assert caller.turns == [set()] * 2 + [turns_on("n")] * 6
@@ -206,7 +206,7 @@ async def test_a_cancelled_caller_gives_up_its_turn(cluster, when):
 # ------------------------------------------------------------------- deferrals
 
 
-@pytest.mark.parametrize(("limit", "times"), [(None, [0, 3]), (1, [0, 1]), (0.002, [0]), (0.0065, [0, 0])])
+@pytest.mark.parametrize(("limit", "times"), [(None, [0, 3]), (1, [0, 1]), (0.002, [0])])
 @on_fake_cluster
 async def test_a_caller_without_a_conflict_waits_for_the_turns_of_others_until_its_timeout(cluster, limit, times):
     caller = Caller(cluster)
@@ -215,6 +215,33 @@ async def test_a_caller_without_a_conflict_waits_for_the_turns_of_others_until_i
 
     assert caller.times == list(map(about, times))
     assert (len(caller.node.sent(TransactionCommand)), await caller.other.get("n")) == (1, b"1")
+
+
+@on_fake_cluster
+async def test_a_deferral_is_not_a_conflict_even_if_the_timeout_has_passed_since(cluster):
+    await hold_turn(cluster, "n", 3)
+    policy = cluster.node().tries(1)
+    with pytest.raises(Conflict) as caught:
+        async with policy.new_attempt(None, None) as transaction:
+            transaction.bucket("b").increment("n")
+            await settle()
+    with pytest.raises(Closed):
+        transaction.bucket("b").get("n")
+    await trio.sleep(1)
+
+    with takes(0):
+        await policy.wait_before_retry(caught.value)
+
+
+@on_fake_cluster
+async def test_a_function_that_raises_in_its_first_turn_gives_it_up(cluster):
+    caller = Caller(cluster)
+    await hold_turn(cluster, "n", 0.1)
+    with pytest.raises(IndexError):
+        await caller.transact("", before=lambda _, once=[0]: once.pop())
+    await settle()
+
+    assert (caller.times, held_turns(cluster)) == ([about(0), about(0.1)], set())
 
 
 @on_fake_cluster

@@ -109,3 +109,17 @@ def test_in_tasks(tmp_path: Path, backend: str) -> None:
             assert [entry.key for entry in await node.bucket("b").scan()] == [b"async", b"plain", b"task"]
 
     anyio.run(main, backend=backend)
+
+
+def test_only_a_group_of_conflicts_is_retried_in_a_thread(node: huton.sync.Node) -> None:
+    errors = [ExceptionGroup("", [huton.Conflict(""), KeyError()]), ExceptionGroup("", [huton.Conflict("")])]
+
+    def function(transaction: Any) -> None:
+        write(transaction, "group")
+        raise errors.pop()
+
+    with pytest.raises(ExceptionGroup):
+        node.transact(function)
+    with pytest.raises(huton.InvalidRequest, match="expected a function"):
+        node.transact("function")
+    assert (errors, node.bucket("b").get("group")) == ([], None)

@@ -157,6 +157,22 @@ async def test_a_take_that_does_not_wait_still_tries_again_while_jobs_are_ready(
 
 
 @on_fake_cluster
+async def test_a_take_does_not_wait_until_the_process_has_nothing_left_to_send(cluster):
+    async def acknowledge(jobs):
+        for job in jobs:
+            cluster.start(job.ack)
+            await trio.sleep(0.07)
+
+    node = cluster.node()
+    queue = node.queue("q")
+    cluster.start(acknowledge, [await queue.take() for _ in await queue.put_many([b""] * 10)])
+    node.delay(0.1, QueueCommand, times=inf)
+    await settle()
+    with takes(0.2 - 0.01):
+        assert await queue.take(timeout=0) is None
+
+
+@on_fake_cluster
 async def test_a_take_ends_as_soon_as_it_has_a_job(cluster):
     node = cluster.node()
     await node.queue("q").put(b"")

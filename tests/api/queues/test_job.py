@@ -212,3 +212,14 @@ async def test_the_innermost_block_names_the_running_job(cluster):
         assert (running, current_lease.get().token) == (inner.token, outer.token)
 
     assert current_lease.get() is None
+
+
+@on_fake_cluster
+async def test_a_block_whose_exit_an_interrupt_has_skipped_releases_its_job(cluster):
+    _, job = await take_one(cluster)
+    exit_method = job.__aexit__
+    await job.__aenter__()
+    del exit_method
+    await settle()
+
+    assert (await stored(cluster, job), current_lease.get()) == (("ready", 0, ""), None)

@@ -269,12 +269,13 @@ async def test_a_clock_that_is_set_forward_is_noticed_within_seconds(cluster, ca
 async def test_a_failed_put_is_repeated_each_second_and_logged_once_for_each_outage(cluster, error):
     node = cluster.node()
     async with node.queue("ticks").periodic("tick", b"", every=10):
-        for _ in range(2):
+        for seconds in (10.5, 7.5):
             node.fail(error, PutJobs, times=2)
-            await trio.sleep(13)
+            await trio.sleep(seconds)
+            assert cluster.take_logs() == ["WARNING" if error in TRANSIENT else "ERROR"]
+            await trio.sleep(2.5)
 
     assert puts(node) == [(slot, about(slot + delay)) for slot in (10, 20) for delay in (0, 1, 2)]
-    assert cluster.take_logs() == ["WARNING" if error in TRANSIENT else "ERROR"] * 2
 
 
 @pytest.mark.parametrize("error", [huton.Closed, trio.ClosedResourceError])
@@ -361,11 +362,14 @@ async def test_a_future_mark_is_reset_once_it_has_missed_a_slot(cluster, every, 
 async def test_a_future_mark_is_kept_while_it_moves_or_if_the_cluster_is_too_old(cluster, version):
     cluster.store.data_version = version
     node, is_old = cluster.node(), version < CreateMark.since
-    cluster.start(schedule, set_clock(cluster.node(), 1_000), 6 if is_old else inf, {"every": 5})
+    cluster.start(schedule, set_clock(cluster.node(), 1_000), 31, {"every": 5})
     await trio.sleep(6)
-    await schedule(node, 30, {"every": 5})
-
+    cluster.start(schedule, node, inf, {"every": 5})
+    await trio.sleep(33)
     assert (puts(node), cluster.take_logs()) == ([], ["WARNING"])
+    await trio.sleep(4)
+
+    assert (len(puts(node)), cluster.take_logs()) == ((0, []) if is_old else (1, ["WARNING"]))
 
 
 @pytest.mark.parametrize(("ahead", "logs"), [(59, []), (61, ["WARNING"])])

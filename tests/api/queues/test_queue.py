@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import pytest
+from trio.testing import assert_checkpoints
 
 from huton import InvalidRequest, StorageFull
+from huton._runtime.backend.blocking import on_discard
 from huton.core.kv.commands import TransactionCommand, decode_result, encode_command
 from huton.core.kv.queries import DeadJobsQuery, QueuesQuery
 from huton.core.kv.queues.commands import PutJobs, SettleJobs, Settlement, TakeJobs
 from huton.core.kv.queues.fields import BATCH_JOBS_MAX
-from tests.runtime.backend.fake_cluster import on_fake_cluster
+from tests.runtime.backend.fake_cluster import on_fake_cluster, settle
 
 
 async def add_dead_jobs(cluster, count):
@@ -103,3 +105,24 @@ async def test_a_transaction_adds_jobs_with_the_options_of_a_plain_put(cluster):
         ("options", "delayed", 3, "k", 7),
         ("options", "delayed", 3, None, 7),
     ]
+
+
+@on_fake_cluster
+async def test_a_put_of_no_jobs_is_only_a_checkpoint(cluster):
+    node = cluster.node()
+    with assert_checkpoints():
+        assert await node.queue("q").put_many([]) == []
+
+    assert node.sent() == []
+
+
+@on_fake_cluster
+async def test_a_job_that_does_not_reach_its_caller_in_another_thread_is_released(cluster):
+    queue, undo = cluster.node().queue("q"), []
+    await queue.put(b"")
+    on_discard.set(undo.append)
+    job = await queue.take()
+    undo.pop()()
+    await settle()
+
+    assert (await queue.get(job.id)).state == "ready"

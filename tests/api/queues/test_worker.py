@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from math import inf
 from types import SimpleNamespace
 
@@ -15,11 +15,12 @@ from huton import Closed, InvalidRequest, LeaseLost, NoLeader, PermissionDenied
 from huton._api.queues.child_signals import current_lease, running_workers
 from huton._api.queues.worker import CONCURRENCY_MAX
 from huton._runtime.backend.leases.lock_tasks import RELEASE_TIMEOUT_S
+from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.backend.transactions.groups import Proposal, propose_and_wait
 from huton.core.kv.commands import TransactionCommand
 from huton.core.kv.queries import ReadyAtQuery
 from huton.core.kv.queues.commands import SettleJobs, Settlement, TakeJobs
-from tests.runtime.backend.fake_cluster import TRANSIENT, about, on_fake_cluster, settle, takes
+from tests.runtime.backend.fake_cluster import TRANSIENT, about, block_process, on_fake_cluster, settle, takes
 
 pytestmark = pytest.mark.slow
 
@@ -130,6 +131,53 @@ async def test_a_refused_take_is_raised_after_the_running_jobs_have_finished(clu
     assert (worker.ended_at, await states(cluster)) == (about(2), {"ready": 1, "finished": 1})
 
 
+@on_fake_cluster
+async def test_an_idle_worker_raises_a_refused_take(cluster):
+    node, queue = await new_queue(cluster, [0])
+    node.fail(PermissionDenied, TakeJobs)
+    with takes(0), pytest.raises(PermissionDenied):
+        await queue.work(sleep_for_value, concurrency=2)
+
+
+@on_fake_cluster
+async def test_a_function_that_has_finished_its_job_keeps_its_slot_until_the_grace_ends(cluster):
+    async def handle(job):
+        await job.ack()
+        await trio.sleep(25)
+
+    (_, queue), stop = await new_queue(cluster, [0] * 3), trio.Event()
+    worker = cluster.start(queue.work, handle, stop=stop, grace=5)
+    await trio.sleep(30)
+    stop.set()
+    await worker.result()
+
+    assert (worker.ended_at, await states(cluster)) == (about(35), {"ready": 1, "finished": 2})
+
+
+@on_fake_cluster
+async def test_a_slot_skips_a_job_that_is_lost_before_it_starts_and_takes_the_next_one(cluster):
+    def handle(job):
+        job.check()
+        started.append(job.attempt)
+        block_process(31 * (len(started) == 1))
+
+    (_, queue), started = await new_queue(cluster, [0, 0]), []
+    await queue.work(handle, concurrency=2, burst=True)
+
+    assert (started, cluster.take_logs()) == ([1, 2, 2], ["WARNING"] * 2)
+
+
+@on_fake_cluster
+async def test_an_error_in_a_forked_child_of_a_job_is_raised_there(cluster):
+    def handle(job):
+        stack.enter_context(node.seen_from("child"))
+        raise KeyError
+
+    node, queue = await new_queue(cluster, [0])
+    with ExitStack() as stack, pytest.raises(KeyError):
+        await queue.work(handle, burst=True)
+
+
 @pytest.mark.parametrize("count", [1, 2])
 @on_fake_cluster
 async def test_an_interrupt_is_raised_without_a_group_and_uses_no_try(cluster, count):
@@ -177,12 +225,28 @@ async def test_a_burst_includes_the_jobs_that_arrive_while_it_asks(cluster):
     assert await states(cluster) == {"finished": 2}
 
 
+@pytest.mark.parametrize("concurrency", [2, 8])
 @on_fake_cluster
-async def test_a_burst_waits_for_a_suspect_of_another_queue_without_spinning(cluster):
-    crashed, suspects = await new_queue(cluster, [5], lease=1, tries=2)
-    await suspects.take()
+async def test_each_command_ends_the_quick_jobs_of_all_slots_and_takes_their_next_ones(cluster, concurrency):
+    node, queue = await new_queue(cluster, [0] * 10 * concurrency)
+    await queue.work(lambda job: None, concurrency=concurrency, burst=True)
+
+    assert [len(each.settlements) for each in node.sent(TakeJobs)] == [0] + [concurrency] * 10
+
+
+async def add_suspect(cluster, name):
+    """Add a job that must run alone, and whose value is 5."""
+    crashed = cluster.node()
+    queue = crashed.queue(name, codec="json", lease=1, tries=2)
+    await queue.put(5)
+    await queue.take()
     await crashed.kill()
     await trio.sleep(2)
+
+
+@on_fake_cluster
+async def test_a_burst_waits_for_a_suspect_of_another_queue_without_spinning(cluster):
+    await add_suspect(cluster, "q")
     node = cluster.node()
     cluster.start(node.queue("q", codec="json").work, sleep_for_value)
     await trio.sleep(1)
@@ -240,6 +304,35 @@ async def test_each_failure_is_logged_once(cluster, function, is_refused, logs, 
     await queue.work(handle, stop=stop)
 
     assert (cluster.take_logs(), await states(cluster)) == (logs, expected)
+
+
+@on_fake_cluster
+async def test_a_simulation_learns_of_failed_and_successful_tries_and_of_reading_a_failure(cluster):
+    """``huton.testing`` fails a test that ignores a failed job."""
+
+    async def handle(job):
+        if job.value != "return":
+            await getattr(job, job.value.removesuffix(" and raise"))()
+        if job.value.endswith("raise"):
+            raise KeyError
+
+    _, queue = await new_queue(cluster, ["return", "ack", "retry", "fail and raise"])
+    tries, reads = [], []
+    errors = SimpleNamespace(
+        on_try=lambda work, _, error: tries.append((work, bool(error))), on_failure_read=reads.append
+    )
+    token = simulated_process.set(SimpleNamespace(errors=errors))
+    await queue.work(handle, burst=True)
+    await queue.get(3)
+    assert reads == []
+    await queue.dead()
+    await queue.revive(4)
+    await (await queue.take()).retry(reason="why")
+    await queue.get(4)
+    simulated_process.reset(token)
+
+    assert tries == [((b"q", 1), False), ((b"q", 2), False), ((b"q", 4), True)]
+    assert (reads, cluster.take_logs()) == ([(b"q", 4)] * 2, ["ERROR"])
 
 
 # ------------------------------------------------------------------- functions and arguments
@@ -301,6 +394,12 @@ async def finish_in_group(node, job):
     assert proposal.is_committed
 
 
+async def assert_no_job_is_running(node):
+    """Otherwise the suspect would have to wait."""
+    with trio.fail_after(60):
+        await node.queue("suspects").work(lambda job: None, burst=True)
+
+
 @pytest.mark.parametrize("slow", [TakeJobs, TransactionCommand])
 @pytest.mark.parametrize("afterwards", [0, 2])
 @on_fake_cluster
@@ -311,11 +410,25 @@ async def test_a_slot_takes_its_next_job_while_it_commits(cluster, slow, afterwa
         await trio.sleep(afterwards)
 
     (node, queue), started = await new_queue(cluster, [0] * 4), []
+    await add_suspect(cluster, "suspects")
     node.delay(1, slow, times=inf, applied=True)
     await queue.work(handle, burst=True)
 
     assert (started, await states(cluster)) == ([(id, 1) for id in (1, 2, 3, 4)], {"finished": 4})
     assert node.times(TakeJobs)[1:4] == list(map(about, node.times(TransactionCommand)[:3]))
+    await assert_no_job_is_running(node)
+
+
+@on_fake_cluster
+async def test_a_worker_raises_the_refusal_of_a_reserving_take(cluster):
+    async def handle(job):
+        node.fail(PermissionDenied, TakeJobs)
+        await finish_in_group(node, job)
+        await settle()
+
+    node, queue = await new_queue(cluster, [0, 0])
+    with pytest.raises(PermissionDenied):
+        await queue.work(handle)
 
 
 @pytest.mark.parametrize("how", ["stop", "cancel"])
@@ -329,12 +442,14 @@ async def test_a_worker_that_ends_releases_its_reserved_job(cluster, how, has_ar
         (stop.set if how == "stop" else worker.cancel)()
         await settle()
 
+    await add_suspect(cluster, "suspects")
     (node, queue), stop = await new_queue(cluster, [0] * 3), trio.Event()
     worker = cluster.start(queue.work, handle, stop=stop)
     await worker.result()
 
     assert await states(cluster) == {"ready": 2, "finished": 1}
-    assert worker.ended_at < 1.1
+    assert worker.ended_at < 3.1
+    await assert_no_job_is_running(node)
     cluster.take_logs()
     await trio.sleep(20)
     assert not node.backend.tasks

@@ -53,13 +53,16 @@ def on_fake_cluster(test):
     """Run the async *test* with a ``FakeCluster`` as its first argument."""
 
     async def main(arguments, logs):
+        levels = None
         with trio.fail_after(TEST_S_MAX):
             async with trio.open_nursery() as nursery:
                 cluster = FakeCluster(nursery, logs)
                 await test(cluster, **arguments)
-                assert [fault for fault in cluster.faults if not fault.hits] == []
-                assert cluster.take_logs() == []
+                levels = cluster.take_logs()
                 nursery.cancel_scope.cancel()
+        assert levels is not None, "a stray cancellation has ended the test"
+        assert levels == [], f"unexpected log records: {levels}"
+        assert all(fault.hits for fault in cluster.faults), f"a fault met no request: {cluster.faults}"
 
     @wraps(test)
     def run(**arguments):

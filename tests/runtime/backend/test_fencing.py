@@ -7,8 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from huton import CompareFailed, InvalidRequest, JobToken, LeaseLost, LockLost
-from huton.core.kv.commands import TransactionCommand
+from huton.core.kv.commands import Set, TransactionCommand, encode_command
 from huton.core.kv.queues.fields import QUEUE_NAME_BYTES_MAX
+from huton.errors import RemoteError
 from tests.runtime.backend.fake_cluster import on_fake_cluster
 
 
@@ -50,3 +51,12 @@ async def test_a_conditional_increment_checks_its_token_before_its_key(cluster):
                 await bucket.increment("fenced", only_if=only_if, holding=holding)
 
     assert await bucket.get("fenced") == b"2"
+
+
+@on_fake_cluster
+async def test_a_conditional_increment_refuses_a_result_of_another_type(cluster):
+    node, other = cluster.node(), TransactionCommand((), (Set(b"b", b"k", b"", None),))
+    node.backend.submit = lambda _: cluster.apply(encode_command(other))
+
+    with pytest.raises(RemoteError):
+        await node.bucket("b").increment("k", only_if="absent")

@@ -12,6 +12,7 @@ from huton._runtime.backend.leases.job_ledger import (
     ISOLATION_NS,
     NEVER,
     SUSPECT_POLL_NS,
+    Batch,
     Isolation,
     Ledger,
     Reservation,
@@ -192,6 +193,14 @@ def test_a_loss_costs_a_try_only_if_the_process_was_blocked_until_the_expiry(dri
     assert (driver.exchange(), driver.losses) == ([ending], [1])
 
 
+def test_blocking_counts_although_the_timer_has_caught_up_since(driver):
+    driver.take()
+    driver.block(16)
+    driver.sleep(14)
+
+    assert driver.exchange() == ["retry"]
+
+
 def test_blocking_before_a_take_does_not_count_against_its_job(driver):
     driver.take(1)
     driver.want()
@@ -300,10 +309,16 @@ def test_a_job_that_arrives_too_late_for_a_renewal_is_taken_again(driver, is_lon
         driver.reply(batch, [1], ready=1)
 
     assert (len(driver.received), settlements) == (1, ["release"] * (requests - 1))
+    driver.want()
+    batch = driver.send()
+    driver.block(19.8)
+    driver.reply(batch, [2])
+    assert len(driver.received) == 1, "the next job starts afresh"
 
 
 def test_a_job_whose_caller_has_left_goes_to_the_next_caller_or_is_released(driver):
     first, second = driver.want(2)
+    assert not driver.ledger.is_idle
     batch = driver.send()
     driver.ledger.remove_receiver(first)
     second.deliver = (delivered := []).append
@@ -367,6 +382,7 @@ def test_a_reserved_job_is_claimed_or_released(driver, outcome, is_cancelled):
         reservation.cancel()
     claimed = reservation.claim()
 
+    assert not driver.ledger.has_receivers
     assert claimed is (None if is_cancelled else {"job": lease, "error": error}.get(outcome))
     assert driver.exchange() == ["release"] * (lease is not claimed and lease is not None)
     assert Driver(driver).offer() == (None if outcome == "job" and not is_cancelled else APART)
@@ -516,7 +532,7 @@ def test_a_waiting_suspect_gets_an_idle_process(driver, outcome):
     else:
         other.ledger.on_error(in_flight, NoLeader(""))
     assert driver.send().command.offer == APART
-    driver.ledger.on_error(SimpleNamespace(leases=[], command=TakeJobs(b"q")), NoLeader(""))
+    driver.ledger.on_error(Batch(TakeJobs(b"q"), [], driver.clock.now), NoLeader(""))
     end(running)
     other.ledger.isolation.stop(running)
     other.exchange()
@@ -524,6 +540,33 @@ def test_a_waiting_suspect_gets_an_idle_process(driver, outcome):
     driver.ledger.remove_receiver(slot)
 
     assert other.offer() == APART
+
+
+@pytest.mark.parametrize("event", ["slot leaves", "error", "queue is empty"])
+def test_the_other_queues_are_woken_when_a_suspect_stops_waiting(driver, event):
+    other, [slot] = Driver(driver), driver.want(is_slot=True)
+    driver.exchange(ready=1, waiting=ALONE)
+    other.want(is_slot=True)
+    driver.want()
+    driver.exchange(ready=1)
+    assert other.send() is None
+    if event == "slot leaves":
+        driver.ledger.remove_receiver(slot)
+    elif event == "error":
+        driver.ledger.fail_receivers(PermissionDenied(""))
+    else:
+        driver.reply(Batch(TakeJobs(b"q"), [], driver.clock.now))
+        assert (driver.ledger.needs_turn, driver.ledger.is_idle) == (True, False)
+
+    assert other.send().command.offer == APART
+
+
+def test_no_suspect_runs_alone_while_another_queue_is_taking_jobs(driver):
+    other = Driver(driver)
+    driver.want(is_slot=True)
+    driver.ledger.waiting, other.ledger.offered = ALONE, TOGETHER
+
+    assert driver.offer() == APART
 
 
 def test_the_queue_with_the_most_dangerous_suspect_goes_first(driver):
@@ -538,10 +581,11 @@ def test_the_queue_with_the_most_dangerous_suspect_goes_first(driver):
 def test_a_take_that_found_only_suspects_is_repeated_after_a_pause(driver):
     driver.take(is_slot=True, level=APART)
     driver.want(is_slot=True)
-    for _ in range(2):
+    for has_other_timer in (False, True):
         driver.reply(driver.send(), ready=1, waiting=APART)
         driver.sleep(SUSPECT_POLL_NS / S - 0.1)
-        driver.ledger.on_timer()
+        if has_other_timer:
+            driver.ledger.on_timer()
         assert (driver.send(), driver.ledger.is_held_back) == (None, True)
         driver.sleep(0.1)
     driver.reply(driver.send(), [2], ready=1, waiting=APART)

@@ -104,6 +104,7 @@ def test_released_lease_is_not_renewed() -> None:
     backend, sleeper, lease = acquire_lease()
     sleeper.advance_time(5 * S)
     lease.end()
+    assert not lease.is_held
     run_now(lease.release())
     before = len(backend.submitted)
     sleeper.advance_time(100 * S)

@@ -24,7 +24,7 @@ from huton.core.kv.conditions import AtRevision
 from huton.core.kv.queues.commands import ChangeLimits, SettleJobs, Settlement, TakeJobs
 from huton.core.kv.queues.fields import JobSettings
 from huton.core.kv.queues.limit_changes import Release
-from tests.runtime.backend.fake_cluster import S, block_process, on_fake_cluster, settle, takes
+from tests.runtime.backend.fake_cluster import S, on_fake_cluster, settle, takes
 
 pytestmark = pytest.mark.slow
 
@@ -171,7 +171,7 @@ async def test_a_proposal_ends_only_a_job_that_its_process_holds(cluster):
     node, other = cluster.node(), cluster.node()
     queue = node.queue("q", lease=100)
     await queue.put_many([b""] * 6)
-    acked, failed, running, deleted, expired = [await queue.take() for _ in range(5)]
+    acked, failed, running, deleted, releasing = [await queue.take() for _ in range(5)]
     foreign = await other.queue("q").take()
     await queue.delete(deleted.id)
     proposals = [on_job(acked, "ack"), on_job(failed, "fail"), on_job(running), on_job(deleted, "ack")]
@@ -184,9 +184,10 @@ async def test_a_proposal_ends_only_a_job_that_its_process_holds(cluster):
     assert await commit(cluster.node(), [on_job(running, "ack")]) == [True]
     counts = await queue.counts()
     assert (counts.finished, counts.dead, counts.leased) == (1, 1, 3)
-    node.delay(inf, SettleJobs, times=inf)
-    block_process(99.5)
-    assert await commit(node, [on_job(expired, "ack")]) == [True], "only the cluster's lease counts"
+    node.delay(inf, SettleJobs)
+    cluster.start(releasing.release)
+    await settle()
+    assert await commit(node, [on_job(releasing, "ack")]) == [True], "only the cluster's lease counts"
 
 
 @pytest.mark.parametrize("error", [None, huton.StorageFull])

@@ -17,6 +17,7 @@ from huton._api.transactions import Transaction
 from huton._runtime.backend.replica_backend import ReplicaBackend
 from huton._runtime.backend.transactions import transaction_buffer
 from huton.core.kv.commands import Increment, TransactionCommand, decode_command
+from huton.core.kv.machine import KeyValue
 from huton.core.kv.queries import ChangesQuery, TurnsQuery
 from huton.core.kv.queues.commands import ChangeLimits, SettleJobs
 from huton.core.kv.queues.limit_changes import Release
@@ -25,7 +26,15 @@ from tests.runtime.backend.fake_backend import FakeBackend, run_now
 from tests.runtime.backend.fake_cluster import on_fake_cluster
 
 
-def new_bucket(backend_class=ReplicaBackend):
+class Backend(ReplicaBackend):
+    """Checks that no query of a transaction allows a state from before the bucket was filled."""
+
+    def query_at(self, query, revision):
+        assert 2 <= revision <= self.replica.revision
+        return super().query_at(query, revision)
+
+
+def new_bucket(backend_class=Backend):
     """Return a bucket with the keys "a", which has a TTL, "b" and "c"."""
     bucket = Bucket(backend_class(FakeBackend(DATA_VERSION)), b"b")
     run_now(bucket.set("a", b"1", ttl=3))
@@ -131,6 +140,16 @@ def test_consecutive_limit_changes_of_a_queue_share_an_operation(monkeypatch):
     )
 
 
+def test_a_key_that_the_transaction_has_set_has_no_revisions_yet():
+    inside = begin(new_bucket()).bucket("b")
+    inside["a"] = b"2"
+    del inside["b"]
+    with pytest.raises(KeyError):
+        del inside["b"]
+
+    assert inside.scan(stop="c") == [KeyValue(b"a", b"2", 0, 0, 0, inf)]
+
+
 def test_a_failed_operation_is_raised_by_the_next_read_of_its_key():
     inside = begin(new_bucket()).bucket("b")
     inside.set("a", b"text")
@@ -171,7 +190,7 @@ def test_the_limit_counts_the_writes_that_the_commit_would_contain(monkeypatch, 
         add = {
             "set": lambda key, t=transaction: t.bucket("b").set(key, b""),
             "add": lambda key, t=transaction: add_one(t.bucket("b"), key),
-            "jobs": lambda _, t=transaction: t.queue("q").put(b""),
+            "jobs": lambda key, t=transaction: t.queue("q").put(key.encode()),
         }[last]
         for number in range(8 - count):
             add(str(number))
@@ -179,7 +198,7 @@ def test_the_limit_counts_the_writes_that_the_commit_would_contain(monkeypatch, 
             add("too many")
         if last != "set":
             commit(transaction)
-            assert transaction.bucket("b")._transaction.revision, names
+            assert transaction.revision, names
             assert b"too many" not in transaction._buffer._backend.replica.submitted[-1]
 
 
