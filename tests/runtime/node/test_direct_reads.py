@@ -17,11 +17,27 @@ import trio.testing
 
 import huton
 from huton._lmdb.mapped.layout import CHANGES_FILE
+from huton._runtime.eventloop.thread_guard import ThreadGuard
+from huton._runtime.node.direct_reads import DirectReads
 from huton._runtime.node.local_node import LocalNode
 from huton._util.declined import DECLINED
-from huton.core.kv.queries import DIRECT_BYTES_MAX, DIRECT_RECORDS_MAX, CountQuery, EntriesQuery, NeedsNode
+from huton.core.kv.keyspace import BUCKET_COUNT, bucket_key, numbered_prefix, pack_header
+from huton.core.kv.queries import (
+    DIRECT_BYTES_MAX,
+    DIRECT_RECORDS_MAX,
+    BucketsQuery,
+    CountQuery,
+    EntriesQuery,
+    NeedsNode,
+    ScanQuery,
+    ValueQuery,
+)
+from huton.core.raft.types import DATA_VERSION
+from huton.core.storage.memory import MemoryState
+from huton.core.storage.overlay import Overlay
 from huton.errors import InvalidRequest, NameTaken, WrongType
 from tests.runtime.node.cluster import free_address, local_cluster, single_node_config, write
+from tests.runtime.node.read_locks import ContendedLock
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -237,6 +253,174 @@ async def test_closed_node_is_not_readable_by_other_processes(tmp_path: Path) ->
                 await node.bucket("b").set("a", b"1")
                 core_of(node).direct_reads.publish_in(tmp_path)
                 assert await read() == "b'1'"
+                core_of(node).direct_reads.set_paused(True)
+                assert await read() == str(DECLINED)
+                core_of(node).direct_reads.set_paused(False)
+                assert await read() == "b'1'"
 
             assert await read() == str(DECLINED)
     assert not (tmp_path / CHANGES_FILE).exists()
+
+
+PREFIX = numbered_prefix(1)
+
+
+def record(value: bytes, expiry: int = 0, *, kind: int = 0, data_version: int = DATA_VERSION) -> bytes:
+    return pack_header(1, 1, 1, data_version, expiry, kind=kind) + value
+
+
+class Rig:
+    """``DirectReads`` on a state in memory at revision 5, whose bucket `b` has the *records*. The clock reads 100."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, records: dict[bytes, bytes], clock_offset: int | None = None):
+        monkeypatch.setattr("huton._runtime.node.direct_reads.boot_clock_ns", lambda: 100)
+        items = {PREFIX + key: value for key, value in records.items()}
+        self.base = MemoryState({bucket_key(b"b"): BUCKET_COUNT.pack(1) + PREFIX, **items}, cluster_time=10)
+        self.before_lookup = lambda: None
+        self.overlay = Overlay(SimpleNamespace(cluster_time=10, get=self.look_up))
+        self.raft = SimpleNamespace(applied=1, may_read_alone=True, trusted_clock_offset=clock_offset)
+        sessions = SimpleNamespace(running_revision=0)
+        self.replica = SimpleNamespace(raft=self.raft, overlay=self.overlay, sessions=sessions, revision=5)
+        self.guard = ThreadGuard()
+        self.guard.read_lock = self.lock = ContendedLock()
+        self.reads = DirectReads(self.guard, SimpleNamespace(now=lambda: 100))
+        self.reads.update(self.replica)
+
+    def look_up(self, key: bytes) -> bytes | None:
+        self.before_lookup()
+        return self.base.get(key)
+
+    def write(self, key: bytes, value: bytes | None) -> None:
+        self.reads.grant = None
+        transaction = self.overlay.begin()
+        if value is None:
+            transaction.delete(PREFIX + key)
+        else:
+            transaction.put(PREFIX + key, record(value))
+        transaction.commit()
+        self.replica.revision += 1
+
+    def get(self, key: bytes, min_revision: int | None = None) -> object:
+        return self.reads.try_get(b"b", key, min_revision)
+
+    def query(self, key: bytes, min_revision: int | None = None) -> object:
+        return self.reads.try_query(ValueQuery(b"b", key), min_revision)
+
+
+each_kind_of_read = pytest.mark.parametrize("read", [Rig.get, Rig.query], ids=["get", "query"])
+
+
+@each_kind_of_read
+@pytest.mark.parametrize("is_linearizable", [True, False])
+def test_read_needs_the_permission_or_the_revision(monkeypatch, read, is_linearizable) -> None:
+    rig = Rig(monkeypatch, {b"a": record(b"1")})
+    rig.raft.may_read_alone = is_linearizable
+    rig.reads.update(rig.replica)
+
+    results = [read(rig, b"a", revision) for revision in (None, 4, 5, 6)]
+
+    assert results == [b"1" if is_linearizable else DECLINED, b"1", b"1", DECLINED]
+    rig.guard.thread_id[0] = 0  # As in a forked child.
+    assert read(rig, b"a", 5) is DECLINED
+
+
+@each_kind_of_read
+@pytest.mark.parametrize("renew", [DirectReads.update, DirectReads.advance])
+def test_read_sees_the_newest_layer_once_the_node_has_permitted_it(monkeypatch, read, renew) -> None:
+    rig = Rig(monkeypatch, {b"base": record(b"1"), b"v1": record(b"0", data_version=1), b"deleted": record(b"1")})
+    rig.write(b"sealed", b"2")
+    rig.write(b"active", b"2")
+    rig.overlay.seal()
+    rig.write(b"active", b"3")
+    rig.write(b"deleted", None)
+    assert read(rig, b"base") is DECLINED
+
+    rig.raft.applied += 1
+    renew(rig.reads, rig.replica)
+
+    keys = (b"v1", b"base", b"sealed", b"active", b"deleted", b"missing")
+    assert [read(rig, key, rig.replica.revision) for key in keys] == [b"0", b"1", b"2", b"3", None, None]
+
+
+@each_kind_of_read
+@pytest.mark.parametrize("clock_offset", [None, -50])
+def test_only_the_node_expires_a_key(monkeypatch, read, clock_offset) -> None:
+    """The state's time is 10. Without a trusted clock, a query cannot tell the remaining time of any key."""
+    rig = Rig(monkeypatch, {b"%d" % expiry: record(b"v", expiry) for expiry in (1, 10, 11, 50, 51)}, clock_offset)
+
+    results = [read(rig, b"%d" % expiry) for expiry in (1, 10, 11, 50, 51)]
+
+    live = [DECLINED, DECLINED, b"v"] if clock_offset else [b"v" if read is Rig.get else DECLINED] * 3
+    assert results == [None, None, *live]
+
+
+def test_collections_and_scans_are_left_to_the_node(monkeypatch) -> None:
+    rig = Rig(monkeypatch, {b"a": record(b"", kind=1)})
+
+    with pytest.raises(WrongType):
+        rig.get(b"a")
+    assert rig.query(b"a") is DECLINED
+    for query in (BucketsQuery(), ScanQuery(b"b", b"", None, None, 1, False)):
+        assert rig.reads.try_query(query, None) is DECLINED
+
+
+@each_kind_of_read
+@pytest.mark.parametrize("is_first", [True, False], ids=["first read of the bucket", "later read"])
+@pytest.mark.parametrize("event", ["closed before the lookup", "changed", "closed by a signal handler", "other error"])
+def test_read_notices_what_happens_during_its_lookups(monkeypatch, read, is_first, event) -> None:
+    def close() -> None:
+        rig.reads.close()
+        rig.guard.close()
+        rig.base.close()
+
+    rig = Rig(monkeypatch, {b"a": record(b"1")})
+    if not is_first:
+        assert read(rig, b"a") == b"1"
+
+    if event == "closed before the lookup":
+        rig.lock.meanwhile = close
+        assert read(rig, b"a") is DECLINED
+    elif event == "changed":
+        rig.before_lookup = partial(rig.write, b"other", b"")
+        assert read(rig, b"a") is DECLINED
+    else:
+        rig.before_lookup = rig.base.close if event == "other error" else close
+        with pytest.raises(ValueError if event == "other error" else huton.Closed):
+            read(rig, b"a")
+
+
+@each_kind_of_read
+def test_no_event_renews_the_permission_of_a_paused_or_closed_node(monkeypatch, read) -> None:
+    def read_after_events() -> object:
+        rig.reads.advance(rig.replica)
+        rig.reads.update(rig.replica)
+        return read(rig, b"a")
+
+    rig = Rig(monkeypatch, {b"a": record(b"1")})
+    rig.reads.grant = None
+    rig.reads.update(rig.replica)
+    assert (read(rig, b"a"), rig.reads.is_paused) == (b"1", False)
+    rig.reads.set_paused(True)
+    assert (read_after_events(), rig.reads.is_paused) == (DECLINED, True)
+    rig.reads.set_paused(False)
+    assert read(rig, b"a") == b"1"
+
+    rig.reads.close()
+
+    assert read_after_events() is DECLINED
+
+
+def test_query_is_declined_if_its_only_lookup_meets_a_write(monkeypatch) -> None:
+    rig = Rig(monkeypatch, {})
+    assert rig.reads.try_query(CountQuery(b"b"), None) == 1
+    rig.before_lookup = partial(rig.write, b"a", b"")
+
+    assert rig.reads.try_query(CountQuery(b"b"), None) is DECLINED
+
+
+def test_prefixes_of_a_limited_number_of_buckets_are_cached(monkeypatch) -> None:
+    monkeypatch.setattr("huton._runtime.node.direct_reads.CACHED_BUCKETS_MAX", 2)
+    rig = Rig(monkeypatch, {})
+
+    assert [rig.reads.try_get(b"%d" % number, b"a", None) for number in range(3)] == [None] * 3
+    assert len(rig.reads.grant.prefixes) == 2
