@@ -341,6 +341,7 @@ def open_memory():
         mock.patch.object(Run, "_wait", wait),
         mock.patch.multiple(type(ASYNCIO), run=staticmethod(memory.run_asyncio), offload=_offload, call=call),
         mock.patch.multiple(type(TRIO), run=staticmethod(memory.run_trio), offload=_offload, call=call),
+        mock.patch("huton.tasks._calls.loops.start_thread", lambda function: copy_context().run(function)),  # Dry runs.
         mock.patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(0)),
     ]
     with ExitStack() as stack:

@@ -147,6 +147,7 @@ def test_a_busy_branch_delays_the_suspension_for_a_while(tasks, worker, seconds,
     assert ("interrupts a branch that is busy" in caplog.text) != is_asked
 
 
+@pytest.mark.slow
 @simulated
 def test_a_workflow_sleeps_until_a_time_even_if_that_has_passed(tasks):
     @tasks.workflow(tries=1)

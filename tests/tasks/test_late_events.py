@@ -13,6 +13,8 @@ from tests.tasks import timeout_styles
 from tests.tasks.random_workflows import resolved
 from tests.tasks.simulated import declare, every_style, in_memory_and_simulated, simulated, work
 
+pytestmark = pytest.mark.slow
+
 
 @every_style
 @in_memory_and_simulated
@@ -142,7 +144,6 @@ def test_a_child_outlives_the_timeout_of_its_parent(tasks, style, stops):
     assert child.info().status == ("cancelled" if stops else "successful")
 
 
-@pytest.mark.slow
 @simulated
 def test_a_child_outlives_the_time_limit_of_its_parent(tasks):
     slow, children = tasks.workflow(lambda context: context.sleep("work", 3), name="slow"), []
