@@ -69,6 +69,10 @@ class Scene:
         assert next(self._uses) < 100_000, "the client does not spin"
         return round(self.clock.current_time() * 1e9)
 
+    async def advance(self, seconds):
+        """Let *seconds* of virtual time pass."""
+        await trio.sleep(seconds)
+
     async def dial(self):
         assert next(self._uses) < 1000, "the client pauses between its dials"
         if self.dial_error:

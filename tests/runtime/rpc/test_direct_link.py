@@ -66,7 +66,7 @@ async def open_link(scene, sockets, **options):
     """Return a link whose next write has the number 2 in session 7. ``scene.node`` is its other end."""
     scene.peer = await scene.connect()
     await scene.peer.send(ClientReply((await scene.write(scene.peer)).id))
-    await trio.sleep(10)
+    await scene.advance(10)
     connection, scene.node = sockets(**options)
     link = DirectLink(scene.client, connection, scene.client.connection_token, scene)
     assert not connection.socket.getblocking()
@@ -269,13 +269,13 @@ async def test_a_link_is_retired_after_a_whole_period_without_use(scene, sockets
     link = await open_link(scene, sockets)
     await scene.start("retired", link.wait_until_retired)
     await write(scene, link, DONE)
-    await trio.sleep(1.5 * IDLE_S)
+    await scene.advance(1.5 * IDLE_S)
     assert (link.claim("thread"), link.claim("other thread")) == (True, False)
-    await trio.sleep(IDLE_S)
+    await scene.advance(IDLE_S)
     link.release()
     assert "retired" not in scene.results
 
-    await trio.sleep(IDLE_S)
+    await scene.advance(IDLE_S)
 
     assert ("retired" in scene.results, link.claim("thread")) == (True, False)
     assert scene.client.calls.session is link.loan.session
