@@ -50,13 +50,14 @@ NEW = {"log_entries_kept": 7000}
 
 
 @pytest.fixture
-def host(tmp_path):
+def host(tmp_path, monkeypatch):
     """The host's attribute ``records`` has what its node processes have logged at the level WARNING or above."""
 
     def record(source, entry):
         if isinstance(source, NodeProcess) and entry.levelno >= logging.WARNING:
             host.records.append(entry.getMessage())
 
+    monkeypatch.setattr(f"{Host.__module__}.RUN_S_MAX", 120)
     host = Host(tmp_path, 0)
     host.records, host.on_log = [], record
     return host
