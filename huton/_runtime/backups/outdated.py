@@ -134,7 +134,7 @@ async def _check(config: Config, env: Env, storage: Storage, local: LocalData | 
     if not restores_on_start(config):
         log.warning("%s. The node serves the old data: restore the backups unless you want that", outdated)
         return storage, StartCheck(unconfirmed=local.highest)
-    if obstacle := _find_obstacle(config, survey, standing):
+    if obstacle := _find_obstacle(survey, standing):
         raise ConfigError(
             f"restore: {outdated}, and {obstacle}. To continue from the backups, start with an empty data directory. "
             "To keep the directory's data instead, start it with a new place for its backups"
@@ -204,13 +204,13 @@ def _has_source_continued(survey: Survey, local: LocalData, origin: Origin) -> b
     return bool(origin.latest_of) and survey.last_writes().get(origin.cluster, -1) > max(origin.revision, seen)
 
 
-def _find_obstacle(config: Config, survey: Survey, standing: Standing) -> str | None:
+def _find_obstacle(survey: Survey, standing: Standing) -> str | None:
     """Return why a restore cannot replace an outdated directory, or None."""
     if not standing.is_backed_up:
         return "it may have writes that they lack"
     if len(found := choices(survey)) > 1:
         return f"they belong to {len(found)} clusters, of which you must restore one by name"
-    return None if config.cluster_id is None else "cluster_id forbids the new cluster that a restore creates"
+    return None
 
 
 async def _has_later_data(store: Store, history: History | None, last_index: int) -> bool:
