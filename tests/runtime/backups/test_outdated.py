@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import json
+import shutil
 from types import SimpleNamespace
 
 import pytest
@@ -234,3 +235,26 @@ def test_an_old_segment_proves_that_the_backups_have_the_writes_of_a_copy():
 
         await copy.start(**settings)
         assert (await read_state(copy.node)).keys == set("abcdef")
+
+
+@pytest.mark.slow
+def test_a_copy_that_got_a_new_place_does_not_mistake_its_own_archive_for_the_originals(caplog):
+    """No full backup is due, so only the start can notice the new place."""
+
+    @Setup().run
+    async def _(deployment):
+        settings = deployment.settings | {"restore": None}
+        await (original := Machine(deployment.world)).start(**settings)
+        await trio.sleep(1)
+        await original.stop()
+        copy = copy_of(original)
+        await run_job(original, settings, "a")
+        await run_job(copy, settings, "x")
+        assert "a restore cannot choose" in caplog.text
+        shutil.rmtree(deployment.world.backups)
+        deployment.world.backups.mkdir()
+        await run_job(copy, settings, "y")
+        assert not list(deployment.world.backups.glob("*.backup"))
+
+        await copy.start(**deployment.settings)
+        assert (await read_state(copy.node)).keys == {"x", "y"}
