@@ -227,7 +227,7 @@ def _handshake_in_memory(dial: ssl.SSLContext, accept: ssl.SSLContext) -> tuple[
 def _load_ca(context: ssl.SSLContext, ca: Path) -> None:
     try:
         context.load_verify_locations(ca)
-    except (OSError, ssl.SSLError) as error:
+    except OSError as error:
         raise ConfigError(f"tls_ca: {ca}: {_reason(error)}") from error
 
 
@@ -239,7 +239,7 @@ def _load_cert(context: ssl.SSLContext, cert: Path, key: Path) -> None:
             raise ConfigError(f"{setting}: {path}: {_reason(error)}") from error
     try:
         context.load_cert_chain(cert, key, password=lambda: "")  # Never prompt for a password.
-    except (OSError, ssl.SSLError) as error:
+    except OSError as error:
         raise ConfigError(
             f"tls_cert, tls_key: {cert} and {key} are not a valid certificate and matching key: {_reason(error)}"
         ) from error
