@@ -13,6 +13,7 @@ from huton._runtime.shared.directory import SAVED_FILE, STOPPING_FILE, SharedDir
 from huton.config import make_directory_config
 from tests.guarantees.shared_directory.host import Host
 from tests.guarantees.shared_directory.model import MOVE_S, check_history, draw_history
+from tests.guarantees.shared_directory.programs import messages, protected, read_restored, start_idle
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="the simulated host needs Linux")]
 
@@ -20,34 +21,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reas
 @pytest.fixture
 def host(tmp_path):
     return Host(tmp_path, 0)
-
-
-def protected(host):
-    return {"restore": host.backups, "backup_dir": host.backups}
-
-
-def messages(host):
-    """Return what the first program has logged."""
-    return "\n".join(each.getMessage() for each in host.kernel.processes[0].records)
-
-
-async def start_idle(host, service="", **settings):
-    """Return a program that keeps the directory open, and the event that makes it close."""
-    is_open, may_close = trio.Event(), trio.Event()
-
-    async def main():
-        async with host.open(**settings):
-            is_open.set()
-            await may_close.wait()
-
-    program = host.start(main, service=service)
-    await is_open.wait()
-    return program, may_close
-
-
-async def read_restored(host, key):
-    async with host.open(host.root / "restored", restore=host.backups, shared=False) as node:
-        return await node.bucket("b").get(key)
 
 
 @pytest.mark.parametrize("seed", [*range(1, 4), *[pytest.param(each, marks=pytest.mark.long) for each in range(4, 20)]])
