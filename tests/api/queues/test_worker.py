@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from contextlib import ExitStack, nullcontext
+from functools import partial
 from math import inf
 from types import SimpleNamespace
 
@@ -13,7 +14,7 @@ import trio
 
 from huton import Closed, InvalidRequest, LeaseLost, NoLeader, PermissionDenied
 from huton._api.queues.child_signals import current_lease, running_workers
-from huton._api.queues.worker import CONCURRENCY_MAX
+from huton._api.queues.worker import CONCURRENCY_MAX, Slot
 from huton._runtime.backend.leases.lock_tasks import RELEASE_TIMEOUT_S
 from huton._runtime.backend.simulation_hook import simulated_process
 from huton._runtime.backend.transactions.groups import Proposal, propose_and_wait
@@ -137,6 +138,22 @@ async def test_an_idle_worker_raises_a_refused_take(cluster):
     node.fail(PermissionDenied, TakeJobs)
     with takes(0), pytest.raises(PermissionDenied):
         await queue.work(sleep_for_value, concurrency=2)
+
+
+@on_fake_cluster
+async def test_each_slot_of_a_failed_worker_is_woken_once_for_each_advance(cluster):
+    """The slots of threads and of asyncio rely on that, because no nursery ends them."""
+    (node, queue), woken = await new_queue(cluster, [0]), []
+    worker = queue._new_worker(print, concurrency=3, stop=None, grace=1, burst=False, is_async=False)
+    slots = [Slot(worker, partial(woken.append, number)) for number in range(3)]
+    node.fail(PermissionDenied, TakeJobs)
+    await worker.start()
+    slots[0].advance()
+    slots[1].advance()
+    await worker.wait()
+    slots[2].advance()
+
+    assert (sorted(woken), [slot.job for slot in slots]) == ([0, 1, 2], [None] * 3)
 
 
 @on_fake_cluster
