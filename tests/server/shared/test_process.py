@@ -443,6 +443,8 @@ def test_node_stays_while_another_program_has_started_its_standby(host):
 
 def test_standby_starts_again_once_after_the_certificates_were_renewed(host, monkeypatch):
     monkeypatch.setattr(tls_reload, "POLL_INTERVAL_S", 0.5)
+    reaped = []
+    monkeypatch.setattr(NodeProcess, "wait", lambda child: reaped.append(child))
 
     @host.run
     async def _():
@@ -454,6 +456,7 @@ def test_standby_starts_again_once_after_the_certificates_were_renewed(host, mon
             await trio.sleep(4)
 
             assert standby_of(host).pid == first.pid + 1
+            assert reaped == [first], "the old standby does not remain as a zombie"
 
 
 # ------------------------------------------------------------------ handovers
