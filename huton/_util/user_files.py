@@ -39,6 +39,8 @@ def clean_path(setting: str) -> Path:
     text = clean_setting(setting)
     if not text:
         raise ValueError("expected a path, got an empty string")
+    if "\n" in text:  # This may be the content of a file with a private key, so the message must not quote it.
+        raise ValueError("expected a path, got several lines of text")
     if _CONTROL.search(text):
         raise ValueError(f"{setting!r} is not a valid path: it contains a control character")
     try:

@@ -143,17 +143,18 @@ def test_a_variable_names_a_file_or_holds_valid_keys(monkeypatch: pytest.MonkeyP
     with pytest.raises(huton.ConfigError, match="got a key"):
         find_in_environment(CLIENT_KEY)
     monkeypatch.setenv("HUTON_CLIENT_KEY_FILE", "two\nlines")
-    with pytest.raises(huton.ConfigError, match=r"^HUTON_CLIENT_KEY_FILE: .*control character"):
+    with pytest.raises(huton.ConfigError, match=r"^HUTON_CLIENT_KEY_FILE: .*several lines"):
         find_in_environment(CLIENT_KEY)
     monkeypatch.setenv("HUTON_CLUSTER_KEY", CLIENT)
     with pytest.raises(huton.ConfigError, match=r"^HUTON_CLUSTER_KEY: .*a client key"):
         find_in_environment(CLUSTER_KEY)
 
 
-def test_a_key_in_place_of_its_path_is_not_shown() -> None:
+@pytest.mark.parametrize(("text", "message"), [(OLD, "got a key"), (f"{NEW}\n{OLD}", "several lines")], ids=["1", "2"])
+def test_a_key_in_place_of_its_path_is_not_shown(text: str, message: str) -> None:
     for command in ("agent --name a --data-dir unused --check", "keygen --ca"):
-        result = CliRunner().invoke(main, [*command.split(), "--cluster-key-file", OLD])
-        assert "got a key" in result.stderr
+        result = CliRunner().invoke(main, [*command.split(), "--cluster-key-file", text])
+        assert message in result.stderr
         assert OLD not in result.output
 
 
