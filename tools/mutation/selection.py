@@ -67,17 +67,22 @@ class Coverage:
     def tests(self, module: str, line: int) -> list[Test]:
         """Return the tests that execute *line* of *module*, the nearest first.
 
-        The nearest test module has the name of *module*, and the next ones execute most of its lines. The n-th test
-        module gets 1/n of the time of the first, so that one expensive module cannot use up a mutant's time.
+        The nearest test module has the name of *module*. Those in the same directory follow, and then the others, each
+        by the number of its lines that they execute. The n-th test module gets 1/n of the time of the first, so that
+        one expensive module cannot use up a mutant's time.
         """
         reach = Counter(name for tests in self._tests[module].values() for name in {test.module for test in tests})
         path = Path(module.replace("/_", "/").replace("huton/", "tests/", 1))
-        mirror = path.with_stem(f"test_{path.stem}").as_posix()
+        mirror = path.with_stem(f"test_{path.stem}")
         by_module = defaultdict(list)
         for test in self._tests[module].get(line, []):
             by_module[test.module].append(test)
+
+        def distance(name: str) -> tuple[bool, bool, int, str]:
+            return Path(name) != mirror, Path(name).parent != mirror.parent, -reach[name], name
+
         turns = []
-        for rank, name in enumerate(sorted(by_module, key=lambda name: (name != mirror, -reach[name], name)), 1):
+        for rank, name in enumerate(sorted(by_module, key=distance), 1):
             spent_s = 0.2  # For its import.
             for test in _varied(by_module[name]):
                 spent_s += test.cpu_s + OVERHEAD_S
