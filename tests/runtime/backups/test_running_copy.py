@@ -68,6 +68,14 @@ async def test_new_writes_do_not_hide_a_copy_that_started_unchecked(tmp_path, ev
     assert caplog.text.count("data is outdated") == (event is None)
 
 
+@on_mock_time
+async def test_a_copy_that_started_unchecked_may_not_use_the_archive(tmp_path):
+    store_names(7)
+
+    with pytest.raises(FileExistsError):
+        await FakeNode(tmp_path, 5, unconfirmed=5).guard.require_original()
+
+
 @pytest.mark.parametrize(("committed", "has_writes"), [(3, False), (5, True)])
 @on_mock_time
 async def test_a_copy_applies_its_log_and_backs_up_only_writes_of_its_own(tmp_path, committed, has_writes):
