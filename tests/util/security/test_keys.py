@@ -85,9 +85,9 @@ INVALID = {
 
 
 @pytest.mark.parametrize("message", INVALID)
-def test_an_invalid_key_is_explained_but_not_shown(message: str) -> None:
+def test_an_invalid_key_is_explained_but_not_shown(message: str, tmp_path: Path) -> None:
     with pytest.raises(huton.ConfigError, match=message) as raised:
-        huton.sync.open("unused", cluster_key=INVALID[message])
+        huton.sync.open(tmp_path, cluster_key=INVALID[message])
 
     values = [value for frame, _ in traceback.walk_tb(raised.tb) for value in frame.f_locals.values()]
     report = repr([raised.value, [value for value in values if isinstance(value, str | bytes | list | dict)]])
