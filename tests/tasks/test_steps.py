@@ -391,3 +391,30 @@ def test_only_a_new_step_after_all_saved_ones_renews_the_tries(tasks, style):
     work(tasks, style)
 
     assert tries == {"step": 5, "renamed": 2, "enqueue": 2}
+
+
+@pytest.mark.parametrize("kind", ["plain", "async", "transact"])
+def test_an_assertion_in_a_step_fails_a_simulated_test_even_if_the_workflow_handles_the_failure(kind):
+    tasks, handled = Tasks("unused"), []
+
+    def check(*_):
+        raise AssertionError("planted")
+
+    async def acheck():
+        check()
+
+    @tasks.workflow(tries=1)
+    async def flow(context):
+        call = context.transact if kind == "transact" else context.step
+        try:
+            await call("check", acheck if kind == "async" else check)
+        except StepFailed:
+            handled.append(kind)
+
+    def main():
+        flow.enqueue()
+        tasks.work(burst=True)
+
+    with pytest.raises(AssertionError, match="planted"), huton.testing.open_cluster(nodes=1) as cluster:
+        cluster.start_main(main).wait()
+    assert handled == [kind]
