@@ -20,7 +20,7 @@ from huton.tasks._replay import Replayer
 from huton.tasks._workflows import enqueues
 from tests.tasks import random_deployments
 from tests.tasks.random_workflows import concurrently, resolved
-from tests.tasks.simulated import in_memory, in_memory_and_simulated, work
+from tests.tasks.simulated import declare, in_memory, in_memory_and_simulated, work
 from tests.tasks.timeout_styles import with_fail_after, with_timeout, with_wait_for
 
 
@@ -301,6 +301,36 @@ def test_a_replay_recognizes_its_saved_calls_and_fails_at_a_new_one_before_them(
         assert ["with other arguments" in each for each in run.info().errors] == [True]
     else:
         assert run.result(0) == sum(map(str.isalpha, after))
+
+
+@pytest.mark.parametrize(("style", "limit"), [("asyncio", native), ("trio", native), *NAMED[1:]])
+@in_memory
+def test_an_expired_timeout_does_not_hide_a_new_call_before_a_saved_one(tasks, style, limit):
+    """If the timeout interrupted the new call, the run would succeed without the result of its saved step."""
+    send, added = tasks.task(lambda _subject: None, name="send"), []
+
+    async def order(context):
+        async def reserve():
+            await context.event("paid")
+            for subject in added:
+                await send.aenqueue(subject)
+            await context.step("reserve", int)
+            await context.event("collected")
+
+        await limit(context, reserve)
+        await send.aenqueue("closed")
+        await context.event("archived")
+
+    run = declare(tasks, style, order).enqueue()
+    work(tasks, style)
+    run.send("paid")
+    work(tasks, style, 1.2)
+    added.append("thanks")
+    run.send("archived")
+    work(tasks, style)
+
+    with pytest.raises(TaskFailed, match="InvalidRequest"):
+        run.result(0)
 
 
 @pytest.mark.parametrize("is_expired", [False, True])
