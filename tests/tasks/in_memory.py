@@ -268,7 +268,7 @@ class Memory:
         async def start():
             await asyncio.Task((context := copy_context()).run(main), context=context)
 
-        loop = asyncio.SelectorEventLoop if self._style == "awork" else _Observed
+        loop = _Loop if self._style == "awork" else _Observed
         with asyncio.Runner(loop_factory=lambda: loop(Selector())) as runner:
             runner.get_loop().run_until_complete(start())
 
@@ -284,7 +284,12 @@ class Memory:
         trio.run(limited, clock=self.clock)
 
 
-class _Observed(ObservedLoop, asyncio.SelectorEventLoop):
+class _Loop(asyncio.SelectorEventLoop):
+    async def shutdown_default_executor(self, _timeout=None):
+        """Leave that to ``close``. asyncio would use a real thread, for which the virtual clock does not wait."""
+
+
+class _Observed(ObservedLoop, _Loop):
     pass
 
 

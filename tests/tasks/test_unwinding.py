@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from huton.tasks._calls.runtimes import complete
 from huton.tasks._calls.supervisor import _call_plain
 from huton.tasks._calls.unwinding import Suspended, unwind
 
@@ -20,11 +21,15 @@ def test_the_trace_function_is_restored():
             with suppress(BaseException):
                 unwind()
 
+    async def replay():  # As in a worker. The interrupted handler sets `sys.exception()` until the coroutine ends.
+        _call_plain(SimpleNamespace(activity=nullcontext()), swallow)
+
     previous = sys.gettrace()
     sys.settrace(debugger)
     try:
         with pytest.raises(Suspended):
-            Context().run(_call_plain, SimpleNamespace(activity=nullcontext()), swallow)
+            Context().run(complete, replay())
         assert sys.gettrace() is debugger
+        assert sys.exception() is None
     finally:
         sys.settrace(previous)
