@@ -114,13 +114,21 @@ class WriteInbox:
         if statistics.tasks_runnable or statistics.run_sync_soon_queue_size:
             return False
         try:
-            self._batch.append(self._queue.get(timeout=LINGER_S))
+            self._batch.append(self._wait_for_write())
         except Empty:
             if self._queue.empty():  # Otherwise a write arrived while this thread waited for the GIL.
                 self._pause = self._pause_left = min(2 * self._pause + 1, PAUSE_WRITES_MAX)
                 return False
         self._pause = max(self._pause - 1, 0)
         return True
+
+    def _wait_for_write(self) -> ThreadWrite:
+        # On Python 3.11.7 and 3.12.1, for example, the first ``get`` on a queue that has become empty ignores its
+        # timeout if the thread is preempted for that long. So the first ``get`` must not block.
+        try:
+            return self._queue.get_nowait()
+        except Empty:
+            return self._queue.get(timeout=LINGER_S)
 
     def _start_batch(self) -> None:
         driver = self._node.driver
