@@ -242,7 +242,8 @@ def _check_setting(name: str, value: object) -> object:
     """Check *value* against the row *name* of ``SETTINGS``, and return the value that the node will use."""
     setting = SETTINGS[name]
     if not isinstance(value, _TYPES[setting.kind]) or (isinstance(value, bool) and setting.kind is not Kind.FLAG):
-        description = f"a {type(value).__name__}" if setting.kind is Kind.SECRET else describe_value(value)
+        may_be_secret = setting.kind in (Kind.SECRET, Kind.TLS)
+        description = f"a {type(value).__name__}" if may_be_secret else describe_value(value)
         raise ConfigError(f"{name}: {description} has the wrong type")
     if not isinstance(value, int | float):
         return value

@@ -24,6 +24,11 @@ CHUNK_BYTES: Final = 1 << 16
 
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 
+_PEM: Final = re.compile(r"-----BEGIN |LS0tLS1CRUdJTi")
+"""The start of a PEM file, as text and in the base64 of a Kubernetes secret."""
+
+_KEY: Final = re.compile(r"huton-(cluster|client)1-[\w-]{40}")
+
 
 def clean_path(setting: str) -> Path:
     """Convert a setting to a path: apply ``clean_setting``, and expand ``~`` in case no shell has done so.
@@ -41,12 +46,21 @@ def clean_path(setting: str) -> Path:
         raise ValueError("expected a path, got an empty string")
     if "\n" in text:  # This may be the content of a file with a private key, so the message must not quote it.
         raise ValueError("expected a path, got several lines of text")
+    if problem := find_key_in_path(text):
+        raise ValueError(problem)
     if _CONTROL.search(text):
         raise ValueError(f"{setting!r} is not a valid path: it contains a control character")
     try:
         return Path(text).expanduser()
     except RuntimeError as error:
         raise ValueError(f"{text}: {error}") from error
+
+
+def find_key_in_path(path: str | os.PathLike[str]) -> str:
+    """Return an error message if *path* is the text of a key, which other messages would reveal, or else ""."""
+    if key := _KEY.search(str(path)):
+        return f"expected the path of a file, got a key; put it in HUTON_{key[1].upper()}_KEY"
+    return "expected the path of a file, got the content of a PEM file" if _PEM.search(str(path)) else ""
 
 
 def is_backup_folder(path: Path) -> bool:

@@ -21,7 +21,7 @@ from typing import Any, Final, Self
 from huton._util.security.secret_files import read_regular_file
 from huton._util.system.files import private_file
 from huton._util.text import MARKDOWN_FENCE, clean_setting, decode_text
-from huton._util.user_files import clean_path
+from huton._util.user_files import clean_path, find_key_in_path
 from huton.errors import ConfigError
 
 CLUSTER_KEY: Final = "cluster_key"
@@ -166,8 +166,8 @@ def find_in_environment(kind: str) -> Keys | Path | None:
 
 def check_key_path(kind: str, path: Path) -> Path:
     """Return *path* as an absolute path. Raises ``ConfigError`` if it is a key, which later messages would reveal."""
-    if re.search(rf"({'|'.join(PREFIXES.values())})[\w-]{{40}}", str(path)):
-        raise ConfigError(f"{kind}_file: expected the path of a file, got a key; put it in {variable_of(kind)}")
+    if problem := find_key_in_path(path):
+        raise ConfigError(f"{kind}_file: {problem}")
     return path.absolute()
 
 

@@ -13,6 +13,7 @@ import attrs
 
 from huton._util.public import public
 from huton._util.system.loggers import get_logger
+from huton._util.user_files import find_key_in_path
 from huton.errors import ConfigError
 
 log = get_logger("huton.node")
@@ -224,7 +225,13 @@ def _handshake_in_memory(dial: ssl.SSLContext, accept: ssl.SSLContext) -> tuple[
     return client, None
 
 
+def _check_path(setting: str, path: Path) -> None:
+    if problem := find_key_in_path(path):
+        raise ConfigError(f"{setting}: {problem}")
+
+
 def _load_ca(context: ssl.SSLContext, ca: Path) -> None:
+    _check_path("tls_ca", ca)
     try:
         context.load_verify_locations(ca)
     except OSError as error:
@@ -233,6 +240,7 @@ def _load_ca(context: ssl.SSLContext, ca: Path) -> None:
 
 def _load_cert(context: ssl.SSLContext, cert: Path, key: Path) -> None:
     for setting, path in (("tls_cert", cert), ("tls_key", key)):
+        _check_path(setting, path)
         try:
             path.open("rb").close()
         except OSError as error:
@@ -268,6 +276,7 @@ def _load_crl(context: ssl.SSLContext, revoked: Path) -> None:
     Raises:
         ConfigError: the file is not a CRL, or it also contains certificates. Loading those would make them trusted.
     """
+    _check_path("revoked_certificates", revoked)
     # Load the file into an empty context first, to inspect its contents.
     probe_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     with suppress(ssl.SSLError):

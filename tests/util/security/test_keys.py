@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import copy
 import os
 import pickle
@@ -38,7 +39,7 @@ from huton._util.security.keys import (
 )
 from huton._util.security.tls import _handshake_in_memory
 from huton.cli import main
-from huton.config import make_directory_config
+from huton.config import load_client_tls, load_server_tls, load_tls, make_directory_config
 from tests.support.cluster_keys import CLIENT, NEW, OLD, config
 
 
@@ -156,6 +157,35 @@ def test_a_key_in_place_of_its_path_is_not_shown(text: str, message: str) -> Non
         result = CliRunner().invoke(main, [*command.split(), "--cluster-key-file", text])
         assert message in result.stderr
         assert OLD not in result.output
+
+
+PEM = f"-----BEGIN PRIVATE KEY-----\n{'k' * 64}\n-----END PRIVATE KEY-----\n"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [PEM, *(PEM.replace("\n", each) for each in ("\\n", " ", "\r")), base64.b64encode(PEM.encode()).decode(), OLD],
+    ids=["lines", "escaped", "spaces", "returns", "base64", "cluster key"],
+)
+def test_no_other_setting_shows_a_key_in_place_of_a_path(text: str) -> None:
+    file = Path(__file__)
+    agent = ["agent", "--name", "a", "--data-dir", "unused", "--check"]
+    messages = [
+        CliRunner().invoke(main, [*agent, *options, text]).stderr
+        for options in (["--tls-ca", __file__, "--tls-cert", __file__, "--tls-key"], ["--password-file"])
+    ]
+    for call in (
+        lambda: huton.Config(name="a", data_dir="unused", tls=text),
+        lambda: huton.Config(name="a", data_dir="unused", credentials_file=text),
+        lambda: load_tls(file, text, file),
+        lambda: load_server_tls(Path(text), file),
+        lambda: load_client_tls(Path(text)),
+    ):
+        with pytest.raises(huton.ConfigError) as caught:
+            call()
+        messages.append("".join(traceback.format_exception(caught.value)))
+
+    assert [each for each in messages if not each or text[35:55] in each] == []
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
