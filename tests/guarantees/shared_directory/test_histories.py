@@ -226,7 +226,19 @@ def test_restore_on_start_is_refused_only_for_the_backups_of_other_clusters(host
 def test_close_reports_that_a_lost_directory_has_no_final_backup(host):
     @host.run
     async def _():
-        async with host.open(**protected(host)) as node:
+        with pytest.raises(huton.StorageError, match="there is no final backup"):
+            async with host.open(**protected(host)) as node:
+                await node.bucket("b").set("k", b"last")
+                host.data.rename(host.root / "moved")
+
+        assert "there is no final backup" in messages(host)
+
+
+def test_close_without_restore_on_start_only_logs_a_lost_directory(host):
+    @host.run
+    async def _():
+        await start_idle(host, "web", **protected(host))
+        async with host.open() as node:
             await node.bucket("b").set("k", b"last")
             host.data.rename(host.root / "moved")
 

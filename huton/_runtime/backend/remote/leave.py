@@ -98,7 +98,7 @@ async def _flush(
                 if not (confirm or has_launched):
                     break
                 if directory.owner_pid() is None:  # A new node would create the directory again.
-                    return f"{directory.path} is gone", True
+                    return f"{directory.path} is gone", False
             if restores_on_start(config):
                 has_launched |= directory.ensure_process(config)
         await trio.sleep(FLUSH_RETRY_S)

@@ -42,7 +42,7 @@ from huton._util.exception_groups import leaves
 from huton._util.system.loggers import get_logger
 from huton._util.system.permissions import is_write_protected
 from huton.config import Config, DirectoryConfig, restores_on_start
-from huton.errors import HutonError, NoLeader
+from huton.errors import HutonError, NoLeader, StorageError
 
 log: Final = get_logger("huton.node")
 
@@ -92,7 +92,7 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
                     try:
                         client.check_directory()
                     except DirectoryGone as error:
-                        loss = str(error)
+                        loss = f"there is no final backup, so the last writes may be lost: {error}"
         finally:
             running = {} if settings is None else settings.running
             # A pool's worker leaves the backup to the program that has sent it the node.
@@ -100,11 +100,13 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
             node_restores = running.get("restore") == ON_START
             flush = restores_on_start(config) or (has_written and node_restores)
             if flush and loss:
-                log.error("there is no final backup, so the last writes may be lost: %s", loss)
+                log.error("%s", loss)  # At the interpreter's exit, no caller receives the error.
             flush = flush and settings is not None and not loss
             # A program that was refused by a node without restore on start has nothing to lose.
             confirm = restores_on_start(config) and (has_written or node_restores)
             await leave_directory(config, directory, running, release=release, flush=flush, confirm=confirm)
+            if loss and restores_on_start(config):
+                raise StorageError(loss)
 
 
 @asynccontextmanager

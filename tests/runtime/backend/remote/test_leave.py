@@ -201,7 +201,7 @@ def test_program_is_warned_if_the_node_continues_without_its_restore(program: Pr
 def test_deleted_directory_is_not_created_again(program: Program) -> None:
     (program.path / OWNER_FILE).unlink()
 
-    assert program.leave(RESTORE) == Outcome(logged="is gone")
+    assert program.leave(RESTORE) == Outcome(raised="is gone", logged="is gone")
 
 
 @pytest.mark.parametrize("error", [StorageError("no python"), OSError("no python")])
