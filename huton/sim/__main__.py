@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 from collections.abc import Iterable
 from itertools import repeat
@@ -10,7 +11,7 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from huton._util.cli_output import OutputCheckedGroup
+from huton._util.cli_output import OutputCheckedGroup, exit_with_error
 from huton.sim.campaign import reduce_gc_frequency
 from huton.sim.cli.arguments import EPILOG, EXIT_MISSED, EXIT_OK, EXIT_OUTPUT_FAILED, jobs_option
 from huton.sim.cli.bench import run_benchmark
@@ -22,7 +23,7 @@ from huton.sim.cli.show import show
 from huton.sim.cli.shrink import shrink
 from huton.sim.cli.single import replay, run
 from huton.sim.exhaust.commands import exhaust, exhaust_mutants
-from huton.sim.interrupts import interruptible
+from huton.sim.interrupts import Terminated, interruptible, terminable
 from huton.sim.mutation.fresh_mutation import BUDGET_EVENTS, run_fresh, sample_mutants, summarize
 from huton.sim.mutation.mutants import Mutant, NoCheckout, find_mutants
 from huton.sim.mutation.score import BUDGET_S, MutantResult, MutationResults, mutant_runner, run_mutants
@@ -32,8 +33,11 @@ from huton.sim.shrink.benchmark import PASS_FRACTION_MIN, ShrinkScore, shrink_mu
 
 class _InterruptibleGroup(click.Group):
     def invoke(self, ctx: click.Context) -> object:
-        with interruptible():
-            return super().invoke(ctx)
+        try:
+            with terminable(), interruptible():
+                return super().invoke(ctx)
+        except Terminated:
+            exit_with_error(128 + signal.SIGTERM, "interrupted")
 
 
 class _Commands(OutputCheckedGroup, _InterruptibleGroup):

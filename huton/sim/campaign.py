@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import json
-import signal
 import tempfile
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -187,7 +186,6 @@ def create_pool(jobs: int) -> Iterator[ProcessPoolExecutor]:
 
 
 def _start_worker(directory: str) -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the parent too, which ends the workers.
     tempfile.tempdir = directory  # A terminated worker cannot delete its files.
     reduce_gc_frequency()
 

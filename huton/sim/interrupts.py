@@ -31,7 +31,7 @@ class _Handler:
         if self.count > self.deferred:
             raise KeyboardInterrupt
         with suppress(OSError):
-            os.write(2, b"Finishing the current run. Press Ctrl-C again to abandon it.\n")
+            os.write(2, b"Stopping the current run. Press Ctrl-C again to abandon it.\n")
 
 
 _handler: Final = _Handler()
@@ -51,13 +51,14 @@ def interruptible(*, defer: bool = False) -> Iterator[None]:
     own handler for SIGINT, that stays in charge.
 
     Args:
-        defer: let the block finish first, unless Ctrl-C is pressed again.
+        defer: let the block run until it ends or calls ``raise_if_interrupted``, unless Ctrl-C is pressed again.
     """
     previous, is_in_charge = signal.getsignal(signal.SIGINT), False
     try:
-        if previous in (signal.default_int_handler, _handler):
+        # An ignored SIGINT stays ignored, but *defer* still applies to the SIGTERM of ``terminable``.
+        if previous in (signal.default_int_handler, _handler, signal.SIG_IGN):
             with suppress(ValueError):  # Only the main thread can set a handler.
-                signal.signal(signal.SIGINT, _handler)
+                signal.signal(signal.SIGINT, previous if previous == signal.SIG_IGN else _handler)
                 is_in_charge, _handler.deferred = True, int(defer)
         raise_if_interrupted()
         yield
@@ -70,6 +71,34 @@ def interruptible(*, defer: bool = False) -> Iterator[None]:
             _handler.count = 0
         if count:
             raise KeyboardInterrupt
+
+
+class Terminated(BaseException):
+    """The process has received SIGTERM, and must exit."""
+
+
+@contextmanager
+def terminable() -> Iterator[None]:
+    """Let SIGTERM unwind the block like Ctrl-C, so that it deletes its files, then raise ``Terminated``."""
+    is_terminated = is_in_charge = False
+
+    def terminate(number: int, frame: object) -> None:
+        nonlocal is_terminated
+        if not is_terminated:  # ``timeout`` sends the signal twice, and the second must not interrupt the cleanup.
+            is_terminated = True
+            _handler(number, frame)
+
+    try:
+        if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+            with suppress(ValueError):  # Only the main thread can set a handler.
+                signal.signal(signal.SIGTERM, terminate)
+                is_in_charge = True
+        yield
+    finally:
+        if is_terminated:
+            raise Terminated
+        if is_in_charge:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 def run_python(

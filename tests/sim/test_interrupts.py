@@ -3,13 +3,16 @@
 import os
 import signal
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from multiprocessing import active_children
 from subprocess import PIPE, STDOUT
 
 import psutil
 import pytest
 
+from huton.sim.campaign import create_pool
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.interrupts import interruptible, run_python
 from huton.sim.options import MS, SECOND
@@ -94,14 +97,28 @@ def test_an_interrupt_does_not_disturb_the_threads_of_real_nodes(monkeypatch):
             kill(pid, signal.SIGINT)
         start_turn(scheduler)
 
-    finished = []
+    finished, threads = [], set(threading.enumerate())
     monkeypatch.setattr(Scheduler, "start_turn", interrupt_once)
     monkeypatch.setattr(History, "check", lambda history: finished.append(history))
 
     with pytest.raises(KeyboardInterrupt):
         simulate(draw_schedule(3, profile="real-node", nodes=1, duration_ns=SECOND // 10))
 
-    assert finished
+    assert not finished
+    wait_until(lambda: threads.issuperset(threading.enumerate()))
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+def test_a_starting_worker_ignores_an_interrupt(capfd):
+    others = active_children()
+    with create_pool(1) as pool:
+        future = pool.submit(abs, -1)
+        [worker] = set(active_children()) - set(others)
+        os.kill(worker.pid, signal.SIGINT)
+
+        assert future.result() == 1
+    assert not capfd.readouterr().err
 
 
 @pytest.mark.slow
@@ -120,14 +137,17 @@ def test_an_interrupt_ends_the_child_of_another_thread(tmp_path):
 @pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.parametrize(
-    ("jobs", "send"),
-    [(2, "killpg"), *(pytest.param(*each, marks=pytest.mark.long) for each in [(1, "killpg"), (2, "kill")])],
+    ("jobs", "send", "number"),
+    [
+        (2, "killpg", signal.SIGINT),
+        *(pytest.param(*each, signal.SIGINT, marks=pytest.mark.long) for each in [(1, "killpg"), (2, "kill")]),
+        *(pytest.param(*each, signal.SIGTERM, marks=pytest.mark.long) for each in [(2, "killpg"), (2, "kill")]),
+        (1, "killpg", signal.SIGTERM),
+    ],
 )
-def test_an_interrupt_ends_a_campaign_and_its_workers(tmp_path, jobs, send):
-    """The workers' runs are too long to end by themselves."""
-    command = (
-        f"-m huton.sim campaign --profile real-node --seeds 99 --jobs {jobs} --time {'4s' if jobs == 1 else '99m'}"
-    )
+def test_an_interrupt_ends_a_campaign_and_its_workers(tmp_path, jobs, send, number):
+    """The runs are too long to end by themselves."""
+    command = f"-m huton.sim campaign --profile real-node --seeds 99 --jobs {jobs} --time 99m"
     with psutil.Popen(
         [sys.executable, *command.split(), "--keep", tmp_path / "failures"],
         env={**os.environ, "TMPDIR": str(tmp_path)},
@@ -137,12 +157,12 @@ def test_an_interrupt_ends_a_campaign_and_its_workers(tmp_path, jobs, send):
     ) as process:
         try:
             wait_until(lambda: len(list(tmp_path.glob("*/" * jobs + "n1"))) == jobs, ignoring=OSError)
-            getattr(os, send)(process.pid, signal.SIGINT)
+            getattr(os, send)(process.pid, number)
             wait_until(lambda: process.poll() is not None)
             output = process.stdout.read()
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
 
-    assert (process.returncode, output.rpartition(b"abandon it.\n")[2]) == (130, b"Error: interrupted\n")
+    assert (process.returncode, output.rpartition(b"abandon it.\n")[2]) == (128 + number, b"Error: interrupted\n")
     assert not list(tmp_path.iterdir())

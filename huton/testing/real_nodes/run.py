@@ -19,6 +19,7 @@ import attrs
 
 from huton._runtime.rpc.mapped_reader import MappedReader
 from huton.config import Config
+from huton.sim.interrupts import raise_if_interrupted
 from huton.sim.options import MS, SECOND
 from huton.sim.report import RunReport, describe_failure
 from huton.sim.schedule import Schedule
@@ -235,6 +236,7 @@ class _Cluster:
         deadline = self._scheduler.now + limit_ns
         events_max = self._scheduler.events + WAIT_EVENTS_MAX
         while self._scheduler.now < deadline and not is_done():
+            raise_if_interrupted()  # No node's thread is running here.
             if self._scheduler.events > events_max:
                 raise Violation("node-progress", f"the nodes are still busy after {WAIT_EVENTS_MAX:,} events")
             self._scheduler.step(deadline)
