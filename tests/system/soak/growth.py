@@ -1,4 +1,4 @@
-"""Check that the members' memory and disk usage does not grow while the amount of data is constant.
+"""Check that the members' memory, disk usage and open files do not grow while the amount of data is constant.
 
 The log grows until it reaches the size that members retain for lagging followers. In a one-hour run, that happens well
 within the first third. In a shorter run, usage may keep growing at its earlier rate, plus a few MiB for large values.
@@ -34,6 +34,9 @@ GROWTH_FACTOR_MAX: Final = 1.2
 SLACK_MIB: Final = 10.0
 """Additional growth allowed while the log is not yet full."""
 
+SLACK_FILES: Final = 10
+"""Additional growth allowed in open file descriptors, because faults can move all clients to one member."""
+
 WINDOW_FRACTION: Final = 0.1
 """The length of the window over which samples are aggregated, as a fraction of the run."""
 
@@ -50,6 +53,7 @@ class Sample:
         at: the elapsed fraction of the run, from 0 to 1.
         entries: its commit index.
         memory, disk: usage in MiB.
+        files: the number of open file descriptors, including sockets.
     """
 
     member: str
@@ -57,6 +61,7 @@ class Sample:
     entries: int
     memory: float
     disk: float
+    files: int
 
 
 class GrowthMonitor(threading.Thread):
@@ -82,9 +87,10 @@ class GrowthMonitor(threading.Thread):
                 try:
                     entries = member.client.status()["commit_index"]
                     memory, disk = memory_mib(member.pid), used_mib(member.directory / member.name)
+                    files = len(list(Path(f"/proc/{member.pid}/fd").iterdir()))
                 except (HutonError, OSError, ValueError, lmdb.Error):
                     continue  # The process has just exited.
-                self.samples.append(Sample(member.name, at, entries, memory, disk))
+                self.samples.append(Sample(member.name, at, entries, memory, disk, files))
 
 
 def used_mib(directory: Path) -> float:
@@ -99,10 +105,10 @@ def used_mib(directory: Path) -> float:
 
 @attrs.frozen
 class Verdict:
-    """The highest usage of one resource among the members, in MiB.
+    """The highest usage of one resource among the members, in MiB or file descriptors.
 
     Attributes:
-        what: "memory" or "disk".
+        what: "memory", "disk" or "files".
         third: the usage after a third of the run.
         end: the usage at the end.
         allowed: the limit for *end*.
@@ -114,11 +120,12 @@ class Verdict:
     allowed: float
 
     def __str__(self) -> str:
-        return f"{self.third:.1f} MiB after a third of the time, {self.end:.1f} at the end, {self.allowed:.1f} allowed"
+        third = f"{self.third:.0f} descriptors" if self.what == "files" else f"{self.third:.1f} MiB"
+        return f"{third} after a third of the time, {self.end:.1f} at the end, {self.allowed:.1f} allowed"
 
 
 def check_growth(samples: Sequence[Sample]) -> list[Verdict]:
-    """Return the verdicts for memory and disk, or an empty list if there are too few *samples*."""
+    """Return the verdicts for memory, disk and files, or an empty list if there are too few *samples*."""
     start, third, end = (
         [one for one in samples if at - WINDOW_FRACTION < one.at <= at] for at in (WINDOW_FRACTION, 1 / 3, 1.0)
     )
@@ -131,7 +138,8 @@ def check_growth(samples: Sequence[Sample]) -> list[Verdict]:
         for_log = (before - highest_median(start, what)) * (now - then) / max(1, then - first)
         little = SLACK_MIB if then < LOG_ENTRIES else 0.0
         verdicts.append(Verdict(what, before, after, GROWTH_FACTOR_MAX * (before + max(0.0, for_log)) + little))
-    return verdicts
+    before, after = highest_median(third, "files"), highest_median(end, "files")
+    return [*verdicts, Verdict("files", before, after, GROWTH_FACTOR_MAX * before + SLACK_FILES)]
 
 
 def highest_median(samples: Iterable[Sample], what: str) -> float:

@@ -86,7 +86,7 @@ def test_a_stalled_machine_is_not_reported_as_a_pause() -> None:
 def samples(disks: Sequence[float], entries: Sequence[int]) -> list[Sample]:
     """Return evenly spaced samples of one member."""
     return [
-        Sample("a", (number + 1) / len(disks), count, 100.0, disk)
+        Sample("a", (number + 1) / len(disks), count, 100.0, disk, 30)
         for number, (disk, count) in enumerate(zip(disks, entries, strict=True))
     ]
 
@@ -95,11 +95,11 @@ def test_steady_usage_may_grow_by_20_percent() -> None:
     """As in a one-hour run, the log is full well within the first third."""
     entries = [20_000 * n for n in range(1, 31)]
 
-    [memory, disk] = check_growth(samples([50.0] * 5 + [100.0] * 20 + [119.0] * 5, entries))
+    [memory, disk, _] = check_growth(samples([50.0] * 5 + [100.0] * 20 + [119.0] * 5, entries))
     assert disk.end <= disk.allowed == pytest.approx(120)
     assert memory.end <= memory.allowed
 
-    [_, disk] = check_growth(samples([50.0] * 5 + [100.0] * 20 + [121.0] * 5, entries))
+    [_, disk, _] = check_growth(samples([50.0] * 5 + [100.0] * 20 + [121.0] * 5, entries))
     assert disk.end > disk.allowed
 
 
@@ -107,18 +107,28 @@ def test_usage_may_grow_until_the_log_is_full() -> None:
     """In a short run, usage may keep growing at its earlier rate, but no faster."""
     entries = [100 * n for n in range(1, 31)]
 
-    [_, disk] = check_growth(samples([float(n) for n in range(1, 31)], entries))
+    [_, disk, _] = check_growth(samples([float(n) for n in range(1, 31)], entries))
     assert disk.end < disk.allowed
 
-    [_, disk] = check_growth(samples([float(n) if n < 12 else 3.0 * n for n in range(1, 31)], entries))
+    [_, disk, _] = check_growth(samples([float(n) if n < 12 else 3.0 * n for n in range(1, 31)], entries))
     assert disk.end > disk.allowed
+
+
+@pytest.mark.parametrize(("leaked", "grows"), [(0, False), (2, True)])
+def test_open_files_must_not_grow_even_while_the_log_does(leaked: int, grows: bool) -> None:
+    """Clients that move to one member after a fault are no leak."""
+    counts = [30 + leaked * n + (9 if n > 20 else 0) for n in range(1, 31)]
+
+    [_, _, files] = check_growth([Sample("a", n / 30, 100 * n, 1.0, 1.0, count) for n, count in enumerate(counts, 1)])
+
+    assert (files.end > files.allowed) == grows
 
 
 def test_a_short_spike_is_not_growth() -> None:
     """Receiving a snapshot briefly doubles the disk usage."""
     entries = [20_000 * n for n in range(1, 31)]
 
-    [_, disk] = check_growth(samples([100.0] * 29 + [200.0], entries))
+    [_, disk, _] = check_growth(samples([100.0] * 29 + [200.0], entries))
 
     assert disk.end == 100
 
