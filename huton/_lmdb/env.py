@@ -23,7 +23,7 @@ from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple, cast
 
 import lmdb
 
-from huton._lmdb.map import GrowingMap, ReadOnlyMap, initial_map_bytes, trim_file
+from huton._lmdb.map import GrowingMap, GrowthBlocked, ReadOnlyMap, initial_map_bytes, trim_file
 from huton._lmdb.pages import META_PAGES_BYTES_MAX, PageFile, has_all_pages, read_format_version
 from huton._lmdb.permissions import inherit_access, inherit_access_recursively
 from huton._util.fork_safety import check_fork, detect_fork, release_in_children
@@ -259,6 +259,8 @@ class LmdbEnvironment:
     def translate_error(self, error: lmdb.Error) -> Exception:
         if self._closed:
             return ValueError("the storage is closed")
+        if isinstance(error, GrowthBlocked):
+            return NoSpace(f"{self.path}: the memory map cannot grow until the end of {error}; nothing was written")
         if isinstance(error, lmdb.MapFullError):
             size = self._capacity
             cause = ", and the address space is limited (ulimit -v)" if size < self._map_size_bytes else ""

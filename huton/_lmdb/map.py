@@ -65,6 +65,10 @@ def _whole_pages(size: int) -> int:
     return size + -size % mmap.PAGESIZE
 
 
+class GrowthBlocked(lmdb.MapFullError):
+    """The map is full, and a reader keeps it from growing. The message describes that reader."""
+
+
 class GrowingMap:
     """Stands in for *environment*, and grows the map of its *file* up to *bytes_max*. Thread-safe.
 
@@ -158,21 +162,22 @@ class GrowingMap:
         if size <= self._size:
             return
         deadline = monotonic() + READERS_TIMEOUT_S
-        while not self._try_to_grow(size) and self._was_full:
+        while (obstacle := self._try_to_grow(size)) and self._was_full:
             if monotonic() >= deadline:
                 # Even a small commit would put the newer readers behind too, and the wait might never end.
-                raise lmdb.MapFullError("an open view or backup keeps the map from growing")
+                raise GrowthBlocked(obstacle)
             sleep(READERS_POLL_S)
 
-    def _try_to_grow(self, size: int) -> bool:
-        """Grow the map to *size*, or return False if a reader prevents that."""
+    def _try_to_grow(self, size: int) -> str | None:
+        """Grow the map to *size*, or return a description of the reader that prevents this."""
         if not self._main_lock.acquire(timeout=READERS_POLL_S):
-            return False
+            return "the main thread's read, which a signal handler may have interrupted"
         try:
             with self._others_lock:
-                if are_current := self._are_readers_current():
-                    self._remap(size)
-                return are_current
+                if not self._are_readers_current():
+                    return "an open view or backup"
+                self._remap(size)
+                return None
         finally:
             self._main_lock.release()
 

@@ -12,11 +12,13 @@ from pathlib import Path
 
 import pytest
 
+import huton
 from huton._lmdb import map as lmdb_map
 from huton._lmdb.env import create_environment
 from huton._lmdb.state import LmdbState, open_state
 from huton.errors import NoSpace
 from tests.core.storage.harness import snapshot_at
+from tests.support.waiting import DEADLINE_S, wait_until
 
 MIB = 1 << 20
 QUOTA = 16 * MIB
@@ -90,12 +92,39 @@ def test_view_of_an_earlier_commit_postpones_growth(state: LmdbState, monkeypatc
     view = state.reader.pin()
     state.write([(b"a", b"new")], state.checkpoint)
 
-    with pytest.raises(NoSpace):
+    with pytest.raises(NoSpace, match="view or backup"):
         fill(state, MIB)
 
     assert view.get(b"a") == VALUE
     view.close()
     fill(state, MIB)
+
+
+@pytest.mark.real_time
+def test_interrupted_read_postpones_growth(state: LmdbState, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A signal handler writes through the node's threads, while its own thread is in a read."""
+    monkeypatch.setattr(lmdb_map, "READERS_TIMEOUT_S", 0)
+
+    with ThreadPoolExecutor() as pool, state.environment.lmdb.lock, pytest.raises(NoSpace, match="signal handler"):
+        pool.submit(fill, state, MIB).result()
+
+    fill(state, MIB)
+
+
+@pytest.mark.real_time
+def test_node_logs_why_its_map_cannot_grow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
+    def refuse(*_: object) -> None:
+        raise NoSpace("the map cannot grow")
+
+    with huton.sync.open(tmp_path, shared=False, checkpoint_bytes=1 << 16, request_timeout=DEADLINE_S) as node:
+        with monkeypatch.context() as patch:
+            patch.setattr(LmdbState, "write", refuse)
+            node.bucket("b").set("key", VALUE * 3)
+
+            wait_until(lambda: "a checkpoint" in caplog.text)
+
+        assert "the map cannot grow" in caplog.text
+        assert "no disk space" not in caplog.text
 
 
 @pytest.mark.slow

@@ -415,15 +415,15 @@ class DiskDriver:
 
     # ------------------------------------------------------------------ disk space
 
-    def _on_disk_full(self, what: str, event: DiskSpaceChanged) -> None:
-        self._report_disk_full(what)
+    def _on_disk_full(self, what: str, event: DiskSpaceChanged, cause: NoSpace | None = None) -> None:
+        self._report_disk_full(what, cause)
         self._post_event(event)
 
-    def _report_disk_full(self, what: str) -> None:
+    def _report_disk_full(self, what: str, cause: NoSpace | None = None) -> None:
         log.error(
-            "no disk space for %s: until space is freed, this node stores only deletes that fit in its reserve, "
+            "%s: until space is freed, this node stores only deletes that fit in its reserve, "
             "and its linearizable reads fail if the other members keep writing",
-            what,
+            f"no disk space for {what}" if cause is None else f"no space for {what} ({cause})",
         )
         self._full_wakeup.set()
 
@@ -494,25 +494,25 @@ class DiskDriver:
                         free_space = await self._env.offload.run_sync(partial(self._write_checkpoint, effect))
                 except (OSError, StorageError) as error:
                     raise self._on_failure(0, error) from error
-                if free_space is None:
+                if free_space is None or isinstance(free_space, NoSpace):
                     full = self._queue.defer_checkpoint()
                     if full is not None:
-                        self._on_disk_full("a checkpoint", full)
+                        self._on_disk_full("a checkpoint", full, cause=free_space)
                     break  # ``_poll_free_space`` triggers the retry.
                 log.debug("wrote a checkpoint at index %d", effect.snapshot.index)
                 self._post_event(self._queue.finish_checkpoint(free_space))
                 # A snapshot may have been waiting for the checkpoint to finish.
                 self._writes_wakeup.set()
 
-    def _write_checkpoint(self, effect: Checkpoint) -> FreeSpace | None:
-        """Write the checkpoint; return the remaining free space, or None if the checkpoint does not fit."""
+    def _write_checkpoint(self, effect: Checkpoint) -> FreeSpace | NoSpace | None:
+        """Write the checkpoint; return the remaining free space, the storage's refusal, or None if it cannot fit."""
         effect = attrs.evolve(effect, changes=attrs.evolve(effect.changes, between_chunks=yield_gil))
         if not checkpoint_fits(effect, self._storage.free_space()):
             return None
         try:
             self._storage.checkpoint(PacedChanges(effect.changes, self._may_pause), effect.snapshot, effect.log_summary)
-        except NoSpace:
-            return None
+        except NoSpace as error:
+            return NoSpace(str(error))  # The traceback would keep the changes in memory.
         return self._storage.free_space()
 
     def _may_pause(self) -> bool:
