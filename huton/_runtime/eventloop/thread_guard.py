@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from threading import RLock, current_thread, get_ident  # noqa: TID251  # starts no thread; only identifies the caller
+from threading import RLock, current_thread, get_ident, main_thread  # noqa: TID251  # starts no thread
 from typing import Final, NoReturn
 
 import trio
@@ -39,14 +39,16 @@ class ThreadGuard:
         thread_id: ``thread_id[0]`` is the id of the loop's thread. It is ``NO_THREAD`` after the node is closed and in
             a forked child, so one comparison with the current thread id detects a wrong thread, a closed node and a
             fork.
-        read_lock: other threads hold this lock while they read the node's data. After replacing a version of the data,
-            the node can acquire the lock to make sure that no thread still reads the old version. The lock is
-            reentrant, because a signal handler may read too.
+        main_read_lock, others_read_lock: the ``read_lock`` of the main thread, and that of all other threads. They are
+            separate, because a signal handler can interrupt a read and then wait for a thread that reads too. They
+            are reentrant, because the handler itself may read.
     """
 
     def __init__(self) -> None:
         self.thread_id: Final[ProcessLocalInt] = process_local_int(get_ident())
-        self.read_lock: Final = RLock()
+        self.main_thread_id: Final = main_thread().ident
+        self.main_read_lock: Final = RLock()
+        self.others_read_lock: Final = RLock()
         self._thread: Final = current_thread()
         self._closed = False
         self._loss: str | None = None
@@ -59,7 +61,19 @@ class ThreadGuard:
         self._loss = self._loss or loss
         self._closed = True
         self.thread_id[0] = NO_THREAD
-        with self.read_lock:
+        self.wait_for_reads()
+
+    @property
+    def read_lock(self) -> RLock:
+        """The lock that the calling thread must hold while it reads the node's data from outside the event loop."""
+        return self.main_read_lock if get_ident() == self.main_thread_id else self.others_read_lock
+
+    def wait_for_reads(self) -> None:
+        """Wait for the running reads of other threads. After that, none uses data that the caller has replaced."""
+        # Take one lock at a time, so that other threads can read while this one waits for a signal handler.
+        with self.main_read_lock:
+            pass
+        with self.others_read_lock:
             pass
 
     @contextmanager

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager, closing, suppress
+from contextlib import closing, suppress
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final, NoReturn
 
@@ -205,10 +205,10 @@ def _make_room_to_begin(storage: LmdbStorage) -> None:
         raise NoSpace(f"not enough space to begin: {FREE_BYTES_MIN} bytes needed, {free} available")
 
 
-def compact_at_close(replica: Replica, any_storage: Storage, read_lock: AbstractContextManager[object]) -> None:
+def compact_at_close(replica: Replica, any_storage: Storage, wait_for_reads: Callable[[], None]) -> None:
     """Compact the files of the stopped *replica*, if that gains much and takes little time. Errors are only logged.
 
-    Other threads hold *read_lock* while they read the state.
+    *wait_for_reads* returns once other threads have finished their running reads of the state.
     """
     storage, overlay = _on_disk(any_storage), replica.overlay
     if storage is None or replica.raft.is_restoring or replica.has_partial_entry:
@@ -226,8 +226,8 @@ def compact_at_close(replica: Replica, any_storage: Storage, read_lock: Abstract
                 while not storage.continue_compaction(copy, yield_gil):
                     pass
             overlay.rebase(storage.state())
-            with read_lock:
-                storage.release_replaced()
+            wait_for_reads()
+            storage.release_replaced()
     except (OSError, StorageError) as error:
         log.warning("cannot compact the files: %s", error)
 

@@ -88,6 +88,5 @@ class GuardedStorage:
 
     def release_replaced(self) -> bool:
         """Wait for reads in other threads to finish, then call ``Storage.release_replaced``."""
-        with self._guard.read_lock:
-            pass
+        self._guard.wait_for_reads()
         return self._storage.release_replaced()

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
+from threading import get_ident  # noqa: TID251  # starts no thread; only identifies the caller
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import msgspec
@@ -91,7 +92,9 @@ class DirectReads:
         self.grant: _Grant | None = None
         self._clock = clock
         self._thread_id = guard.thread_id
-        self._read_lock = guard.read_lock
+        # The lookups inline ``ThreadGuard.read_lock`` for speed.
+        self._main_id, self._main_lock = guard.main_thread_id, guard.main_read_lock
+        self._others_lock = guard.others_read_lock
         self._check_usable = guard.check_usable
         self._replica: Replica | None = None
         self._last_grant: _Grant | None = None
@@ -125,7 +128,7 @@ class DirectReads:
         elif key in grant.sealed:
             record = grant.sealed[key]
         else:
-            with self._read_lock:
+            with self._main_lock if get_ident() == self._main_id else self._others_lock:
                 if self.grant is not grant:
                     return DECLINED  # The storage may have been closed while this thread waited for the lock.
                 try:
@@ -161,7 +164,7 @@ class DirectReads:
 
     def look_up(self, grant: _Grant, key: bytes) -> bytes | None:
         """Return the record of *key* in the state of *grant*, or raise ``NeedsNode`` if that state is gone."""
-        with self._read_lock:
+        with self._main_lock if get_ident() == self._main_id else self._others_lock:
             if self.grant is not grant:
                 raise NeedsNode  # The storage may have been closed.
             record = self._get(grant, key)
@@ -181,7 +184,7 @@ class DirectReads:
 
         *grant* is the calling thread's permission to read the node's state. Return None if it has been revoked.
         """
-        with self._read_lock:
+        with self._main_lock if get_ident() == self._main_id else self._others_lock:
             if self.grant is not grant:
                 return None
             record = self._get(grant, bucket_key(bucket))

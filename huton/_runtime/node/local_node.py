@@ -443,7 +443,7 @@ class LocalNode:
             return
         with trio.CancelScope(shield=True), suppress(StorageError):
             self.check_directory()
-            compact = partial(compact_at_close, self.driver.replica, self._storage, self.guard.read_lock)
+            compact = partial(compact_at_close, self.driver.replica, self._storage, self.guard.wait_for_reads)
             await self.env.offload.run_sync(compact)
 
     def _checked_state(self) -> LiveState:
@@ -713,8 +713,7 @@ class LocalNode:
         """Create new components, as a restart would. A removed member first sets its data aside, and gets a new id."""
         path, storage = self.config.data_dir, self._storage
         self._clock_store, serve_http_client = None, self.transport.serve_http_client
-        with self.guard.read_lock:
-            pass  # Other threads have finished reading the old data.
+        self.guard.wait_for_reads()
         async with self._storage_lock:
             self.check_directory()
             if self._refusal is REJOINING:

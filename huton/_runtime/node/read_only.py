@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from threading import RLock  # noqa: TID251  # starts no thread; the callers may be threads
 from typing import Final
 
 import attrs
@@ -56,11 +57,15 @@ async def load_read_only_node(config: Config, env: Env) -> AsyncIterator[ReadOnl
                 "member, use connect(), or restore a backup to a new directory"
             )
         config = attrs.evolve(config, name=storage.identity.name, pause_time_while_down=not storage.clock)
-        yield ReadOnlyNode(config, env, storage, NO_ADDRESS)
+        yield ReadOnlyNode(config, env, storage)
 
 
 class ReadOnlyNode(StoppedMember):
     """The only member of a stopped cluster. Its next start will commit its whole log, so its reads are linearizable."""
+
+    def __init__(self, config: Config, env: Env, storage: LmdbStorage) -> None:
+        super().__init__(config, env, storage, NO_ADDRESS)
+        self._time_lock: Final = RLock()
 
     async def run(
         self,
@@ -104,5 +109,9 @@ class ReadOnlyNode(StoppedMember):
         """Hide the keys that have expired by now. Thread-safe."""
         assert self.driver is not None
         replica = self.driver.replica
-        with self.guard.read_lock:
-            replica.overlay.cluster_time = max(replica.cluster_time, replica.raft.clock.estimate(self.env.clock.now()))
+        overlay = replica.overlay
+        now = max(replica.cluster_time, replica.raft.clock.estimate(self.env.clock.now()))
+        # Call nothing under this lock: a signal handler that ran here would block the reads of all other threads.
+        with self._time_lock:
+            if now > overlay.cluster_time:
+                overlay.cluster_time = now

@@ -6,7 +6,7 @@ import asyncio
 import gc
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import AsyncExitStack, ExitStack
 from operator import methodcaller
 from pathlib import Path
@@ -18,7 +18,7 @@ import huton
 from huton._lmdb.state import LmdbStateReader
 from tests.runtime.node.cluster import free_address
 from tests.support.shared_nodes import make_config
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.real_time
 
@@ -152,6 +152,58 @@ def test_a_signal_handler_may_close_the_node_during_a_direct_read(read, bucket_i
 
     wait_until(has_ended.is_set)
     assert is_closed(tmp_path)
+
+
+@pytest.fixture
+def during_read(monkeypatch: pytest.MonkeyPatch) -> Callable[..., object]:
+    """Return a function that repeats *read* until it reaches LMDB, and there waits for *work* in another thread.
+
+    The function returns the result of *work*. Like a signal handler, it must run in the main thread.
+    """
+    get, pending, results = LmdbStateReader.get, [], []
+
+    def interrupted_get(reader, key):
+        if threading.current_thread() is threading.main_thread() and pending:
+            pool = ThreadPoolExecutor()
+            future = pool.submit(pending.pop())
+            pool.shutdown(wait=False)
+            results.append(future.result() if wait([future], DEADLINE_S).done else "the thread hangs")
+        return get(reader, key)
+
+    def run(read, work):
+        pending.append(work)
+        wait_until(lambda: (read(), results)[1])
+        return results.pop()
+
+    monkeypatch.setattr(LmdbStateReader, "get", interrupted_get)
+    return run
+
+
+@pytest.mark.parametrize("bucket_is_known", [False, True])
+@pytest.mark.parametrize("read", [methodcaller("get", "missing"), methodcaller("get_many", ["missing"])], ids=repr)
+def test_a_signal_handler_may_wait_for_a_thread_during_a_direct_read(read, bucket_is_known, tmp_path, during_read):
+    def work():
+        read(bucket)
+        bucket.set("key", b"new")
+        return bucket.get("key")
+
+    with huton.sync.open_node(make_config(tmp_path, shared=False)) as node:
+        bucket = node.bucket("a")
+        if bucket_is_known:
+            bucket.set("key", b"value")
+            read(bucket)
+
+        assert during_read(lambda: read(bucket), work) == b"new"
+
+
+def test_a_signal_handler_may_wait_for_a_thread_during_a_read_of_a_closed_directory(tmp_path, during_read):
+    with huton.sync.open(tmp_path, shared=False, request_timeout=DEADLINE_S) as node:
+        node.bucket("a").set("key", b"value")
+
+    with huton.sync.open(tmp_path, read_only=True, request_timeout=DEADLINE_S) as node:
+        bucket = node.bucket("a")
+
+        assert during_read(lambda: bucket.get("missing"), lambda: bucket.get("key")) == b"value"
 
 
 def test_a_context_manager_is_entered_once_at_a_time(tmp_path: Path) -> None:

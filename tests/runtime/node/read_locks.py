@@ -1,4 +1,4 @@
-"""A replacement for ``ThreadGuard.read_lock`` that shows a race without a second thread."""
+"""A replacement for a read lock of ``ThreadGuard`` that shows a race without a second thread."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ def test_a_reader_looks_up_keys_but_does_not_scan():
 def test_a_closed_node_is_not_read():
     """The first check spares a forked child the lock, which a thread of its parent may have held."""
     guard = ThreadGuard()
-    guard.read_lock = lock = ContendedLock(guard.close)
+    guard.main_read_lock = lock = ContendedLock(guard.close)
     reader = CrossThreadReader(guard, MemoryState)
     with pytest.raises(Closed):
         reader.get(b"a")
@@ -55,9 +55,10 @@ def test_nothing_is_written_to_a_lost_directory(method, arguments, before):
     assert node.mock_calls == [*before, getattr(call.storage, method)(*arguments), call.check()]
 
 
-def test_a_replaced_database_is_released_after_the_reads_of_other_threads():
+@pytest.mark.parametrize("lock", ["main_read_lock", "others_read_lock"])
+def test_a_replaced_database_is_released_after_the_reads_of_other_threads(lock):
     guard, events = ThreadGuard(), []
-    guard.read_lock = ContendedLock(lambda: events.append("read ends"))
+    setattr(guard, lock, ContendedLock(lambda: events.append("read ends")))
     storage = SimpleNamespace(release_replaced=lambda: events.append("released") or True)
 
     assert GuardedStorage(storage, guard, print, []).release_replaced()

@@ -282,7 +282,7 @@ class Rig:
         sessions = SimpleNamespace(running_revision=0)
         self.replica = SimpleNamespace(raft=self.raft, overlay=self.overlay, sessions=sessions, revision=5)
         self.guard = ThreadGuard()
-        self.guard.read_lock = self.lock = ContendedLock()
+        self.guard.main_read_lock = self.lock = ContendedLock()
         self.reads = DirectReads(self.guard, SimpleNamespace(now=lambda: 100))
         self.reads.update(self.replica)
 
