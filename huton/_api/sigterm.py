@@ -16,7 +16,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from queue import Empty, SimpleQueue
 from socket import socket
 from types import FrameType
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
@@ -238,7 +237,7 @@ def _open_entries() -> list[_Entry]:
 def _back_up(entry: _Entry, is_fatal: bool) -> None:
     try:
         reason = _back_up_shared(entry.config) if entry.config.shared else _back_up_embedded(entry, is_fatal)
-    except (TimeoutError, Empty):
+    except TimeoutError:
         reason = f"the node did not respond within {REPLY_TIMEOUT_S:g} seconds"
     except OSError as error:
         reason = str(error)
@@ -247,21 +246,28 @@ def _back_up(entry: _Entry, is_fatal: bool) -> None:
 
 
 def _back_up_embedded(entry: _Entry, is_fatal: bool) -> str | None:
-    local_node, replies = cast("LocalBackend", entry.node._backend).core, SimpleQueue[str | None]()
+    local_node, has_replied = cast("LocalBackend", entry.node._backend).core, threading.Event()
+    replies: list[str | None] = []
+
+    def reply(reason: str | None) -> None:
+        replies.append(reason)
+        has_replied.set()
 
     async def prepare() -> None:
         assert local_node.prepare_for_kill is not None, "the node has restore on start"
-        replies.put(await local_node.prepare_for_kill(None if is_fatal else trio.Event()))
+        reply(await local_node.prepare_for_kill(None if is_fatal else trio.Event()))
 
     def start() -> None:
         if local_node.guard.is_open:  # Otherwise, the loop may be ending, and refuse a new task.
             trio.lowlevel.spawn_system_task(prepare)
         else:
-            replies.put(local_node.final_backup_error)
+            reply(local_node.final_backup_error)
 
     with _deferring_log(), suppress(trio.RunFinishedError):
         entry.loop.run_sync_soon(start)
-        return replies.get(timeout=REPLY_TIMEOUT_S)
+        if not has_replied.wait(REPLY_TIMEOUT_S):
+            raise TimeoutError
+        return replies[0]
     return local_node.final_backup_error
 
 

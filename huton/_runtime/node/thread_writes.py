@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from queue import Empty, SimpleQueue
+from threading import Lock  # noqa: TID251  # starts no thread; the writers are threads
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -55,6 +56,9 @@ class WriteInbox:
         self._token: Final = trio.lowlevel.current_trio_token()
         # A signal handler may interrupt and reenter ``SimpleQueue.put``.
         self._queue: Final[SimpleQueue[ThreadWrite]] = SimpleQueue()
+        # A write releases this lock. A timed ``SimpleQueue.get`` is no alternative: in Python 3.11.7 and 3.12.1, for
+        # example, it waits forever if the thread is preempted or interrupted as the timeout ends.
+        self._arrival: Final = Lock()
         self._batch: Final[list[ThreadWrite]] = []
         self._is_awake = False
         self._pause = self._pause_left = 0
@@ -64,6 +68,11 @@ class WriteInbox:
         self._queue.put(write)
         if not self._is_awake:
             self._wake_soon()
+            return
+        try:  # noqa: SIM105  # suppress is slower
+            self._arrival.release()
+        except RuntimeError:
+            pass  # Another write has released it.
 
     def _wake_soon(self) -> None:
         try:
@@ -113,22 +122,14 @@ class WriteInbox:
         statistics = trio.lowlevel.current_statistics()
         if statistics.tasks_runnable or statistics.run_sync_soon_queue_size:
             return False
-        try:
-            self._batch.append(self._wait_for_write())
-        except Empty:
-            if self._queue.empty():  # Otherwise a write arrived while this thread waited for the GIL.
-                self._pause = self._pause_left = min(2 * self._pause + 1, PAUSE_WRITES_MAX)
-                return False
+        self._arrival.acquire(False)  # Forget the earlier writes.
+        if self._queue.empty():
+            self._arrival.acquire(True, LINGER_S)
+        if self._queue.empty():
+            self._pause = self._pause_left = min(2 * self._pause + 1, PAUSE_WRITES_MAX)
+            return False
         self._pause = max(self._pause - 1, 0)
         return True
-
-    def _wait_for_write(self) -> ThreadWrite:
-        # On Python 3.11.7 and 3.12.1, for example, the first ``get`` on a queue that has become empty ignores its
-        # timeout if the thread is preempted for that long. So the first ``get`` must not block.
-        try:
-            return self._queue.get_nowait()
-        except Empty:
-            return self._queue.get(timeout=LINGER_S)
 
     def _start_batch(self) -> None:
         driver = self._node.driver
