@@ -27,7 +27,8 @@ _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 _PEM: Final = re.compile(r"-----BEGIN |LS0tLS1CRUdJTi")
 """The start of a PEM file, as text and in the base64 of a Kubernetes secret."""
 
-_KEY: Final = re.compile(r"huton-(cluster|client)1-[\w-]{40}")
+_KEY: Final = re.compile(r"huton-(cluster|client)1-(?=[\w-]*[A-Z])[\w-]{40}")
+"""A key of huton. Its base64 has capital letters, unlike the name of a directory with a UUID."""
 
 
 def clean_path(setting: str) -> Path:
@@ -58,6 +59,8 @@ def clean_path(setting: str) -> Path:
 
 def find_key_in_path(path: str | os.PathLike[str]) -> str:
     """Return an error message if *path* is the text of a key, which other messages would reveal, or else ""."""
+    if os.path.exists(path):  # noqa: PTH110  # Path.exists raises for some invalid names.
+        return ""
     if key := _KEY.search(str(path)):
         return f"expected the path of a file, got a key; put it in HUTON_{key[1].upper()}_KEY"
     return "expected the path of a file, got the content of a PEM file" if _PEM.search(str(path)) else ""

@@ -38,6 +38,7 @@ from huton._util.security.keys import (
     mutual_context,
 )
 from huton._util.security.tls import _handshake_in_memory
+from huton._util.user_files import find_key_in_path
 from huton.cli import main
 from huton.config import load_client_tls, load_server_tls, load_tls, make_directory_config
 from tests.support.cluster_keys import CLIENT, NEW, OLD, config
@@ -186,6 +187,13 @@ def test_no_other_setting_shows_a_key_in_place_of_a_path(text: str) -> None:
         messages.append("".join(traceback.format_exception(caught.value)))
 
     assert [each for each in messages if not each or text[35:55] in each] == []
+
+
+def test_a_path_that_resembles_a_key_is_accepted(tmp_path: Path) -> None:
+    (existing := tmp_path / OLD).mkdir()
+
+    for path in (existing, tmp_path / "huton-cluster1-node-550e8400-e29b-41d4-a716-446655440000"):
+        assert find_key_in_path(path) == ""
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
