@@ -16,6 +16,7 @@ from huton._runtime.backups.archive_store import DirectoryStore, is_backup_targe
 from huton._runtime.backups.directory import NewFile
 from huton.config import Config
 from tests.runtime.backups.disk import Syncs, as_root, descriptors_in
+from tests.support.memory_store import use_memory_store
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -155,7 +156,8 @@ def test_a_path_selects_a_directory_or_an_archive_in_it(location, name):
     ("setting", "own", "other"),
     [("backup_dir", Path("own"), Path("other")), ("backup_url", "s3://b/own", "s3://b/other")],
 )
-def test_only_the_nodes_own_place_is_its_target(setting, own, other):
+def test_only_the_nodes_own_place_is_its_target(setting, own, other, monkeypatch):
+    use_memory_store(monkeypatch)
     config, without = Config(name="a", data_dir="data", **{setting: own}), Config(name="a", data_dir="data")
 
     assert is_backup_target(open_store(own)[0], config)
