@@ -190,7 +190,7 @@ class Shipper:
         self._start: tuple[int, int] | None = None
         self._backoff_ns = 0
         self._listing_due_at = self._retry_at = self._base_retry_at = host.now()
-        self._is_writing_base = self._is_flushing = False
+        self._is_writing_base = self._is_flushing = self._has_ended = False
         self._errors: dict[str, Exception] = {}
         # An object whose entries this cluster never committed.
         self._foreign: Archived | None = None
@@ -231,6 +231,12 @@ class Shipper:
 
     async def run(self) -> None:
         """Run until cancelled."""
+        try:
+            await self._keep_shipping()
+        finally:
+            self._has_ended = True
+
+    async def _keep_shipping(self) -> None:
         while True:
             self._note_writes()
             self._note_announcement()
@@ -268,7 +274,7 @@ class Shipper:
         self._note_writes()
         index = self._marks[-1].last if self._marks else -1
         self._is_flushing, self._retry_at, self._base_retry_at = True, self._host.now(), self._host.now()
-        while self._restorable < index and not self._errors:
+        while self._restorable < index and not self._errors and not self._has_ended:
             await self._host.sleep(self._poll_ns // 10)
         return self._restorable >= index
 
