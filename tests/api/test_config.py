@@ -46,7 +46,7 @@ def test_invalid_address_error_explains_the_mistake(text: str, reason: str) -> N
         ({"election_timeout": "1"}, "election_timeout: '1' has the wrong type"),
         ({"max_value_bytes": True}, "max_value_bytes: True has the wrong type"),
         ({"map_size_bytes": 1e9}, "map_size_bytes: 1000000000.0 has the wrong type"),
-        ({"tls": "x"}, "tls: 'x' has the wrong type"),
+        ({"tls": "x"}, "tls: a str has the wrong type"),
         ({"peers": [("127.0.0.1", 1)]}, "peers: "),
         ({"data_dir": ""}, "data_dir: .*empty"),
         ({"data_dir": 5}, "data_dir: expected a path, got 5"),
