@@ -1,9 +1,11 @@
-"""Which functions ``transact`` accepts, on trio, on asyncio and in threads. These tests use only the public API."""
+"""Which functions ``transact`` accepts, on trio, on asyncio and in threads."""
 
 from __future__ import annotations
 
+import tracemalloc
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +13,8 @@ import anyio
 import pytest
 
 import huton
+from huton._api import transact
+from tests.runtime.backend.fake_backend import run_now
 
 pytestmark = pytest.mark.real_time
 
@@ -123,3 +127,18 @@ def test_only_a_group_of_conflicts_is_retried_in_a_thread(node: huton.sync.Node)
     with pytest.raises(huton.InvalidRequest, match="expected a function"):
         node.transact("function")
     assert (errors, node.bucket("b").get("group")) == ([], None)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_calls_that_return_or_raise_leak_no_memory(is_async: bool) -> None:
+    transact.call_blocking(int)  # The first call allocates objects for the frames on the stack.
+    tracemalloc.start()
+    try:
+        for text in ["1", "not a number"] * 500:
+            with suppress(ValueError):
+                run_now(transact.call_async(int, text)) if is_async else transact.call_blocking(int, text)
+        snapshot = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, transact.__file__)])
+    finally:
+        tracemalloc.stop()
+
+    assert sum(trace.size for trace in snapshot.traces) < 2000

@@ -1,4 +1,4 @@
-"""A base for continuous backup takes only the space that its node can spare."""
+"""Continuous backup takes only the space and the CPU time that its node can spare."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from huton._lmdb.directory import SNAPSHOTS_DIRECTORY
 from huton._runtime.backups import archive_host, directory
 from huton.config import Config
 from tests.runtime.backups.disk import descriptors_in
-from tests.runtime.node.mock_time import MockTime
+from tests.runtime.node.mock_time import MockTime, on_mock_time
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
@@ -24,6 +24,15 @@ def make_host(path, disk=None):
     config = Config(name="a", data_dir=path, disk_reserve_bytes=RESERVE)
     env = SimpleNamespace(clock=MockTime(), offload=trio.to_thread)
     return archive_host.NodeShipperHost(config, env, SimpleNamespace(disk=disk), SimpleNamespace(start_soon=None))
+
+
+@on_mock_time
+async def test_a_sleep_lasts_for_its_duration(tmp_path):
+    """The shipper polls, so it would otherwise block the node's event loop."""
+    host = make_host(tmp_path)
+    for seconds in (2, 4):
+        await host.sleep(2 * 10**9)
+        assert trio.current_time() == pytest.approx(seconds)
 
 
 @pytest.mark.parametrize("spare", [0, -1])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from functools import partial
 
 import pytest
 import trio
@@ -97,6 +98,31 @@ def test_a_close_delays_no_write_once_another_member_has_joined(caplog):
         second.requests_left = 0
         await deployment.start_member(second)
         assert "cannot check whether" not in caplog.text, "only a sole member compares its directory at the start"
+
+
+@pytest.mark.parametrize("reason", ["another member remains", "the storage fails"])
+def test_only_a_sole_member_with_a_good_final_backup_delays_its_stop_for_maintenance(reason):
+    """Any other stop takes as long as the backup alone, which is all that SIGTERM triggers."""
+
+    @Setup().run
+    async def _(deployment):
+        first, durations = Machine(deployment.world), []
+        await first.start(**deployment.settings, bind=first.address)
+        if reason == "another member remains":
+            await deployment.start_member(second := Machine(deployment.world), name=second.name, join=first.address)
+        (survived := trio.Event()).set()
+        for stop in (partial(first.receive_sigterm, survived), first.stop):
+            first.repair()
+            await put(first, "a")
+            await trio.sleep(3)
+            await put(first, "b")
+            first.latency_s, started_at = 1, trio.current_time()
+            if reason == "the storage fails":
+                first.requests_left = 0
+            assert bool(await stop()) == (reason == "the storage fails")
+            durations.append(trio.current_time() - started_at)
+
+        assert durations[1] == pytest.approx(durations[0], abs=0.5)
 
 
 @pytest.mark.parametrize("log_interval", [1, None])

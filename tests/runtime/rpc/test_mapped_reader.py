@@ -606,6 +606,8 @@ def test_files_are_released_once_they_are_of_no_use(store: Store, event: str) ->
 
     names = open_files(store.path)
     assert "state.0/data.mdb" not in names if event == "compaction" else not names
+    for name in (layout.CHANGES_FILE, layout.VALUES_FILE):
+        assert (store.path / name).exists() == (event == "compaction")
 
 
 @pytest.mark.parametrize("checkpoints", range(3))

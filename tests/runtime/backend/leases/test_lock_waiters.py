@@ -184,3 +184,19 @@ def test_every_waiter_uses_its_own_timer_while_the_node_has_no_contact() -> None
     world.loop.now = lambda: CLAIM_WINDOW_NS
     world.loop.run()
     assert not world.waits
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+def test_a_waiter_that_the_node_has_not_queued_pauses_until_the_lock_changes(is_released) -> None:
+    """A lagging node would otherwise send one request after another to the leader."""
+    world, holder = World(), new_request(0, "a", 0)
+    world.apply(holder)
+    world.run()
+    world.wait(new_request(1, "a", 0))
+    world.run(RETRY_NS // 2)
+    assert world.waits
+
+    if is_released:
+        world.release(holder)
+    world.run(0 if is_released else RETRY_NS)
+    assert not world.waits
