@@ -74,6 +74,7 @@ async def test_cancelled_at_any_step(
             await until(lambda: not count_open(node, connections), "nothing is open")
 
 
+@pytest.mark.slow
 async def test_cancelled_or_refused_without_a_quorum(
     tmp_path: Path, connections: list[handlers.RpcConnectionState]
 ) -> None:

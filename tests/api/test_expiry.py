@@ -21,6 +21,7 @@ from tests.support.waiting import DEADLINE_S, until
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 
+@pytest.mark.slow
 async def test_key_expires_after_its_ttl(tmp_path: Path) -> None:
     """The key expires on every node, and is removed from storage even without further writes."""
     async with local_cluster(tmp_path) as cluster:

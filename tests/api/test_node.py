@@ -243,6 +243,7 @@ async def test_failed_sync_stops_the_node(tmp_path: Path) -> None:
 # ------------------------------------------------------------------ three nodes
 
 
+@pytest.mark.slow
 async def test_three_nodes_form_a_cluster_and_any_of_them_serves(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -114,6 +114,7 @@ def test_open_on_trio_takes_settings_as_keywords(tmp_path: Path) -> None:
         huton.sync.open(tmp_path, shared=False, name="other")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["format-1", "format-4", "format-7"])
 def test_released_directory_keeps_its_name_and_data(release: str, tmp_path: Path) -> None:
     expected = unpack(release, tmp_path)["log-only"]

@@ -131,6 +131,7 @@ def test_expire_does_not_change_the_revision() -> None:
     assert [(entry.mod_revision, entry.ttl) for entry in others.scan_local()] == [(1, inf)]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("low_limits")
 def test_clear_has_no_key_limit_but_count_does() -> None:
     others, transaction = new_store()

@@ -110,6 +110,7 @@ def test_damage_hides_no_key(state: LmdbState, flips: int) -> None:
     assert errors > 15
 
 
+@pytest.mark.slow
 def test_salvage_loses_at_most_the_damaged_leaf(state: LmdbState) -> None:
     """It finds the leaves under a damaged branch page, and does not mistake their outdated copies for them."""
     state.write([(key, b"\1" * len(value)) for key, value in ITEMS.items()], snapshot_at(2, 1))

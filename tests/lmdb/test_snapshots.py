@@ -96,6 +96,7 @@ def assert_refused(storage: Storage, reader: SnapshotReader, data: bytes, *, dig
     assert list(storage.state().scan(b"", None)) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("piece", [999, 1 << 16, 1 << 30])
 def test_snapshot_is_restored_for_any_chunk_size(storages: Callable[..., Storage], piece: int, filled: Fill) -> None:
     """The receiver gets the sender's state as of the snapshot, and its log starts after that."""
@@ -351,6 +352,7 @@ def read_on_full_disk(storage: LmdbStorage) -> SnapshotReader:
         return storage.read_snapshot()
 
 
+@pytest.mark.slow
 def test_full_disk_sends_the_same_snapshot_without_a_file(tmp_path: Path, sender: LmdbStorage) -> None:
     """Any range can be read in any order, whatever later checkpoints write."""
     long_keys = [(b"%03d" % number * 300, bytes(3000)) for number in range(100)]

@@ -97,6 +97,7 @@ def test_a_docstring_becomes_markdown() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_no_section_of_a_docstring_is_left_as_prose() -> None:
     """If this fails, put a blank line before the section, and none inside it."""
     assert re.findall(r".*\b(?:Args|Attributes|Raises|Yields): .*", api_text()) == []

@@ -25,6 +25,7 @@ SITUATIONS = {
 }
 
 
+@pytest.mark.slow
 def test_steps_preserve_the_invariant():
     counts = Counter()
 

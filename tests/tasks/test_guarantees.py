@@ -25,6 +25,7 @@ from huton.tasks._calls.supervisor import ABANDONED_THREADS_MIN
 from tests.tasks.simulated import simulated, start_worker
 
 
+@pytest.mark.slow
 @simulated
 def test_the_tries_of_a_run_never_overlap_even_in_two_workers(tasks):
     times = []
@@ -42,6 +43,7 @@ def test_the_tries_of_a_run_never_overlap_even_in_two_workers(tasks):
     assert [5 <= later - earlier < 8 for earlier, later in pairwise(times)] == [True, True]
 
 
+@pytest.mark.slow
 @simulated
 def test_a_retry_after_a_cancellation_waits_for_the_running_function(tasks):
     times = []
@@ -108,6 +110,7 @@ def test_a_step_is_saved_if_its_try_is_cancelled_during_the_save(tasks, monkeypa
     assert (run.cancel(), run.retry(), run.result(), len(calls)) == (True, True, None, 1)
 
 
+@pytest.mark.slow
 @simulated
 def test_a_worker_with_too_many_hung_threads_raises(tasks):
     hang = tasks.task(lambda: time.sleep(400), timeout=0.01, tries=1)
@@ -183,6 +186,7 @@ def test_waiting_for_a_run_that_no_worker_can_take_raises(tasks):
     assert outer.enqueue().result() == 1
 
 
+@pytest.mark.slow
 @simulated
 def test_a_task_that_has_stopped_waiting_causes_no_false_deadlock(tasks):
     inner = tasks.task(lambda: 1, name="inner", priority=-1)
@@ -345,6 +349,7 @@ def leave_job(tasks, queue, key=None):
         return sleep_past_slot()
 
 
+@pytest.mark.slow
 @simulated
 def test_a_schedule_catches_up_once_after_each_change_of_its_queue(tasks):
     slots, expected = [], []
@@ -381,6 +386,7 @@ def test_each_slot_runs_once_while_workers_of_two_queues_overlap(tasks, overlap)
     assert slots == [first, first + 1, first + 2]
 
 
+@pytest.mark.slow
 @simulated
 def test_a_backlog_in_the_former_queue_runs_only_the_slots_that_the_new_one_lacks(tasks):
     slots, old = [], tasks.node.queue("tasks/a")

@@ -56,6 +56,7 @@ def test_a_hung_computation_is_taken_over_by_default(huton_cluster: SyncCluster)
     assert outcomes == {1: (29, 2)}
 
 
+@pytest.mark.slow
 @each_layout
 def test_one_waiter_takes_over_and_later_misses_do_not_wait(huton_cluster: SyncCluster, is_one_process) -> None:
     function = taking(3600, 1, 0)

@@ -92,6 +92,7 @@ def test_the_encoding_is_fixed() -> None:
     assert key(255) == b"f:" + sha256(encoded).hexdigest().encode()
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 def test_another_process_computes_the_same_key() -> None:
     program = "from huton._api.memoize.keys import *; print(CallKeys(abs, None, None).key((set('abcdefgh'),), {}))"

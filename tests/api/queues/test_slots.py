@@ -70,6 +70,7 @@ def test_search_agrees_with_watching_the_clock_through_unusual_changes(zone, cha
         assert slots.latest(times[0], now, 2) == [slot for slot in expected if slot <= now][-2:]
 
 
+@pytest.mark.slow
 def test_search_ends_if_the_clock_skips_every_match():
     slots, now = parse_slots(None, "* 2 * 3 0L", "Europe/Berlin"), at("2027-01-01T00:00Z")
     assert (slots.next_after(now), slots.latest(now - HOUR, now, 1)) == (None, [])

@@ -74,6 +74,7 @@ def start_workers(cluster, rt, handle, names=("q",), on="n1"):
 # ------------------------------------------------------------------- refusals
 
 
+@pytest.mark.slow
 @each_runtime
 def test_full_disk_uses_no_try_unless_the_job_may_run_only_once(cluster, rt):
     attempts = []
@@ -221,6 +222,7 @@ def test_other_jobs_pass_the_waiting_suspects(cluster):
     assert started == [b"suspect", *[b""] * 20]
 
 
+@pytest.mark.slow
 def test_suspect_that_waits_for_another_job_does_not_block_it_forever(cluster, monkeypatch):
     async def handle(node, job):
         if job.value:

@@ -170,6 +170,7 @@ def test_every_table_row_succeeds_in_the_log_with_and_without_a_script(
         assert {words[0].upper() for *_, words in runs} == released
 
 
+@pytest.mark.slow
 @newest_log_in_the_gate
 def test_every_lua_function_succeeds_in_the_log(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
     """``error`` never returns, and scripts have their own ``pcall``."""

@@ -67,6 +67,7 @@ def contents(state: StateReader) -> dict[bytes, list[tuple[KeyValue, float]]]:
     return {name: entries for name, entries in found.items() if entries}
 
 
+@pytest.mark.slow
 @given(st.lists(commands, max_size=12), st.sampled_from([1, DATA_VERSION]))
 def test_restored_backup_matches_the_buckets(history: list[Command], version: int) -> None:
     """Values, revisions and remaining TTLs are preserved, and the restored state accepts further commands."""

@@ -66,6 +66,7 @@ def test_a_restored_collection_is_equal_and_writable(count: int, monkeypatch: py
         assert audit_collections(restored.state) == []
 
 
+@pytest.mark.slow
 def test_blocks_stay_small_and_hold_no_removed_elements() -> None:
     harness = filled(5_000)
     harness.call("ZREMRANGEBYRANK", "z", 10, -1)

@@ -204,6 +204,7 @@ def test_invalid_command_fails_with_bad_command(data: bytes) -> None:
     assert caught.value.code == BAD_COMMAND
 
 
+@pytest.mark.slow
 @given(
     st.binary(max_size=200)
     | commands.map(encode_command).flatmap(lambda data: st.integers(0, len(data)).map(lambda end: data[:end]))

@@ -53,6 +53,7 @@ def keys(world: MachineHarness) -> list[bytes]:
     return [entry.key for entry in scan(world.state, CACHE)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_random_commands_follow_the_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Sweeps are rare and small here, so writes often meet expired keys and a half-measured bucket."""

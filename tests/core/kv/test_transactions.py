@@ -349,6 +349,7 @@ def test_unmet_condition_selects_the_otherwise_branch(world: MachineHarness) -> 
     ]
 
 
+@pytest.mark.slow
 def test_range_with_too_many_expired_keys_counts_as_changed(world: MachineHarness) -> None:
     """Skipping unswept keys blocks the node, so the check gives up until they are swept."""
     for number in range(2):

@@ -81,6 +81,7 @@ def change_scores(random: Random, tree: ScoredTree, model: Entries) -> None:
         assert sorted(found) == sorted(scores.items())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page_entries", [3, 4, 9])
 @pytest.mark.parametrize(("type", "change"), [(LIST, change_list), (HASH, change_hash), (SORTED_SET, change_scores)])
 def test_random_changes_follow_the_model(
@@ -122,6 +123,7 @@ def test_random_changes_follow_the_model(
     assert world.collection_records() == []
 
 
+@pytest.mark.slow
 def test_work_is_logarithmic() -> None:
     """Twenty times the elements cost at most three times the work, even for removing nearly all of them."""
     costs = []

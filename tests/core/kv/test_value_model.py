@@ -69,6 +69,7 @@ def test_long_keys_and_elements_give_the_replies_of_the_model() -> None:
         run_random_commands(4, 300, elements=20, long_keys=True)
 
 
+@pytest.mark.slow
 def test_production_pages_give_the_replies_of_the_model() -> None:
     """Collections of a few hundred elements exceed one page of the production size."""
     run_random_commands(3, 150, elements=300)

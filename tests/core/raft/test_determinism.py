@@ -44,6 +44,7 @@ def test_the_same_events_give_the_same_effects() -> None:
     assert digest(11) != digest(12)
 
 
+@pytest.mark.slow
 def test_effects_do_not_depend_on_hash_order() -> None:
     """PYTHONHASHSEED changes the iteration order of string sets, which must not affect any effect."""
     digests = {

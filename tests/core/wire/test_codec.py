@@ -660,6 +660,7 @@ def test_truncated_or_extended_messages_are_refused(value: object, data: st.Data
     assert is_refused(decode, whole + b"\xc0")
 
 
+@pytest.mark.slow
 @given(values, st.data())
 def test_decoding_mutated_messages_raises_only_frame_error(value: object, data: st.DataObject) -> None:
     """A wrong type, number or length gives ``FrameError`` or another valid message."""

@@ -155,6 +155,7 @@ def test_payload_limit_is_raised_after_the_handshake() -> None:
     assert reader.next_frame() == Frame(FrameKind.MESSAGE, longer)
 
 
+@pytest.mark.slow
 def test_largest_legal_append_entries_fits() -> None:
     """The message has a full batch of the smallest commands, one largest command, and the largest numbers."""
 

@@ -64,6 +64,7 @@ def member(tmp_path: Path) -> Member:
     return Member(tmp_path)
 
 
+@pytest.mark.slow
 def test_each_step_of_a_rotation_applies_once_two_reads_agree(member: Member) -> None:
     """Only the removal of a key ends connections."""
     steps = [

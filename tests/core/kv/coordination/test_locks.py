@@ -332,6 +332,7 @@ steps = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(steps, max_size=40), st.integers(0, 40))
 def test_locks_match_the_model(done: list[tuple[str, str | int, bool]], upgraded: int) -> None:
     """Check mutual exclusion, increasing fencing tokens, FIFO order and cleanup while clients come, go and crash."""

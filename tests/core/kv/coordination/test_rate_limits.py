@@ -16,6 +16,7 @@ from tests.core.kv.machine_harness import MachineHarness
 SECOND = 10**9
 
 
+@pytest.mark.slow
 @given(
     limit=st.sampled_from([1, 3, 7, 10**12]),
     period=st.sampled_from([1, 10, SECOND, 60 * SECOND]),

@@ -95,6 +95,7 @@ def test_lone_write_takes_five_messages() -> None:
     assert sorted((len(each.entries), each.leader_commit - index) for each in appends) == [(0, 0), (1, -1), (1, 0)]
 
 
+@pytest.mark.slow
 def test_held_entries_arrive_as_one_message() -> None:
     recording, _, _ = run()
     messages = [step.event.message for step in recording.steps if isinstance(step.event, Receive)]
