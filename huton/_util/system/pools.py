@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import pickle
 import signal
 import sys
 from collections.abc import Callable
@@ -26,8 +25,7 @@ def spawn_pool(workers: int, initialize: Callable[[], None]) -> ProcessPoolExecu
 
     The workers ignore Ctrl-C, so the caller must end them.
     """
-    # Unpickling imports modules, which takes long. Windows cannot block Ctrl-C, so a worker must ignore it first.
-    return _Pool(min(workers, WORKERS_MAX), get_context("spawn"), _start_worker, (pickle.dumps(initialize),))
+    return _Pool(min(workers, WORKERS_MAX), get_context("spawn"), _start_worker, (initialize,))
 
 
 class _Pool(ProcessPoolExecutor):
@@ -39,11 +37,11 @@ class _Pool(ProcessPoolExecutor):
             unblock_signals(blocked)
 
 
-def _start_worker(pickled_initialize: bytes) -> None:
+def _start_worker(initialize: Callable[[], None]) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     # The workers of a killed parent would wait for work forever, because each of them holds the work pipe open.
     Thread(target=_exit_with_parent, daemon=True).start()
-    pickle.loads(pickled_initialize)()  # noqa: S301  # from the parent process
+    initialize()
 
 
 def _exit_with_parent() -> None:
