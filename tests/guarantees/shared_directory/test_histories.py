@@ -40,6 +40,11 @@ def test_random_history_keeps_each_promise(seed):
         ),
         pytest.param(730315, "close_all:846 stop_service:62 disturb_close:593", id="after a failed final backup"),
         pytest.param(
+            3915729,
+            "kill_nodes:569 close:399 disturb_close:868 suspend_node:686 start:102",
+            id="refused while another program's final backup fails",
+        ),
+        pytest.param(
             800339,
             "start:514 cancel:607 stop_service:144 start:59 break_storage:684 start:302 kill_node:831 kill_node:444 "
             "start:620 disturb_close:162 kill_node:16 stop_service:748",

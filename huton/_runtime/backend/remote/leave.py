@@ -30,6 +30,8 @@ RELEASE_TIMEOUT_S: Final = 4.0
 
 FLUSH_RETRY_S: Final = 0.05
 
+FAILURE_PREFIX: Final = "the final backup failed, so the last writes may be only in the data directory: "
+
 
 async def release_directory(config: Config) -> None:
     """Ask the background process that serves a shared data directory to exit, and wait until it has exited.
@@ -65,7 +67,7 @@ async def leave_directory(
     if waiting.cancelled_caught and (restores_on_start(config) or running.get("restore") == ON_START):
         reason = f"it has not finished within {seconds:g} seconds: see {directory.path / LOG_FILE}"
     if reason:
-        failure = f"the final backup failed, so the last writes may be only in the data directory: {reason}"
+        failure = FAILURE_PREFIX + reason.removeprefix(FAILURE_PREFIX)  # A node that exits sends the whole message.
         log.error("%s", failure)  # At the interpreter's exit, no caller receives the error.
     if failure and restores_on_start(config) and not continues:
         raise StorageError(failure)

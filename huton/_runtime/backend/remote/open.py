@@ -72,7 +72,7 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
     directory = SharedDirectory(config.data_dir)
     is_from_handle = isinstance(config, DirectoryConfig) and config.is_from_handle
     settings: SettingsCheck | None = None
-    loss = ""
+    loss, is_refused = "", False
     with following(directory.path / LOG_FILE) as reader:
         try:
             async with _connect_shared(config, directory, reader) as (client, backend):
@@ -93,6 +93,9 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
                         client.check_directory()
                     except DirectoryGone as error:
                         loss = f"there is no final backup, so the last writes may be lost: {error}"
+        except HutonError:
+            is_refused = settings is None
+            raise
         finally:
             running = {} if settings is None else settings.running
             # A pool's worker leaves the backup to the program that has sent it the node.
@@ -104,7 +107,11 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
             flush = flush and settings is not None and not loss
             # A program that was refused by a node without restore on start has nothing to lose.
             confirm = restores_on_start(config) and (has_written or node_restores)
-            await leave_directory(config, directory, running, release=release, flush=flush, confirm=confirm)
+            try:
+                await leave_directory(config, directory, running, release=release, flush=flush, confirm=confirm)
+            except StorageError:
+                if not is_refused:  # A refused program has written nothing, and needs the cause of the refusal.
+                    raise
             if loss and restores_on_start(config):
                 raise StorageError(loss)
 
