@@ -99,7 +99,11 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
         finally:
             running = {} if settings is None else settings.running
             # A pool's worker leaves the backup to the program that has sent it the node.
-            has_written = settings is not None and client.calls.has_written and not is_from_handle
+            has_written = (
+                settings is not None
+                and client.calls.has_written  # type: ignore[possibly-undefined]  # defined before ``settings``
+                and not is_from_handle
+            )
             node_restores = running.get("restore") == ON_START
             flush = restores_on_start(config) or (has_written and node_restores)
             if flush and loss:
