@@ -171,7 +171,10 @@ async def test_small_queries_follow_an_installed_snapshot(tmp_path: Path, caplog
         await cluster.stop("n3")
         await cluster.node("n1").bucket("b").clear()  # The bucket gets another prefix.
         await store(b"new")
-        await write(cluster.node("n1"), 500)
+        keys, missing = 0, core_of(cluster.node("n1")).driver.replica.raft.log.last_index
+        while any(core_of(node).driver.replica.raft.log.base_index <= missing for node in cluster.nodes.values()):
+            await write(cluster.node("n1"), 100, begin=keys)  # A member compacts its log only while it appends.
+            keys += 100
         revision = await cluster.node("n1").bucket("other").set("last", b"")
         await cluster.stop("n1", "n2")
         await cluster.start("n3")
@@ -181,7 +184,7 @@ async def test_small_queries_follow_an_installed_snapshot(tmp_path: Path, caplog
 
         await cluster.start("n1", "n2")
 
-        assert await read_directly(revision) == (None, 502, [None, b"new"], b"new")
+        assert await read_directly(revision) == (None, keys + 2, [None, b"new"], b"new")
         assert "installed a snapshot" in caplog.text
         with pytest.raises(NeedsNode):  # A thread continues a query that it began before the snapshot.
             reads.look_up(old_grant, b"any key")
