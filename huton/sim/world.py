@@ -18,6 +18,7 @@ from huton.sim.consistency.history import Operation
 from huton.sim.faults.scheduler import FaultScheduler
 from huton.sim.limits import lowered_limits
 from huton.sim.liveness import (
+    CatchUp,
     choose_healthy_quorum,
     convergence_violation,
     format_pending_work,
@@ -44,8 +45,11 @@ from huton.sim.workloads.remote.rpc import SimRpcClient
 SETTLE_NS: Final = 3 * SECOND
 """The time allowed for the members to reach the same state once the faults and client operations have ended."""
 
-LOCK_QUEUES_NS: Final = 15 * SECOND
-"""How much longer a run may last while clients queue for locks. Each crashed waiter ahead of them costs a second."""
+OVERTIME_NS: Final = 15 * SECOND
+"""How much longer a run may last while clients queue for locks, or flow control limits a follower that catches up.
+
+Each crashed waiter in a lock's queue costs a second.
+"""
 
 CONVERGENCE_POLL_NS: Final = 100_000_000
 """The interval between checks of whether the members have reached the same state at the end of a run."""
@@ -77,7 +81,8 @@ class World(BaseWorld):
         super().__init__(schedule, trace)
         self._tick_ns = self.options.clocks.tick_ns
         self._counted_at = 0
-        self._settle_deadline = self._queued_at = 0
+        self._settle_deadline = self._extended_at = 0
+        self._catch_up = CatchUp()
         self._done = False
         facts = RunState()
         if initial_state is not None:
@@ -222,9 +227,14 @@ class World(BaseWorld):
         Otherwise check again later. The run ends in any case once the deadline for reaching that state has passed.
         """
         overdue_ns = self.now - self._settle_deadline
-        if 0 <= overdue_ns < LOCK_QUEUES_NS and self._has_queued_client():
-            self._queued_at = self.now
-        if (overdue_ns >= 0 and self.now >= self._queued_at + SETTLE_NS) or convergence_violation(self) is None:
+        self._catch_up.observe(self)
+        if 0 <= overdue_ns < OVERTIME_NS:
+            if self._has_queued_client():
+                self._extended_at = self.now
+            elif self.now < self._catch_up.throttled_at + SECOND:
+                self.checks.run_state.count_exemption("catch_up_throttled")
+                self._extended_at = self.now
+        if (overdue_ns >= 0 and self.now >= self._extended_at + SETTLE_NS) or convergence_violation(self) is None:
             self._done = True
         else:
             self.call_later(CONVERGENCE_POLL_NS, self._settle)
