@@ -19,7 +19,7 @@ from tests.system.cluster.syscalls import SYNCS, Syscall
 SECTOR_BYTES = 512
 
 PATH_CALLS = ("openat", "mkdir", "mkdirat", "rename", "renameat", "linkat", "unlink", "unlinkat", "rmdir")
-FILE_CALLS = ("close", "lseek", "ftruncate", "write", "writev", "pwrite64", "pwritev", *SYNCS)
+FILE_CALLS = ("close", "lseek", "ftruncate", "fallocate", "write", "writev", "pwrite64", "pwritev", *SYNCS)
 
 STRACE = ("strace", "-f", "--seccomp-bpf", "-xx", "-s9999999", f"--trace=/^({'|'.join(PATH_CALLS + FILE_CALLS)})$")
 
@@ -173,6 +173,10 @@ class Disk:
             file.position = call.result
         elif call.name == "ftruncate":
             file.inode.writes.append(Write(call.ended, int(last_argument), None))
+        elif call.name == "fallocate":  # LMDB's last pages can be free and unwritten, so this can extend its file.
+            _, mode, offset, length = call.arguments.split(", ")
+            assert mode == "0", f"the model lacks fallocate({mode})"
+            file.inode.writes.append(Write(call.ended, int(offset) + int(length), b""))
         elif call.name in SYNCS:
             yield f"a sync of {name}"
             if not (self._ignored and file.path.match(self._ignored)):
