@@ -753,7 +753,11 @@ class Deployment:
     async def restore_moment(self):
         if self.moments:
             moment, expected = self.random.choice(self.moments)
+            is_lagging = self.machine.node and (await self.machine.backup_status()).log_lag
             machine, state = await self.restore("", "--at", f"{moment:.3f}")
+            if is_lagging and "no continuous backup covers" in state:  # A full backup can be ahead of the archive.
+                await self.wait_for_backup()
+                machine, state = await self.restore("", "--at", f"{moment:.3f}")
             is_kept = self.world.time() - moment < KEEP * self.setup.interval
             if isinstance(state, State) or (is_kept and not any(start < moment < end for start, end in self.gaps)):
                 assert state == expected, f"a moment restores: {moment:.3f} has {state}, expected {expected}"

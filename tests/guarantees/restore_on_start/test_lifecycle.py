@@ -57,6 +57,12 @@ def test_history_keeps_each_promise(steps, log_interval):
     check_history(Setup(log_interval=log_interval, interval=4), steps)
 
 
+def test_a_moment_restores_once_the_archive_has_caught_up_with_a_full_backup():
+    steps = "write:31 start_with_failing_storage:30 restore_moment:83 overlap_with_reader:49 restore_moment:60"
+
+    check_history(Setup("basic-s3", interval=4, seed=33423619), steps)
+
+
 @with_and_without_log
 def test_a_new_place_gets_the_data_without_another_write(log_interval):
     check_history(Setup("directory", log_interval), "write wait " + " ".join(f"move_backups:{n}" for n in range(6)))
