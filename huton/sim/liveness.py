@@ -85,33 +85,6 @@ def _can_do_without(world: BaseWorld, name: str, leader: str) -> bool:
     return bool(followers)
 
 
-class CatchUp:
-    """Detects healthy followers that catch up as fast as the run's flow control allows.
-
-    With tiny limits, that can be a few entries per round trip, which is much slower than a sole voter writes.
-
-    Attributes:
-        throttled_at: when a follower had last advanced while the leader had the most data in flight to it.
-    """
-
-    def __init__(self) -> None:
-        self.throttled_at = 0
-        self._match_indexes: dict[str, int] = {}
-
-    def observe(self, world: BaseWorld) -> None:
-        """Compare each follower's match index with the one at the previous call."""
-        leader, options = world.leader(), world.options
-        if leader is None or leader.replica is None:
-            return
-        for id, progress in leader.replica.raft.state.progress.items():
-            name, sizes = world.names[id], progress.inflights.sizes()
-            is_full = len(sizes) >= options.inflight_messages_max or sum(sizes) >= options.inflight_bytes_max
-            has_advanced = progress.match_index > self._match_indexes.get(name, progress.match_index)
-            if is_full and has_advanced and name in world.healthy_quorum:
-                self.throttled_at = world.now
-            self._match_indexes[name] = progress.match_index
-
-
 def convergence_violation(world: BaseWorld) -> Violation | None:
     """Check that all operations have completed and that the healthy members have converged.
 

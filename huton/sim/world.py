@@ -18,7 +18,6 @@ from huton.sim.consistency.history import Operation
 from huton.sim.faults.scheduler import FaultScheduler
 from huton.sim.limits import lowered_limits
 from huton.sim.liveness import (
-    CatchUp,
     choose_healthy_quorum,
     convergence_violation,
     format_pending_work,
@@ -82,7 +81,6 @@ class World(BaseWorld):
         self._tick_ns = self.options.clocks.tick_ns
         self._counted_at = 0
         self._settle_deadline = self._extended_at = 0
-        self._catch_up = CatchUp()
         self._done = False
         facts = RunState()
         if initial_state is not None:
@@ -227,11 +225,10 @@ class World(BaseWorld):
         Otherwise check again later. The run ends in any case once the deadline for reaching that state has passed.
         """
         overdue_ns = self.now - self._settle_deadline
-        self._catch_up.observe(self)
         if 0 <= overdue_ns < OVERTIME_NS:
             if self._has_queued_client():
                 self._extended_at = self.now
-            elif self.now < self._catch_up.throttled_at + SECOND:
+            elif (causes := self.checks.find(FailureCauses)) is not None and causes.has_throttled_follower():
                 self.checks.run_state.count_exemption("catch_up_throttled")
                 self._extended_at = self.now
         if (overdue_ns >= 0 and self.now >= self._extended_at + SETTLE_NS) or convergence_violation(self) is None:

@@ -3,24 +3,20 @@
 from __future__ import annotations
 
 import io
-from pathlib import Path
 from typing import Any
 
 import attrs
 import pytest
 
-from huton.core.raft.progress import Inflights
 from huton.errors import SafetyViolation
 from huton.sim.checks import Violation
 from huton.sim.faults.generator import draw_schedule
 from huton.sim.options import SECOND, WorkloadOptions
 from huton.sim.runner import simulate
-from huton.sim.schedule import Fault, Schedule, read_schedule
+from huton.sim.schedule import Fault, Schedule
 from huton.sim.trace import Trace
 from huton.sim.world import World
 from tests.sim.worlds import calm_schedule
-
-THROTTLED_LEARNER = Path(__file__).parents[2] / "sim/schedules/16042434-throttled-learner.jsonl"
 
 HEAL = 4 * SECOND
 
@@ -146,21 +142,6 @@ def test_a_member_that_is_left_behind_is_found() -> None:
 
     with pytest.raises(Violation, match=r"^converges-after-healing: .*down"):
         world.run()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("window", [0, 1])
-def test_a_leader_that_leaves_its_window_unused_gets_no_extra_time(
-    window: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """With the two messages in flight that the schedule allows, its learner gets the time to catch up."""
-    world = World(read_schedule(THROTTLED_LEARNER.read_text()), Trace(None))
-    is_full = property(lambda inflights: len(inflights) >= window)
-    world.call_later(6 * SECOND, lambda: monkeypatch.setattr(Inflights, "full", is_full))
-
-    with pytest.raises(Violation, match=r"^converges-after-healing: .*an ack from n2"):
-        world.run()
-    assert world.now < 10.2 * SECOND
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ An option of the run never excuses a failure by itself: the limit must have been
 
 from __future__ import annotations
 
+from collections import deque
 from typing import TYPE_CHECKING, Any
 
 from huton.core.kv.keyspace import EXPIRING_HEADER
@@ -13,7 +14,9 @@ from huton.core.kv.machine import KeyValueMachine
 from huton.core.kv.results import GetResult, TransactionResult, decode_result
 from huton.core.kv.scratch import ScratchState
 from huton.core.raft.events import Timeout
+from huton.core.raft.messages import AppendEntries
 from huton.core.raft.state import RaftState
+from huton.core.raft.types import NodeId
 from huton.core.replica import Receive, Send
 from huton.core.replica.driver_interface import Answer, LocalReadReady, SubmitReads
 from huton.core.statemachine import ApplyContext
@@ -21,6 +24,7 @@ from huton.core.wire.forwarding import ForwardReads, OutcomeStatus, PeerMessage,
 from huton.errors import CommandFailed, Overloaded
 from huton.sim.base_check import Check
 from huton.sim.limits import LimitOptions, lowered_limits
+from huton.sim.options import SECOND
 from huton.sim.run_state import RunState
 
 if TYPE_CHECKING:
@@ -28,13 +32,34 @@ if TYPE_CHECKING:
     from huton.sim.model.member import SimMember
 
 
+class Backlog:
+    """The committed entries that a follower lacks while the leader has the most data in flight to it.
+
+    With tiny limits, a follower gets a few entries per round trip, which is much slower than a sole voter writes.
+
+    Attributes:
+        missing: the times and commit indexes that the follower has not reached yet, oldest first.
+    """
+
+    def __init__(self) -> None:
+        self.missing: deque[tuple[int, int]] = deque()
+        self.advanced_at = self._match_index = 0
+
+    def observe(self, now: int, match_index: int, commit_index: int) -> None:
+        if match_index > self._match_index:
+            self.advanced_at, self._match_index = now, match_index
+        self.missing.append((now, commit_index))
+        while self.missing and self.missing[0][1] <= match_index:
+            self.missing.popleft()
+
+
 class FailureCauses(Check):
-    """A request fails after the faults have ended only if it has met a full queue or a full session table."""
+    """A request fails after the faults have ended only if it has met a full queue, session table or send window."""
 
     name = "serves-after-healing"
     source = "huton/core/replica/requests/reads.py"
     liveness = True
-    sent_types = (WriteAnswers,)
+    sent_types = (WriteAnswers, AppendEntries)
     received_types = (ForwardReads,)
     event_types = (SubmitReads, Timeout)
 
@@ -43,11 +68,33 @@ class FailureCauses(Check):
         self._rejected_at = -1
         self._leader_full_at: list[int] = []
         self._omitted_at = -1
+        self._backlogs: dict[str, Backlog] = {}
 
     def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
-        assert isinstance(send.message, WriteAnswers)
-        if self.world.healed and any(outcome.status is OutcomeStatus.APPLIED for _, outcome in send.message.answers):
-            self._omitted_at = self.world.now
+        if not self.world.healed:
+            return
+        if isinstance(send.message, WriteAnswers):
+            if any(outcome.status is OutcomeStatus.APPLIED for _, outcome in send.message.answers):
+                self._omitted_at = self.world.now
+        elif member.replica is not None:
+            self._observe_window(member.replica.raft.state, send.to)
+
+    def _observe_window(self, state: RaftState, follower: NodeId) -> None:
+        """Record it if a healthy *follower* has advanced, and its window is at the run's limit again."""
+        world, progress = self.world, state.progress.get(follower)
+        if progress is None or (name := world.names[follower]) not in world.healthy_quorum:
+            return
+        sizes = progress.inflights.sizes()
+        if len(sizes) >= world.options.inflight_messages_max or sum(sizes) >= world.options.inflight_bytes_max:
+            self._backlogs.setdefault(name, Backlog()).observe(world.now, progress.match_index, state.commit_index)
+
+    def has_throttled_follower(self, lag_ns: int = 0) -> bool:
+        """Return whether flow control limits a follower that advances, and that is at least *lag_ns* behind."""
+        now = self.world.now
+        return any(
+            each.missing and now < each.advanced_at + SECOND and each.missing[0][0] <= now - lag_ns
+            for each in self._backlogs.values()
+        )
 
     def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
         self._observe_leader(state)
@@ -76,15 +123,20 @@ class FailureCauses(Check):
             return "node_read_queue_full"
         if error == "NoLeader" and not is_write and self._was_leader_full_throughout(called_at):
             return "leader_read_queue_full"
+        if error == "NoLeader" and not is_write and self.has_throttled_follower(self._shortest_timeout_ns()):
+            return "catch_up_throttled"
         if error == "SessionExpired" and called_at <= min(self._omitted_at, self.run_state.ended_session_used_at):
             return "session_evicted_during_retries"
         return None
 
+    def _shortest_timeout_ns(self) -> int:
+        """Return the request timeout on a member whose clock drifts."""
+        return self.world.options.request_timeout_ns * 3 // 4
+
     def _was_leader_full_throughout(self, called_at: int) -> bool:
         """Return whether the queue was full as often as a member retries a read, for a whole request timeout."""
         options, now = self.world.options, self.world.now
-        # A member's clock may drift.
-        start = now - options.request_timeout_ns * 3 // 4
+        start = now - self._shortest_timeout_ns()
         times = [start, *[at for at in self._leader_full_at if at >= start], now]
         longest_gap = max([times[at + 1] - times[at] for at in range(len(times) - 1)])
         return called_at <= start and len(times) > 2 and longest_gap <= 2 * options.election_timeout_ns

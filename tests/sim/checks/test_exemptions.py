@@ -6,6 +6,7 @@ import attrs
 import pytest
 
 from huton.core.kv import expiry
+from huton.core.raft.progress import Inflights
 from huton.core.replica import Send
 from huton.core.wire.forwarding import OutcomeStatus, WriteAnswers, WriteOutcome
 from huton.sim.base_check import blames_clocks
@@ -61,6 +62,28 @@ def test_failure_with_an_observed_cause_is_counted():
     report = simulate(load("7341953-read-queue-stays-full"))
     assert report.failure is None, report.evidence
     assert report.exemptions["leader_read_queue_full"] > 0
+
+
+@pytest.mark.slow
+def test_a_read_on_a_throttled_follower_may_time_out():
+    report = simulate(load("16042434-throttled-learner", "seed=69104"))
+    assert report.failure is None, report.evidence
+    assert report.exemptions["catch_up_throttled"] > 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("seed", "window", "check"), [(16042434, 0, "converges"), (16042434, 1, "converges"), (69104, 1, "serves")]
+)
+def test_a_leader_that_leaves_its_window_unused_is_not_excused(seed, window, check, monkeypatch):
+    """The schedule allows two messages in flight."""
+    world = World(load("16042434-throttled-learner", f"seed={seed}"))
+    is_full = property(lambda inflights: len(inflights) >= window)
+    world.call_later(6 * SECOND, lambda: monkeypatch.setattr(Inflights, "full", is_full))
+
+    with pytest.raises(Violation, match=f"^{check}-after-healing: .*an ack from n2"):
+        world.run()
+    assert world.now < 10.2 * SECOND
 
 
 def test_an_expired_session_needs_an_omitted_outcome_and_an_eviction():
