@@ -318,11 +318,14 @@ def struct_program(seed: int) -> bytes:
                 is_string = (code in "cs") == bool(random.randrange(30))
                 values.append(random.choice((_STRUCT_STRINGS if is_string else _STRUCT_NUMBERS).split()))
         data = "".join(f"\\{random.choice([0, 1, 2, 128, 255, random.randrange(256)])}" for _ in range(40))
+        offset = random.choice([1, 1, 2, 3, 9, 39, 41, 42, 0, -1])
+        if text.startswith(f"!{2**31}"):  # Of two errors, Redis names the offset, and huton's released reply the size.
+            offset = 1
         lines += [
             f"show(pcall(struct.size, '{text}'))",
             f"local ok, packed = pcall(struct.pack, {', '.join([repr(text), *values])}) show(ok, packed)",
             f"if ok then show(pcall(struct.unpack, '{text}', packed)) end",
-            f"show(pcall(struct.unpack, '{text}', '{data}', {random.choice([1, 1, 2, 3, 9, 39, 41, 42, 0, -1])}))",
+            f"show(pcall(struct.unpack, '{text}', '{data}', {offset}))",
         ]
     # Under pcall, only huton knows the function's name in an error message.
     show = """local out = {} local function show(...) for _, v in ipairs({...}) do
