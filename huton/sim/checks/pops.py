@@ -47,10 +47,10 @@ class PopConservation(Check):
         return next(self._problems(), "")
 
     def on_run_end(self, history: Sequence[Operation]) -> None:
-        for problem in () if self.world.quorum_lost else self._problems():
+        for problem in () if self.world.quorum_lost else self._problems(is_end=True):
             raise self.violation(problem)
 
-    def _problems(self) -> Iterator[str]:
+    def _problems(self, *, is_end: bool = False) -> Iterator[str]:
         world, state = self.world, newest_state(self.world)
         if state is None:
             return
@@ -70,8 +70,11 @@ class PopConservation(Check):
             if not stored[element] and not deliveries and element not in in_receipts:
                 if process is None or process.server.is_broker or not (process.has_ended or process.has_lost_outcome):
                     yield f"{element!r} was pushed, but is neither stored nor delivered"
-            elif stored[element] + sum([self._is_final(*delivery) for delivery in deliveries]) > 1:
-                yield f"{element!r} is stored {stored[element]} times, and was delivered {len(deliveries)} times"
+            elif (copies := stored[element] + sum([self._is_final(*delivery) for delivery in deliveries])) > 1:
+                if copies > 1 + ledger.confirmed_late[element]:
+                    yield f"{element!r} is stored {stored[element]} times, and was delivered {len(deliveries)} times"
+                elif is_end:
+                    self.run_state.count_exemption("receipt_confirmed_late")
 
     def _is_final(self, called_at: int, by_broker: bool) -> bool:
         """Return whether an element cannot return after this delivery. During faults, a confirmation may be lost."""

@@ -7,6 +7,7 @@ memory, so the workload runs in both tiers. ``huton.sim.checks.pops`` checks wha
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
@@ -14,9 +15,10 @@ from huton._runtime.eventloop.coroutines import CallbackFuture, gather_in_order,
 from huton._server.redis.handler import handle_connection
 from huton._server.redis.resp import encode
 from huton._server.redis.session import RedisSession
-from huton.core.kv.commands import decode_command
+from huton.core.kv import receipts
+from huton.core.kv.commands import Command, decode_command
 from huton.core.kv.keyspace import get_record, record_revisions
-from huton.core.kv.receipts import SettleReceipts
+from huton.core.kv.receipts import PopWithReceipt, SettleReceipts
 from huton.core.kv.redis.calls import Call
 from huton.core.replica import CommandSource
 from huton.core.statemachine import StateReader
@@ -58,6 +60,9 @@ HANG_UP_DELAYS_NS: Final = (3 * MS, 20 * MS, 200 * MS, SECOND)
 POLL_NS: Final = 25 * MS
 """How often a waiting client checks its connection, and the server's progress."""
 
+SLOW_TENTHS: Final = 2
+"""A broker holds a receipt for up to 7 tenths of its TTL. If the writes take this many more, it may expire."""
+
 
 class PopLedger:
     """What the clients of one run have observed.
@@ -67,6 +72,7 @@ class PopLedger:
         delivered: for each element, the time of each pop that returned it to a client, and whether a broker served it.
         submitted_by: the process that submitted each encoded command.
         processes: the server in each member's latest process.
+        confirmed_late: how often an element's pop and its confirmation were so slow that its receipt could expire.
     """
 
     def __init__(self) -> None:
@@ -74,6 +80,7 @@ class PopLedger:
         self.delivered: dict[bytes, list[tuple[int, bool]]] = {}
         self.submitted_by: dict[bytes, PopProcess] = {}
         self.processes: dict[str, PopProcess] = {}
+        self.confirmed_late: Counter[bytes] = Counter()
 
 
 class PopProcess(SimBackend):
@@ -95,6 +102,7 @@ class PopProcess(SimBackend):
         self._incarnation = member.incarnation
         self._ledger = ledger
         self.unconfirmed = 0
+        self._pops: dict[bytes, tuple[int, list[bytes]]] = {}  # The latency and the elements, by receipt.
         self.server = make_server(self, self._random_bits, is_broker=(member.number + member.incarnation) % 2 == 0)
 
     @property
@@ -119,13 +127,24 @@ class PopProcess(SimBackend):
             # A crash rarely hits the short time before this write, so lose some of these writes directly.
             if not self.world.healed and self._random_bits(2) == 0:
                 raise OutcomeUnknown("the simulator has dropped this write")
+        called_at = self.world.now
         try:
-            return await super().submit(command)
+            result = await super().submit(command)
         except OutcomeUnknown:
             self.has_lost_outcome = True
             raise
         finally:
             self.check_wakeups()
+        self._record_latency(decoded, result, self.world.now - called_at)
+        return result
+
+    def _record_latency(self, command: Command, result: bytes, latency_ns: int) -> None:
+        if isinstance(command, PopWithReceipt):
+            self._pops[command.receipt] = (latency_ns, ELEMENT.findall(result))
+        elif isinstance(command, SettleReceipts):
+            for pop_ns, elements in [self._pops[receipt] for receipt in command.delivered]:
+                if pop_ns + latency_ns >= SLOW_TENTHS * receipts.RECEIPT_TTL_NS // 10:
+                    self._ledger.confirmed_late.update(elements)
 
     async def confirm_read(self) -> None:
         self._reads += 1

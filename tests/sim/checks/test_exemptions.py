@@ -86,6 +86,16 @@ def test_a_leader_that_leaves_its_window_unused_is_not_excused(seed, window, che
     assert world.now < 10.2 * SECOND
 
 
+@pytest.mark.slow
+def test_an_element_may_return_only_if_its_writes_were_slow(monkeypatch):
+    report = simulate(load("16043907-slow-pop"))
+    assert report.failure is None, report.evidence
+    assert report.exemptions["receipt_confirmed_late"] == 1
+
+    monkeypatch.setattr("huton._server.redis.deliveries.HOLD_TENTHS", 10)
+    assert "was delivered" in simulate(load("16043907-slow-pop")).evidence
+
+
 def test_an_expired_session_needs_an_omitted_outcome_and_an_eviction():
     world = World(load("7320087-session-evicted-during-retries"))
     causes = world.checks.find(FailureCauses)
