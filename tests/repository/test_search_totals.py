@@ -247,6 +247,20 @@ def test_a_merge_keeps_a_failure_and_otherwise_the_newer_result(model, outcomes)
     assert Results(RESULTS)["repeated"].revision == "clone1"
 
 
+@pytest.mark.parametrize("neighbor", "ac")
+def test_a_change_of_a_neighbor_does_not_bring_back_a_fixed_failure(model, neighbor):
+    for name in "abc":
+        Results(RESULTS).record(name, Result("failed", "old", 0, 0))
+    with chdir("../clone1"):
+        model.pull("a")
+        Results(RESULTS).record(neighbor, Result("passed", "other", 0, 0))
+    Results(RESULTS).record("b", Result("passed", "fix", 0, 0))
+
+    model.pull("clone1")
+
+    assert Results(RESULTS)["b"].outcome == Results(RESULTS)[neighbor].outcome == "passed"
+
+
 def test_a_result_still_counts_after_its_commits_of_results_were_rebased(model):
     searches = {"range": model.searches()["range"]}
     for _ in range(2):

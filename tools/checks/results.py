@@ -83,7 +83,8 @@ class Results:
         """Save *result*, and keep those that another run has added. An interruption leaves a complete file."""
         self._results = {**self._read(), name: result}
         new = self._path.with_suffix(".new")
-        new.write_text(HEADER + "".join(_line(*item) for item in sorted(self._results.items())))
+        # Without a line between two results, a merge would keep the old versions of both when each side changes one.
+        new.write_text("\n".join([HEADER, *(_line(*item) for item in sorted(self._results.items()))]))
         new.replace(self._path)
 
 
