@@ -21,7 +21,7 @@ from huton.core.replica import Receive, Send
 from huton.core.replica.driver_interface import Answer, LocalReadReady, SubmitReads
 from huton.core.statemachine import ApplyContext
 from huton.core.wire.forwarding import ForwardReads, OutcomeStatus, PeerMessage, WriteAnswers
-from huton.errors import CommandFailed, Overloaded
+from huton.errors import CommandFailed, NoLeader, Overloaded
 from huton.sim.base_check import Check
 from huton.sim.limits import LimitOptions, lowered_limits
 from huton.sim.options import SECOND
@@ -52,6 +52,10 @@ class Backlog:
         while self.missing and self.missing[0][1] <= match_index:
             self.missing.popleft()
 
+    def is_throttled(self, now: int, lag_ns: int = 0) -> bool:
+        """Return whether the follower advances, and is at least *lag_ns* behind."""
+        return bool(self.missing) and now < self.advanced_at + SECOND and self.missing[0][0] <= now - lag_ns
+
 
 class FailureCauses(Check):
     """A request fails after the faults have ended only if it has met a full queue, session table or send window."""
@@ -68,6 +72,7 @@ class FailureCauses(Check):
         self._rejected_at = -1
         self._leader_full_at: list[int] = []
         self._omitted_at = -1
+        self._throttled_timeout_at = -1
         self._backlogs: dict[str, Backlog] = {}
 
     def on_send(self, member: SimMember, send: Send[PeerMessage]) -> None:
@@ -88,13 +93,9 @@ class FailureCauses(Check):
         if len(sizes) >= world.options.inflight_messages_max or sum(sizes) >= world.options.inflight_bytes_max:
             self._backlogs.setdefault(name, Backlog()).observe(world.now, progress.match_index, state.commit_index)
 
-    def has_throttled_follower(self, lag_ns: int = 0) -> bool:
-        """Return whether flow control limits a follower that advances, and that is at least *lag_ns* behind."""
-        now = self.world.now
-        return any(
-            each.missing and now < each.advanced_at + SECOND and each.missing[0][0] <= now - lag_ns
-            for each in self._backlogs.values()
-        )
+    def has_throttled_follower(self) -> bool:
+        """Return whether flow control limits a follower that advances."""
+        return any(each.is_throttled(self.world.now) for each in self._backlogs.values())
 
     def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
         self._observe_leader(state)
@@ -104,10 +105,16 @@ class FailureCauses(Check):
         if self.world.healed and isinstance(event, SubmitReads) and member.replica is not None:
             effects = self.run_state.effects
             pending = len(member.replica.reads) + sum([isinstance(effect, LocalReadReady) for effect in effects])
-            if pending >= self.world.options.requests_max and any(
-                isinstance(effect, Answer) and isinstance(effect.result, Overloaded) for effect in effects
-            ):
+            if pending >= self.world.options.requests_max and self._has_answered(Overloaded):
                 self._rejected_at = self.world.now
+        elif isinstance(event, Timeout) and member.name in self._backlogs and self._has_answered(NoLeader):
+            backlog = self._backlogs[member.name]
+            if backlog.is_throttled(self.world.now, self._shortest_timeout_ns()):
+                self._throttled_timeout_at = self.world.now
+
+    def _has_answered(self, error: type[Exception]) -> bool:
+        """Return whether the latest event has failed a request with *error*."""
+        return any(isinstance(effect, Answer) and isinstance(effect.result, error) for effect in self.run_state.effects)
 
     def _observe_leader(self, state: RaftState) -> None:
         limit = self.world.options.limits.waiting_reads
@@ -123,7 +130,7 @@ class FailureCauses(Check):
             return "node_read_queue_full"
         if error == "NoLeader" and not is_write and self._was_leader_full_throughout(called_at):
             return "leader_read_queue_full"
-        if error == "NoLeader" and not is_write and self.has_throttled_follower(self._shortest_timeout_ns()):
+        if error == "NoLeader" and not is_write and self._throttled_timeout_at >= called_at:
             return "catch_up_throttled"
         if error == "SessionExpired" and called_at <= min(self._omitted_at, self.run_state.ended_session_used_at):
             return "session_evicted_during_retries"

@@ -72,6 +72,16 @@ def test_a_read_on_a_throttled_follower_may_time_out():
 
 
 @pytest.mark.slow
+def test_a_throttled_follower_excuses_no_read_on_another_member():
+    world = World(load("16042434-throttled-learner", "seed=69104"))
+    world.call_later(9 * SECOND, lambda: world.report_unserved("c0", world.now, "NoLeader", is_write=False))
+
+    with pytest.raises(Violation, match="c0 got NoLeader"):
+        world.run()
+    assert world.checks.find(FailureCauses).has_throttled_follower()
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "window", "check"), [(16042434, 0, "converges"), (16042434, 1, "converges"), (69104, 1, "serves")]
 )
