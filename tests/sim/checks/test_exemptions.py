@@ -72,7 +72,7 @@ def test_a_read_on_a_throttled_follower_may_time_out():
 
 
 @pytest.mark.slow
-def test_a_throttled_follower_excuses_no_read_on_another_member():
+def test_a_throttled_follower_excuses_no_read_until_a_request_times_out_on_it():
     world = World(load("16042434-throttled-learner", "seed=69104"))
     world.call_later(9 * SECOND, lambda: world.report_unserved("c0", world.now, "NoLeader", is_write=False))
 
