@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from importlib import import_module
+from threading import RLock
 from traceback import format_exception
 from typing import Final
 
 from huton._util.system import IS_WINDOWS
+from huton._util.system.forks import hold_during_forks
 from huton.errors import SafetyViolation
 from huton.sim.checks import CHECKS, Check, Violation
 from huton.sim.interrupts import interruptible
@@ -36,6 +38,11 @@ EVENTS_PER_TIME_CHECK: Final = 4
 The number is small because each event is slow in runs that compare all members after every step.
 """
 
+_running: Final = RLock()
+"""Held by ``simulate``, because a run replaces constants in the whole process. See ``lowered_limits``."""
+
+hold_during_forks(_running)
+
 
 class RunStopped(Exception):
     """The run reached its requested stopping point."""
@@ -50,6 +57,8 @@ def simulate(
 ) -> RunReport:
     """Run *schedule* and return its report. Any exception inside the run is reported as a failure, except Ctrl-C.
 
+    Calls from different threads run one at a time.
+
     Args:
         trace: receives every event of the run.
         checks: the checks to run.
@@ -61,10 +70,11 @@ def simulate(
 
             raise UsageError(f"the profile {schedule.profile} simulates POSIX files: run it on Linux or macOS")
         # The run's cleanup would race with the node's thread that is running at the time of the interrupt.
-        with interruptible(defer=True):
+        with _running, interruptible(defer=True):
             report: RunReport = import_module(REAL_NODE_MODULE).simulate(schedule, trace)
         return report
-    return run_world(World(schedule, trace, checks), trace=trace, until=until)
+    with _running:
+        return run_world(World(schedule, trace, checks), trace=trace, until=until)
 
 
 def run_world(

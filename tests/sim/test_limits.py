@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import time
+from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
 from pathlib import Path
 from typing import Final
@@ -12,8 +14,13 @@ import pytest
 
 import huton
 from huton.core.kv import expiry
+from huton.sim.campaign import CampaignConfig
+from huton.sim.checks import CHECKS, Check
 from huton.sim.limits import CONSTANTS, LimitOptions, lowered_limits
+from huton.sim.options import SECOND
 from huton.sim.profile import load_profile
+from huton.sim.runner import simulate
+from huton.sim.schedule import Schedule
 from tests.support.files import find_files
 
 PACKAGE: Final = Path(huton.__file__).parent
@@ -107,3 +114,29 @@ def test_profile_lowers_every_limit() -> None:
     options = [*feature.options, *load_profile("scripts").options, *load_profile("messages").options, *queue_options]
 
     assert [field.name for field in attrs.fields(LimitOptions) if ("limits", field.name) not in options] == []
+
+
+def test_runs_in_different_threads_keep_their_own_limits() -> None:
+    """The mutation commands repeat failed runs in a pool of threads, but the limits belong to the whole process."""
+    production = expiry.SWEEP_KEYS_MAX
+    schedules = [
+        attrs.evolve(schedule, options=attrs.evolve(schedule.options, limits=LimitOptions(sweep_keys=keys)))
+        for keys, schedule in enumerate(map(CampaignConfig(duration_ns=SECOND).schedule, range(4)), start=1)
+    ]
+
+    def limits_during(schedule: Schedule) -> set[int]:
+        seen = set()
+
+        class Recorder(Check):
+            name = "recorder"
+
+            def on_step(self, *arguments) -> None:
+                seen.add(expiry.SWEEP_KEYS_MAX)
+                time.sleep(0)  # Let the other threads run.
+
+        assert simulate(schedule, checks=[*CHECKS, Recorder]).failure is None
+        return seen
+
+    with ThreadPoolExecutor(len(schedules)) as pool:
+        assert list(pool.map(limits_during, schedules)) == [{1}, {2}, {3}, {4}]
+    assert production == expiry.SWEEP_KEYS_MAX
