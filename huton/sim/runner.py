@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from importlib import import_module
-from threading import RLock
+from threading import RLock  # noqa: TID251  # only separates whole runs
 from traceback import format_exception
 from typing import Final
 
