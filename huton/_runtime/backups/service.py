@@ -206,12 +206,20 @@ class NodeBackups:
                 await self._prepare_flush(driver)
                 stack.enter_context(_holding_results(driver))
 
-            reason = await scheduler.flush(ship_log, hold_results)
-            if reason is None:
-                await self._wait_for_audit()
-            outcome.send_nowait(reason)
-            with trio.move_on_after(STOPPING_S_MAX):
-                while survived is None or not survived.is_set() or not driver.is_open:
+            async def stop_after(event: trio.Event) -> None:
+                await event.wait()
+                if driver.is_open:
+                    nursery.cancel_scope.cancel()  # Other programs must not wait for an upload that is stuck.
+
+            async with ProtectedNursery() as nursery:
+                if survived is not None:
+                    nursery.start_soon(stop_after, survived)
+                reason = await scheduler.flush(ship_log, hold_results)
+                if reason is None:
+                    await self._wait_for_audit()
+                outcome.send_nowait(reason)
+                nursery.cancel_scope.relative_deadline = STOPPING_S_MAX
+                while True:
                     await trio.sleep(STOPPING_POLL_S)
                     if ids := list(driver.held_results):
                         reason = await scheduler.flush(ship_log)

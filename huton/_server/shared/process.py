@@ -18,6 +18,7 @@ import signal
 import socket
 import subprocess
 import sys
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -510,14 +511,23 @@ class _SharedNodeProcess:
         """Prepare to be killed when *program* exits. The reply is a line with the reason for a failure, if any."""
         survived, stopping, is_closing = trio.Event(), self._lifecycle.stopping, False
         stopping[program] = trio.current_time()
+
+        async def reply(prepare: Callable[[trio.Event], Awaitable[str | None]]) -> None:
+            reason = await prepare(survived)
+            with suppress(OSError):
+                await program.send(f"{reason or ''}\n".encode())
+
         with program, suppress(OSError):
             is_closing = await self._is_closing(program)
             await self._startup_done.wait()
             node = self._local_node
             if self._node is not None and node is not None and node.prepare_for_close and node.prepare_for_kill:
-                reason = await (node.prepare_for_close if is_closing else node.prepare_for_kill)(survived)
-                await program.send(f"{reason or ''}\n".encode())
-                await program.recv(1)
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(reply, node.prepare_for_close if is_closing else node.prepare_for_kill)
+                    with suppress(OSError):
+                        while await program.recv(1):  # The program may be killed before the reply.
+                            pass
+                    nursery.cancel_scope.cancel()
         if is_closing:
             del stopping[program]  # Frequent closes must leave time for a handover.
         await trio.sleep(KILL_DELAY_S_MAX)

@@ -58,6 +58,13 @@ def test_random_history_keeps_each_promise(seed):
             id="only a program with broken settings is left",
             marks=pytest.mark.long,
         ),
+        pytest.param(
+            20249624,
+            "start:191 disturb_close:775 stop_service:998 disturb_close:870 start:437 stop_service:995 start:808 "
+            "stop_service:121 start:642 start:681 start:86 disturb_close:765",
+            id="uploads outlast the programs that have had SIGTERM",
+            marks=pytest.mark.long,
+        ),
     ],
 )
 def test_history_that_a_search_has_found(seed, steps):
@@ -186,6 +193,36 @@ def test_draining_program_writes_again_if_the_storage_was_down_since_the_first_s
             await node.bucket("b").set("k", b"last")
 
             assert await read_restored(host, "k") == b"last"
+
+
+@pytest.mark.parametrize("has_backed_up", [False, True])
+def test_writes_stop_waiting_for_the_storage_once_the_program_with_sigterm_has_exited(host, has_backed_up):
+    settings = protected(host) | {"backup_log_interval": 30}
+
+    async def drain():
+        async with host.open(**settings):
+            await host.back_up_on_sigterm(**settings)
+            await trio.sleep_forever()
+
+    @host.run
+    async def _():
+        async with host.open(**settings) as node:
+            await node.bucket("b").set("k", b"first")
+            await trio.sleep(5)
+            host.machine.latency_s = 0 if has_backed_up else 60
+            program = host.start(drain)
+            await trio.sleep(5)
+            host.machine.latency_s = 60
+            with trio.move_on_after(1) as held:
+                await node.bucket("b").set("k", b"held")
+            program.kill()
+
+            try:
+                await node.bucket("b").set("k", b"last")
+            finally:
+                host.machine.repair()
+                await trio.sleep(60)  # The slow requests end.
+            assert held.cancelled_caught
 
 
 def test_omitted_backup_target_ends_with_a_final_backup_and_a_warning(host):
