@@ -130,7 +130,7 @@ async def _open_directory(config: DirectoryConfig, env: Env | None) -> AsyncIter
         check_directory(config)
     is_shared = is_real and config.shared
     async with _open_shared_node(config, release=True) if is_shared else open_node(config, env=env) as node:
-        await _wait_ready(node, config)
+        await (_wait_for_shared_node if is_shared else _wait_ready)(node, config)
         if is_shared and config.cluster_id:  # A new node has just learned its cluster.
             with suppress(RequestError):
                 check_cluster(config, (await node.metrics()).status.cluster_id)
@@ -139,6 +139,13 @@ async def _open_directory(config: DirectoryConfig, env: Env | None) -> AsyncIter
                 if len((await node.metrics()).status.members) == 1:
                     warn_of_running_alone(config)
         yield node
+
+
+async def _wait_for_shared_node(node: Node, config: Config) -> None:
+    client = cast("RpcBackend", node._backend).connection.client
+    client.is_opening = True
+    await _wait_ready(node, config)
+    client.is_opening = False
 
 
 async def _wait_ready(node: Node, config: Config) -> None:

@@ -96,6 +96,8 @@ class RpcClient(ABC):
         check_directory: raises ``DirectoryGone`` if the node's shared data directory is gone. Thread-safe.
         write_refusal: why this client may not write; empty if it may.
         failure: the error that has ended this client after its first connection, if any.
+        is_opening: whether ``open`` is still waiting for a shared node. If that node is replaced by one that fails to
+            start, the error ends this client, as it would on the first connection.
     """
 
     def __init__(self, clock: Clock, timeout_s: float) -> None:
@@ -104,6 +106,7 @@ class RpcClient(ABC):
         self.check_directory: Callable[[], None] = lambda: None
         self.write_refusal = ""
         self.failure: HutonError | None = None
+        self.is_opening = False
         self.welcome: ClientWelcome
         self.timeout_s: Final = timeout_s
         self._clock = clock
@@ -318,6 +321,9 @@ class SharedNodeClient(RpcClient):
             except FATAL_ERRORS as error:
                 self.failure = error
             except HutonError as error:
+                if self.is_opening and not isinstance(error, NoLeader):
+                    self.failure = error
+                    break
                 if str(error) != self._refusal:
                     log.error("cannot reconnect to the shared node, and will try again: %s", error)
                 self._refusal = str(error)

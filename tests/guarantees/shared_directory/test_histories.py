@@ -12,7 +12,7 @@ from huton._runtime.backend.remote.leave import release_directory
 from huton._runtime.shared.directory import SAVED_FILE, STOPPING_FILE, SharedDirectory
 from huton.config import make_directory_config
 from tests.guarantees.shared_directory.host import Host
-from tests.guarantees.shared_directory.model import MOVE_S, check_history, draw_history
+from tests.guarantees.shared_directory.model import MOVE_S, PROMPT_S, check_history, draw_history
 from tests.guarantees.shared_directory.programs import messages, protected, read_restored, start_idle
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="the simulated host needs Linux")]
@@ -43,6 +43,13 @@ def test_random_history_keeps_each_promise(seed):
             3915729,
             "kill_nodes:569 close:399 disturb_close:868 suspend_node:686 start:102",
             id="refused while another program's final backup fails",
+        ),
+        pytest.param(
+            20250037,
+            "start:386 replace_disk:437 kill_node:603 kill_node:219 kill_program:884 close_all:776 kill_nodes:233 "
+            "start:342 start:459 close:322 start:453 kill_nodes:945",
+            id="the node is killed while a program with broken settings opens",
+            marks=pytest.mark.long,
         ),
         pytest.param(
             800339,
@@ -223,6 +230,25 @@ def test_writes_stop_waiting_for_the_storage_once_the_program_with_sigterm_has_e
                 host.machine.repair()
                 await trio.sleep(60)  # The slow requests end.
             assert held.cancelled_caught
+
+
+@pytest.mark.parametrize("has_restore", [True, False])
+def test_open_raises_if_the_node_is_killed_before_it_is_ready_and_cannot_start_again(host, has_restore):
+    settings = protected(host) if has_restore else {}
+
+    async def kill_after_first_connection(holder):
+        while not any("credentials_file: ignoring" in each.getMessage() for each in host.kernel.processes[0].records):
+            await host.kernel.wait_steps(1)
+        holder.kill()
+        host.kill_nodes()
+
+    @host.run
+    async def _():
+        holder, _ = await start_idle(host, **settings)
+        host.start(kill_after_first_connection, holder)
+        with trio.fail_after(PROMPT_S), pytest.raises(huton.ConfigError, match="credentials_file"):
+            async with host.open(**settings, credentials_file=host.root / "missing"):
+                pass
 
 
 def test_omitted_backup_target_ends_with_a_final_backup_and_a_warning(host):

@@ -94,7 +94,7 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
                     except DirectoryGone as error:
                         loss = f"there is no final backup, so the last writes may be lost: {error}"
         except HutonError:
-            is_refused = settings is None
+            is_refused = settings is None or client.is_opening  # type: ignore[possibly-undefined]  # see below
             raise
         finally:
             running = {} if settings is None else settings.running
@@ -108,7 +108,7 @@ async def open_shared(config: Config, *, release: bool = False) -> AsyncIterator
             flush = restores_on_start(config) or (has_written and node_restores)
             if flush and loss:
                 log.error("%s", loss)  # At the interpreter's exit, no caller receives the error.
-            flush = flush and settings is not None and not loss
+            flush = flush and settings is not None and not (loss or is_refused)
             # A program that was refused by a node without restore on start has nothing to lose.
             confirm = restores_on_start(config) and (has_written or node_restores)
             try:
