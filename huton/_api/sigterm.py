@@ -16,7 +16,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from socket import socket
 from types import FrameType
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakSet
@@ -65,8 +64,11 @@ _entries: Final[WeakKeyDictionary[object, _Entry]] = WeakKeyDictionary()
 _handlers: Final[WeakSet[_Handler]] = WeakSet()
 """The handlers that are installed, or that the program has saved."""
 
-_connections: Final[list[socket]] = []
-"""A shared node treats this program as stopping until its connection ends, at the program's exit."""
+_connections: Final[list[int]] = []
+"""A shared node treats this program as stopping until its connection ends, at the program's exit.
+
+These are bare descriptors, because Python closes a socket object before it has run the last finalizers.
+"""
 
 
 def back_up_on_sigterm(owner: object, node: Node, config: Config, loop: trio.lowlevel.TrioToken) -> None:
@@ -302,13 +304,13 @@ def _back_up_shared(config: Config) -> str | None:
     )
     # An owner that hands over exits without a reply. Its successor listens by then.
     while (connection := directory.connect(STOPPING_FILE)) is not None:
-        _connections.append(connection)
         connection.settimeout(REPLY_TIMEOUT_S)
-        with suppress(ConnectionError), connection.makefile(encoding="utf-8", errors="replace") as replies:
+        with connection, connection.makefile(encoding="utf-8", errors="replace") as replies, suppress(ConnectionError):
+            _connections.append(descriptor := os.dup(connection.fileno()))
             if reply := replies.readline():
                 return reply.strip()
-        _connections.remove(connection)
-        connection.close()
+        _connections.remove(descriptor)
+        os.close(descriptor)
         reason = "the node's process has exited"
         if time.monotonic() >= deadline:
             break
@@ -319,7 +321,7 @@ def _back_up_shared(config: Config) -> str | None:
 def _after_fork() -> None:
     _entries.clear()
     while _connections:
-        _connections.pop().close()
+        os.close(_connections.pop())
     _remove_handler()
 
 

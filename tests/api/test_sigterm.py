@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import trio
 
 import huton
+from huton._server.shared.process import KILL_DELAY_S_MAX
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -43,6 +46,41 @@ def test_backups_have_each_acknowledged_write(tmp_path, mode, code, source, orde
 
     with huton.sync.open(tmp_path / "new", restore=tmp_path / source, shared=False, request_timeout=DEADLINE_S) as db:
         assert (result.returncode, db.bucket("b").get("orders")) == (code, orders)
+
+
+SLOW_EXIT = f"""
+import os, signal, sys, huton, huton._api.sigterm
+huton._api.sigterm.REPLY_TIMEOUT_S = {DEADLINE_S}
+
+class Finalizer:
+    def __del__(self, read=os.read, write=os.write):
+        write(1, b"exiting")
+        read(0, 1)
+
+signal.signal(signal.SIGTERM, lambda *_: None)
+db = huton.sync.open("data", restore="backups", backup_dir="backups", backup_log_interval=3600)
+signal.raise_signal(signal.SIGTERM)
+sys.finalizer = Finalizer()  # Python clears this module last.
+"""
+
+
+def test_writes_wait_for_the_backup_until_the_process_has_ended(tmp_path):
+    (backups := tmp_path / "backups").mkdir()
+    settings = {"restore": backups, "backup_dir": backups, "backup_log_interval": 3600, "handle_sigterm": False}
+    command, pipes = [sys.executable, "-c", SLOW_EXIT], {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with (
+        huton.sync.open(tmp_path / "data", request_timeout=DEADLINE_S, **settings) as db,
+        subprocess.Popen(command, cwd=tmp_path, **pipes) as program,
+    ):
+        assert program.stdout.read(7) == b"exiting"
+        time.sleep(3 * KILL_DELAY_S_MAX)
+        db.bucket("b").increment("orders")
+        shutil.copytree(backups, tmp_path / "at-kill")
+
+    with huton.sync.open(
+        tmp_path / "new", restore=tmp_path / "at-kill", shared=False, request_timeout=DEADLINE_S
+    ) as db:
+        assert db.bucket("b").get("orders") == b"1"
 
 
 TRIO_PROGRAM = f"""

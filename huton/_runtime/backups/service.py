@@ -203,8 +203,10 @@ class NodeBackups:
                 return
 
             async def hold_results() -> None:
-                await self._prepare_flush(driver)
-                stack.enter_context(_holding_results(driver))
+                try:
+                    await self._prepare_flush(driver)
+                finally:  # Slow storage may use up the flush's time here.
+                    stack.enter_context(_holding_results(driver))
 
             async def stop_after(event: trio.Event) -> None:
                 await event.wait()

@@ -299,6 +299,7 @@ class Kernel(trio.abc.Instrument):
 
         replace(os, "getpid", lambda _: current_process.get().pid)
         replace(os, "open", own)
+        replace(os, "dup", own)
         replace(os, "pipe", open_pipe)
         patch.setattr(os, "close", lambda fd: (disown(fd), close(fd))[1])
         replace(io, "open", open_file)

@@ -186,14 +186,15 @@ def test_close_only_logs_a_failed_backup_if_another_program_continues(host):
         assert await read_restored(host, "k") == b"last"
 
 
-def test_draining_program_writes_again_if_the_storage_was_down_since_the_first_start(host):
+@pytest.mark.parametrize(("fault", "value"), [("requests_left", 0), ("latency_s", 25)])
+def test_draining_program_writes_again_if_the_storage_was_down_since_the_first_start(host, fault, value):
     settings = protected(host) | {"backup_log_interval": 30}
 
     @host.run
     async def _():
         async with host.open() as node:
             await node.bucket("b").set("k", b"first")
-        host.machine.requests_left = 0
+        setattr(host.machine, fault, value)
         async with host.open(**settings) as node:
             await host.back_up_on_sigterm(**settings)
             host.machine.repair()
