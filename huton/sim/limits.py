@@ -12,10 +12,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib import import_module
+from threading import RLock  # noqa: TID251  # only separates whole runs
 from types import ModuleType
 from typing import Final
 
 import attrs
+
+from huton._util.system.forks import register_at_fork
 
 
 def _limit(constant: str, *modules: str) -> int:
@@ -119,27 +122,57 @@ CONSTANTS: Final[tuple[tuple[str, str, str], ...]] = tuple(
 )
 """Every (option, module, constant) that a run can set."""
 
-_active: list[LimitOptions] = [LimitOptions()]
-"""The limits in effect, innermost last. A run can start another run, such as a cluster restored from a backup."""
+_active: Final[list[tuple[LimitOptions, list[tuple[ModuleType, str, int]]]]] = []
+"""The limits in effect, innermost last, with the values that they have replaced.
+
+A run can start another run, such as a cluster restored from a backup.
+"""
+
+_running = RLock()
+
+
+def one_run_at_a_time() -> RLock:
+    """Return the lock that separates the runs of different threads, because the limits belong to the whole process."""
+    return _running
 
 
 @contextmanager
 def lowered_limits(limits: LimitOptions) -> Iterator[None]:
     """Replace the constants that *limits* sets, in the whole process, until the block ends."""
-    if limits is _active[-1]:
-        yield
+    with _running:
+        if _active and limits is _active[-1][0]:
+            yield
+            return
+        # Import all modules first, because a module that imports a constant would keep the lowered value.
+        lowered = [
+            (import_module(module), name, value)
+            for option, module, name in CONSTANTS
+            if (value := getattr(limits, option))
+        ]
+        _active.append((limits, [(module, name, getattr(module, name)) for module, name, _ in lowered]))
+        try:
+            for module, name, value in lowered:
+                setattr(module, name, value)
+            yield
+        finally:
+            _restore_limits()
+
+
+def _restore_limits() -> None:
+    for module, name, value in _active[-1][1]:
+        setattr(module, name, value)
+    _active.pop()
+
+
+def _end_run_of_other_thread() -> None:
+    """Undo the run of a thread that this forked child lacks."""
+    global _running  # noqa: PLW0603  # a lock cannot be reset
+    if _running.acquire(blocking=False):
+        _running.release()
         return
-    # Import all modules first, because a module that imports a constant would keep the lowered value.
-    lowered = [
-        (import_module(module), name, value) for option, module, name in CONSTANTS if (value := getattr(limits, option))
-    ]
-    previous: list[tuple[ModuleType, str, int]] = [(module, name, getattr(module, name)) for module, name, _ in lowered]
-    _active.append(limits)
-    try:
-        for module, name, value in lowered:
-            setattr(module, name, value)
-        yield
-    finally:
-        _active.pop()
-        for module, name, value in previous:
-            setattr(module, name, value)
+    _running = RLock()
+    while _active:
+        _restore_limits()
+
+
+register_at_fork(after_in_child=_end_run_of_other_thread)

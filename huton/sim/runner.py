@@ -8,16 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from importlib import import_module
-from threading import RLock  # noqa: TID251  # only separates whole runs
 from traceback import format_exception
 from typing import Final
 
 from huton._util.system import IS_WINDOWS
-from huton._util.system.forks import hold_during_forks
 from huton.errors import SafetyViolation
 from huton.sim.checks import CHECKS, Check, Violation
 from huton.sim.interrupts import interruptible
-from huton.sim.limits import lowered_limits
+from huton.sim.limits import lowered_limits, one_run_at_a_time
 from huton.sim.liveness import format_pending_work
 from huton.sim.report import FailureKind, RunReport, describe_failure
 from huton.sim.schedule import Schedule
@@ -37,11 +35,6 @@ EVENTS_PER_TIME_CHECK: Final = 4
 
 The number is small because each event is slow in runs that compare all members after every step.
 """
-
-_running: Final = RLock()
-"""Held by ``simulate``, because a run replaces constants in the whole process. See ``lowered_limits``."""
-
-hold_during_forks(_running)
 
 
 class RunStopped(Exception):
@@ -70,10 +63,10 @@ def simulate(
 
             raise UsageError(f"the profile {schedule.profile} simulates POSIX files: run it on Linux or macOS")
         # The run's cleanup would race with the node's thread that is running at the time of the interrupt.
-        with _running, interruptible(defer=True):
+        with one_run_at_a_time(), interruptible(defer=True):
             report: RunReport = import_module(REAL_NODE_MODULE).simulate(schedule, trace)
         return report
-    with _running:
+    with one_run_at_a_time():
         return run_world(World(schedule, trace, checks), trace=trace, until=until)
 
 

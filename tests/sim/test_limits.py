@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
@@ -22,6 +25,7 @@ from huton.sim.profile import load_profile
 from huton.sim.runner import simulate
 from huton.sim.schedule import Schedule
 from tests.support.files import find_files
+from tests.support.waiting import DEADLINE_S
 
 PACKAGE: Final = Path(huton.__file__).parent
 
@@ -140,3 +144,26 @@ def test_runs_in_different_threads_keep_their_own_limits() -> None:
     with ThreadPoolExecutor(len(schedules)) as pool:
         assert list(pool.map(limits_during, schedules)) == [{1}, {2}, {3}, {4}]
     assert production == expiry.SWEEP_KEYS_MAX
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="the system cannot fork")
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
+def test_fork_neither_waits_for_the_run_of_another_thread_nor_inherits_its_limits() -> None:
+    production, has_started, has_forked = expiry.SWEEP_KEYS_MAX, threading.Event(), threading.Event()
+
+    def run() -> bool:
+        with lowered_limits(LimitOptions(sweep_keys=1)):
+            has_started.set()
+            return has_forked.wait(DEADLINE_S)
+
+    with ThreadPoolExecutor(1) as pool:
+        is_in_time = pool.submit(run)
+        has_started.wait()
+        if (pid := os.fork()) == 0:
+            signal.signal(signal.SIGALRM, signal.SIG_DFL)
+            signal.alarm(int(DEADLINE_S))
+            with lowered_limits(LimitOptions()):
+                os._exit(production != expiry.SWEEP_KEYS_MAX)
+        has_forked.set()
+
+    assert (is_in_time.result(), os.waitpid(pid, 0)[1]) == (True, 0)
