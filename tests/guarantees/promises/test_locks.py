@@ -10,6 +10,8 @@ import anyio
 import pytest
 
 import huton
+from huton._runtime.backend.leases.lock_lease import RENEWALS_PER_TTL
+from huton.core.kv.coordination.locks import CLAIM_WINDOW_NS
 from tests.guarantees.promises.crossings import CONFLICT, MARK, UNKNOWN, crossed, take_lock, until
 
 
@@ -59,10 +61,11 @@ class Holders:
 async def test_a_lock_passes_from_holder_to_waiters(trial):
     """The holder's write is crossed while others wait."""
     holders, served, outcome = Holders(trial, trial.choose("lock", "semaphore", "election")), [], None
-    bucket = trial.node.bucket("data")
+    bucket, served_at = trial.node.bucket("data"), []
 
     async def wait(node, number):
         async with holders.hold(node, ttl=30):
+            served_at.append(trial.cluster.now)
             served.append((number, await node.bucket("data").get("key")))
 
     with suppress(huton.LockLost):
@@ -76,6 +79,7 @@ async def test_a_lock_passes_from_holder_to_waiters(trial):
                     await trial.node.lock(MARK).acquire()
             await anyio.sleep(1.2)  # A short TTL needs renewals.
             lock.check()
+            held_until = trial.cluster.now + trial.lease * (1 - 1 / RENEWALS_PER_TTL)
             async with anyio.create_task_group() as group:
                 # The write outlives the block's cancellation, like that of a thread.
                 async def write():
@@ -100,6 +104,8 @@ async def test_a_lock_passes_from_holder_to_waiters(trial):
             await waiter()
 
     outcome.check((value := await bucket.get("key")) is not None)
+    if served_at[0] > held_until + CLAIM_WINDOW_NS / 1e9:  # An election has cost the waiters their places.
+        served.sort()
     assert served == [(number, value) for number in range(len(waiters))]
     with pytest.raises(huton.LockLost):
         await bucket.set("key", b"too late", holding=lock)
