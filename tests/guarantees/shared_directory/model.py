@@ -17,6 +17,7 @@ import attrs
 import trio
 
 import huton
+from huton._runtime.shared.deployments import SETTLE_S
 from huton.config import restores_on_start
 from tests.guarantees.restore_on_start.world import Machine, current_machine
 from tests.guarantees.shared_directory.host import Host, NodeProcess
@@ -349,9 +350,11 @@ class Directory:
     def check_failed_call(self, program, since, error):
         self._say("   ", program, repr(error))
         is_draining = any(each.sigterm_at < inf and each.process.ended_at + 2 >= since for each in self.programs)
+        # A new node takes a program that closes before the others have reconnected for the last one, and exits.
+        closed_at = [each.asked_at - SETTLE_S for each in self.programs if each.process.ended_at >= since]
         is_excused = (
             self.had(since, "hang")
-            or (self.had(since, "outage") and (is_draining or self.had(since, "crash", "handover")))
+            or (self.had(since, "outage") and (is_draining or self.had(min([since, *closed_at]), "crash", "handover")))
             or (program.kind == "broken" and self.had(since, "crash"))
         )
         if program.kind == "broken" and "credentials_file" in str(error):

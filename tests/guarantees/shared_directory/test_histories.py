@@ -45,6 +45,11 @@ def test_random_history_keeps_each_promise(seed):
             id="refused while another program's final backup fails",
         ),
         pytest.param(
+            20252454,
+            "start:567 stop_service:472 start:836 start:181 disturb_close:495 start:863",
+            id="a close meets a crash and an outage",
+        ),
+        pytest.param(
             20250037,
             "start:386 replace_disk:437 kill_node:603 kill_node:219 kill_program:884 close_all:776 kill_nodes:233 "
             "start:342 start:459 close:322 start:453 kill_nodes:945",
