@@ -6,7 +6,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -14,7 +13,7 @@ import trio
 
 import huton
 from huton._server.shared.process import KILL_DELAY_S_MAX
-from tests.support.waiting import DEADLINE_S, wait_until
+from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
 
@@ -73,7 +72,7 @@ def test_writes_wait_for_the_backup_until_the_process_has_ended(tmp_path):
         subprocess.Popen(command, cwd=tmp_path, **pipes) as program,
     ):
         assert program.stdout.read(7) == b"exiting"
-        time.sleep(3 * KILL_DELAY_S_MAX)
+        sleep_at_least(3 * KILL_DELAY_S_MAX)
         db.bucket("b").increment("orders")
         shutil.copytree(backups, tmp_path / "at-kill")
 

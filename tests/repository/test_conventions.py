@@ -76,6 +76,8 @@ IO_MODULES: Final = (
     *("_api/queues/job.py", "_api/queues/failures.py", "_api/queues/child_signals.py"),
     # The simulator has its own pacer, and uses only ``DirectRunner``, so it needs neither the clock nor the threads.
     *("_util/pacing.py", "_runtime/eventloop/slices.py"),
+    # Its lock only separates the whole runs of different threads.
+    "sim/limits.py",
     # These modules use ``datetime.timedelta``, which is not a clock.
     "_runtime/backend/ttl.py",
     "_api/arguments.py",

@@ -110,7 +110,7 @@ def test_only_a_sole_member_with_a_good_final_backup_delays_its_stop_for_mainten
         await first.start(**deployment.settings, bind=first.address)
         if reason == "another member remains":
             await deployment.start_member(second := Machine(deployment.world), name=second.name, join=first.address)
-        (survived := trio.Event()).set()
+        survived = trio.Event()
         for stop in (partial(first.receive_sigterm, survived), first.stop):
             first.repair()
             await put(first, "a")
@@ -121,6 +121,7 @@ def test_only_a_sole_member_with_a_good_final_backup_delays_its_stop_for_mainten
                 first.requests_left = 0
             assert bool(await stop()) == (reason == "the storage fails")
             durations.append(trio.current_time() - started_at)
+            survived.set()
 
         assert durations[1] == pytest.approx(durations[0], abs=0.5)
 
