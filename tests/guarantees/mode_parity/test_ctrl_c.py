@@ -118,6 +118,8 @@ async def interrupt_at(node, name, number):
     return next(events)
 
 
+# Ctrl-C may come between the call of the program's function and the ``await`` of its result.
+@pytest.mark.filterwarnings("ignore:coroutine 'use_each_feature.<locals>.* was never awaited")
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("rounds", [12, pytest.param(150, marks=pytest.mark.long)])
 def test_ctrl_c_at_any_point(mode, rounds, tmp_path):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
@@ -87,4 +88,4 @@ def test_sigterm_during_a_handover_reaches_the_successor(tmp_path):
             successor.sendall(b"the successor's reply\n")
 
         assert reason.result() == "the successor's reply"
-    sigterm._connections.pop().close()
+    os.close(sigterm._connections.pop())
