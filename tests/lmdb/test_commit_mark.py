@@ -62,7 +62,7 @@ def test_the_file_is_open_once_and_only_between_a_write_and_a_close(tmp_path: Pa
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change a file's owner")
-def test_a_run_as_root_leaves_the_file_to_the_owner_of_the_directory(tmp_path: Path) -> None:
+def test_a_file_created_by_root_belongs_to_the_owner_of_the_directory(tmp_path: Path) -> None:
     os.chown(tmp_path, 1234, 1234)
     file = CommitMarkFile(tmp_path)
     file.write(0, MARK)
