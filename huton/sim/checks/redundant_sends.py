@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 class SnapshotNeeded(Check):
     """A leader sends a snapshot to a follower only when the follower needs one.
 
-    That is the case if the follower lacks entries that the leader has compacted, or has just rejected an AppendEntries.
-    A rejection justifies the snapshot even if the missing entries reach the follower afterwards.
+    That is the case if the follower lacks entries that the leader has compacted, or if its last reply was a rejection.
+    A rejection justifies one snapshot even if the missing entries reach the follower afterwards.
 
     A snapshot is expensive, because it contains all the data. If the leader is unsure what the follower has, it must
     therefore first send an AppendEntries to find out. The leader is unsure if the follower has not replied yet, or if
@@ -33,6 +33,21 @@ class SnapshotNeeded(Check):
 
     name = "snapshot-needed"
     source = "Raft paper §7"
+    received_types = (AppendEntriesReply,)
+    event_types = (SnapshotSent,)
+
+    def __init__(self, world: BaseWorld, run_state: RunState) -> None:
+        super().__init__(world, run_state)
+        self._has_rejected: dict[tuple[str, Term, str], bool] = {}
+
+    def on_receive(self, member: SimMember, state: RaftState, event: Receive[PeerMessage]) -> None:
+        reply = event.message
+        if isinstance(reply, AppendEntriesReply):
+            self._has_rejected[member.name, reply.term, self.world.names[event.sender]] = not reply.success
+
+    def on_event(self, member: SimMember, state: RaftState, event: Event) -> None:
+        if isinstance(event, SnapshotSent):
+            self._has_rejected[member.name, event.term, self.world.names[event.peer]] = False
 
     def on_snapshot_send(self, member: SimMember, peer: SimMember, term: Term) -> None:
         if member.replica is None or peer.replica is None:
@@ -41,6 +56,8 @@ class SnapshotNeeded(Check):
         base = leader.log.base_index
         if follower.current_term != term or self._just_rejected_append(peer):
             return
+        if self._has_rejected.get((member.name, term, peer.name)):
+            return  # The leader was reading the missing entries when it compacted them.
         if follower.commit_index >= base or follower.log.term_at(base) == leader.log.term_at(base):
             raise self.violation(
                 f"{member.name} sends {peer.name} an unnecessary snapshot: {peer.name}'s log ends at "
