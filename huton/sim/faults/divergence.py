@@ -9,6 +9,7 @@ from huton.sim.fault_kinds import Fault
 from huton.sim.options import MS
 
 if TYPE_CHECKING:
+    from huton.core.replica import Replica
     from huton.sim.base_world import BaseWorld
     from huton.sim.model.member import SimMember
 
@@ -25,6 +26,8 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
     if planted_value(member) or not world.is_quorum(correct):
         return False
     is_dormant = world.rng.chance(fault.amount, "dormant", fault.id)
+    if not is_dormant and _has_scanned_last_entry(replica):
+        return False  # The record counts as a change of that entry, so the scan would have seen it.
     transaction = replica.overlay.begin()
     transaction.put(PLANTED_KEY, fault.id.encode())
     transaction.commit()
@@ -51,6 +54,11 @@ def plant_difference(world: BaseWorld, fault: Fault, member: SimMember) -> bool:
 
     operate()
     return True
+
+
+def _has_scanned_last_entry(replica: Replica) -> bool:
+    running, finished = replica.comparison._scan, replica.comparison.scans.get(replica.raft.config.id)
+    return replica.rolling_hash.index == (running._index if running else finished.index if finished else None)
 
 
 def _clear_dispute(world: BaseWorld) -> None:
