@@ -192,10 +192,13 @@ class World(BaseWorld):
         # Heal the links of all members. Otherwise a member that is cut off from only a few peers could stay leader, and
         # those peers would never be served.
         self.network.heal_all()
+        # A fault that was triggered earlier in this step must see that the faults have ended, or it would never end.
+        triggered, self.triggers.fired = self.triggers.fired, []
         for name, member in self.members.items():
             if name not in self.healthy_quorum:
                 self.record_event("left_ill", member)
         self.triggers.run_fired()
+        self.triggers.fired.extend(triggered)
         self.healed = True
         options = self.options
         self.healed_at = self.now

@@ -181,8 +181,10 @@ class PeerDriver:
         if deadline is not None and deadline <= self._clock():
             links, now = self.peers._links.values(), self._clock()
             waiting = [link for link in links if (link.next_dial_at or 0) > now]
+            # A probe of an old process that times out admits its successor, which is dialed at once.
+            may_admit = any(self.peers.connections.overdue(now))
             self.peers.on_timeout(now)
-            if any(link.connection is not None for link in waiting):
+            if not may_admit and any(link.connection is not None for link in waiting):
                 raise Violation("pacing", f"{self._host} dials a peer before its backoff has ended")
             self.execute_effects()
         self._set_timer()
