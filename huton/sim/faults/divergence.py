@@ -103,14 +103,16 @@ def _needs_operator(world: BaseWorld) -> bool:
     if not any(replica.comparison.differing or replica.comparison.rivals for _, replica in correct):
         return False
     leader = world.leader()
+    wrong_index = max([replica.raft.applied for member, replica in running if not _is_correct(member)], default=0)
+    can_repair = any(replica.raft.commit_index >= wrong_index for _, replica in correct)
     if world.healed and leader is not None and leader.replica is not None and leader.replica.comparison.is_disputed:
         raft = leader.replica.raft
         if any(progress.match_index < raft.log.base_index for progress in raft.progress.values()):
-            return True  # The voter that could settle the dispute needs a snapshot, which the leader withholds.
-    wrong_index = max([replica.raft.applied for member, replica in running if not _is_correct(member)], default=0)
+            # The voter that could settle the dispute needs a snapshot, which the leader withholds.
+            return can_repair or all(replica.raft.log.last_index < raft.log.base_index for _, replica in correct)
     witnesses = [name for name, replica in correct if not replica.comparison.is_copy]
     can_settle = len(witnesses) > 1 and world.is_quorum(witnesses)
-    return not can_settle and any(replica.raft.commit_index >= wrong_index for _, replica in correct)
+    return not can_settle and can_repair
 
 
 def verify(world: BaseWorld, fault: Fault, member: SimMember) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import lru_cache
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from huton.core.archive.catalog import Archived, Catalog, parse_archived
 from huton.core.archive.formats import wall_time_ms
@@ -36,6 +36,8 @@ RESTORE_EVERY: Final = 6
 """One in this many checks also restores a state."""
 
 HISTORY: Final = History(Timeline(0, bytes(16).hex()), (), {})
+
+T = TypeVar("T")
 
 
 class ArchiveWorkload:
@@ -229,6 +231,14 @@ class _Process(ShippingProcess):
         self._is_beginning &= not sizes
         self._has_gap |= self._is_overtaken()
         return sizes
+
+    async def run_blocking(self, function: Callable[[Callable[[], object]], T]) -> T:
+        try:
+            return await super().run_blocking(function)
+        except LookupError:
+            # The shipper skips ahead now, even if a base that arrives later would let it continue.
+            self._has_gap |= self._known_end < 0 or self._is_overtaken()
+            raise
 
     def _is_overtaken(self) -> bool:
         """Return whether the log has lost the entry that follows the archive, as far as this process knows it."""
