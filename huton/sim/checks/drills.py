@@ -9,11 +9,15 @@ from __future__ import annotations
 import io
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from itertools import starmap, zip_longest
 from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
 
 from huton.core.bootstrap.force_new_cluster import initial_state_records
 from huton.core.bootstrap.salvage import repair_state
 from huton.core.kv.backup import BackupReader, backup_blocks, iter_backup_records
+from huton.core.kv.queues.backup import JobsRecord
 from huton.core.kv.record_families import audit_state
 from huton.core.kv.scratch import ScratchState
 from huton.core.raft.events import SnapshotReceived
@@ -91,7 +95,9 @@ class Drills(Check):
         for problem in audit_state(state):
             raise self.violation(f"{where}, {problem}")
         is_derived = all(kind in DERIVED_PREFIXES for kind in kinds)
-        if is_derived and list(iter_backup_records(state)) != list(iter_backup_records(intact)):
+        if is_derived and not all(
+            starmap(_is_kept, zip_longest(iter_backup_records(intact), iter_backup_records(state)))
+        ):
             raise self.violation(f"{where}, the data has changed although only an index was damaged")
 
     def _damage_messages(self, state: RaftState) -> None:
@@ -148,6 +154,19 @@ class Drills(Check):
         except CorruptRecord:
             return
         raise self.violation(f"the record of a {kind} is accepted although it {damage}")
+
+
+def _is_kept(before: object, after: object) -> bool:
+    """Return whether a repair has kept a backup record.
+
+    A job may gain its deduplication key. If it was retried while another job held that key, its state looks the same as
+    after the loss of the key's record.
+    """
+    if isinstance(before, JobsRecord) and isinstance(after, JobsRecord):
+        without_key = {job.id for job in before.jobs if not job.holds_key}
+        jobs = [replace(job, holds_key=False) if job.id in without_key else job for job in after.jobs]
+        return before == replace(after, jobs=jobs)
+    return before == after
 
 
 def _with_key(function: Callable[..., Any], index: int, salt: int, value: object) -> Any:
