@@ -567,6 +567,40 @@ def test_compiled_modules_avoid_mypyc_pitfalls() -> None:
     assert offences_in(COMPILED, mypyc_pitfalls) == []
 
 
+def reused_objects(tree: ast.AST) -> Iterator[str]:
+    """Yield the generators and closures that mypyc could hand to another thread while it frees them.
+
+    mypyc offers such an object for reuse, and only then clears its variables. A finalizer among them, such as that of
+    an LMDB cursor, lets another thread run. That is harmless for a closure over ``self``, which has no other variable
+    to clear, and for a coroutine or context manager, which has cleared its variables when it finished.
+    """
+    for function in ast.walk(tree):
+        if not isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
+            continue
+        inside = [node for statement in function.body for node in ast.walk(statement)]
+        variables = {node.arg for node in ast.walk(function.args) if isinstance(node, ast.arg)} - {"self"}
+        variables |= {node.id for node in inside if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)}
+        is_finished = function.name == "__await__" or "contextmanager" in map(ast.unparse, function.decorator_list)
+        for node in inside:
+            if isinstance(node, ast.Yield | ast.YieldFrom) and not is_finished:
+                yield f"{position(node)}: generator {function.name}"
+            elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                yield f"{position(node)}: nested function {node.name}"
+            elif isinstance(node, ast.Lambda):
+                used = {name.id for name in ast.walk(node.body) if isinstance(name, ast.Name)}
+                if used & variables - {parameter.arg for parameter in node.args.args}:
+                    yield f"{position(node)}: {ast.unparse(node)}"
+
+
+@pytest.mark.slow
+def test_compiled_modules_have_no_generators_or_closures() -> None:
+    """The simulator is exempt, because it runs in one thread at a time."""
+    for planted in ("yield key", "def g(): ...", "return lambda: key", "n = 1; return lambda: (self, n)"):
+        assert list(reused_objects(ast.parse(f"def f(self, key):\n    {planted}")))
+    assert not list(reused_objects(ast.parse("def f(self, key):\n    return lambda key: self.get(key)")))
+    assert offences_in([path for path in COMPILED if "sim" not in path.relative_to(ROOT).parts], reused_objects) == []
+
+
 @pytest.mark.slow
 def test_compiled_modules_do_not_use_in_on_a_generator() -> None:
     """mypyc compiles that to a call of ``__contains__``, which its generators lack."""

@@ -8,6 +8,7 @@ on virtual time.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Sequence
+from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 T = TypeVar("T")
@@ -127,27 +128,38 @@ def call_when_done(work: Awaitable[Any], on_done: Callable[[Any], None]) -> None
         Coroutine(work, on_done, on_done).resume()
 
 
+def append_and_call(results: list[T], wake: Callable[[], object], result: T) -> None:
+    """Append *result* to *results*, and call *wake*. With ``partial``, this is a callback that wakes a trio task."""
+    results.append(result)
+    wake()
+
+
 async def gather_in_order(functions: Sequence[Callable[[], Awaitable[None]]]) -> None:
     """Run *functions* concurrently, and wait until all of them have finished.
 
     The functions start in order: each starts when the previous function first suspends. If any of them fail, the first
     error is raised after all have finished.
     """
-    remaining = len(functions)
-    errors: list[Exception] = []
+    await CallbackFuture[None](partial(_start_all, functions))
 
-    def start_all(resume: Callable[[Exception | None], None]) -> None:
-        def on_done(_: None = None) -> None:
-            nonlocal remaining
-            remaining -= 1
-            if not remaining:
-                resume(errors[0] if errors else None)
 
-        def on_error(error: Exception) -> None:
-            errors.append(error)
-            on_done()
+def _start_all(functions: Sequence[Callable[[], Awaitable[None]]], resume: Callable[[Exception | None], None]) -> None:
+    on_done = _Gathering(len(functions), resume).on_done
+    for function in functions:
+        Coroutine(function(), on_done, on_done).resume()
 
-        for function in functions:
-            Coroutine(function(), on_done, on_error).resume()
 
-    await CallbackFuture[None](start_all)
+class _Gathering:
+    """Calls *resume* with the first error, if any, once *count* coroutines have finished."""
+
+    def __init__(self, count: int, resume: Callable[[Exception | None], None]) -> None:
+        self._remaining = count
+        self._resume = resume
+        self._first_error: Exception | None = None
+
+    def on_done(self, error: Exception | None) -> None:
+        if self._first_error is None:
+            self._first_error = error
+        self._remaining -= 1
+        if not self._remaining:
+            self._resume(self._first_error)

@@ -98,12 +98,7 @@ class TaskBackend(_NodeBackend):
             # This way of waiting is three times as fast as a trio.Event, which matters because 1,000 watchers may be
             # woken per second.
             watcher.wait(partial(trio.lowlevel.reschedule, trio.lowlevel.current_task()))
-
-            def abort(raise_cancel: trio.lowlevel.RaiseCancelT) -> trio.lowlevel.Abort:
-                watcher.cancel_wait()
-                return trio.lowlevel.Abort.SUCCEEDED
-
-            await trio.lowlevel.wait_task_rescheduled(abort)
+            await trio.lowlevel.wait_task_rescheduled(partial(_abort_wait, watcher))
         if self.watchers.closed:
             raise Closed("this node is closed")
 
@@ -132,7 +127,7 @@ class ReactorBackend(_NodeBackend):
     def submit(self, command: CommandSource) -> Awaitable[bytes]:
         driver = self._node.driver or _raise_no_cluster()
         driver.check_open()
-        return CallbackFuture(lambda on_done: driver.start_write(command, on_done))
+        return CallbackFuture(partial(driver.start_write, command))
 
     def submit_all(self, commands: list[bytes]) -> Awaitable[list[bytes | RequestError]]:
         """Submit *commands*, which put no jobs, in order. Return the result or error of each."""
@@ -149,10 +144,15 @@ class ReactorBackend(_NodeBackend):
         return CallbackFuture(partial(self._start_waiting, watcher))
 
     def _start_waiting(self, watcher: Watcher, resume: Callable[[Exception | None], None]) -> None:
-        def on_wakeup() -> None:
-            resume(Closed("this node is closed") if self.watchers.closed else None)
+        watcher.wait(partial(self._node.reactor.call_soon, partial(self._on_wakeup, resume)))
 
-        watcher.wait(partial(self._node.reactor.call_soon, on_wakeup))
+    def _on_wakeup(self, resume: Callable[[Exception | None], None]) -> None:
+        resume(Closed("this node is closed") if self.watchers.closed else None)
+
+
+def _abort_wait(watcher: Watcher, raise_cancel: trio.lowlevel.RaiseCancelT) -> trio.lowlevel.Abort:
+    watcher.cancel_wait()
+    return trio.lowlevel.Abort.SUCCEEDED
 
 
 def _raise_no_cluster() -> NoReturn:

@@ -16,6 +16,7 @@ from typing import Final, NoReturn, TypeVar
 import attrs
 import trio
 
+from huton._runtime.eventloop.coroutines import append_and_call
 from huton._runtime.eventloop.env import Env
 from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.reactor import Reactor
@@ -203,20 +204,14 @@ class DiskDriver:
             True if the snapshot is now on disk or the replica did not need it, otherwise False.
         """
         done = trio.Event()
-        accepted = False
-
-        def on_done(was_accepted: bool) -> None:
-            nonlocal accepted
-            accepted = was_accepted
-            done.set()
-
-        source = self._queue.add_snapshot(writer, on_done)
+        accepted: list[bool] = []
+        source = self._queue.add_snapshot(writer, partial(append_and_call, accepted, done.set))
         if self._stopped:
             self._queue.abort_snapshots()
         else:
             self._post_event(SnapshotReceived(sender, term, writer.snapshot, source))
         await done.wait()
-        return accepted
+        return accepted[-1]
 
     # ------------------------------------------------------------------ compaction
 

@@ -275,17 +275,10 @@ class ReplicaDriver:
 
     def start_writes(self, commands: Sequence[bytes], callback: Callable[[list[Result]], object]) -> None:
         """Like ``start_write`` for each of *commands*, in order, but call *callback* once, with all results."""
-        results: dict[int, Result] = {}
-        numbers = range(len(commands))
-
-        def finish(number: int, result: Result) -> None:
-            results[number] = result
-            if len(results) == len(commands):
-                callback(list(map(results.__getitem__, numbers)))
-
+        finish = _BatchResults(len(commands), callback).finish
         self._handoff.held_until = None
         self._write_waiters.queued += commands
-        self._write_waiters.callbacks += map(partial, repeat(finish), numbers)
+        self._write_waiters.callbacks += map(partial, repeat(finish), range(len(commands)))
         self._schedule_batch()
 
     def start_read(self, callback: ResultCallback) -> None:
@@ -629,3 +622,18 @@ class ReplicaDriver:
 async def wait_for_tick(clock: Clock, driver: ReplicaDriver | None) -> None:
     """Wait until a node's periodic checks are due: for at most 0.25 s, or 1 s while its *driver* sleeps."""
     await (Ticker(clock) if driver is None else driver.ticker).wait()
+
+
+class _BatchResults:
+    """Collects the results of *count* writes, and then passes them to *callback* in the order of the writes."""
+
+    def __init__(self, count: int, callback: Callable[[list[Result]], object]) -> None:
+        self._count = count
+        self._callback = callback
+        self._results: dict[int, Result] = {}
+
+    def finish(self, number: int, result: Result) -> None:
+        results = self._results
+        results[number] = result
+        if len(results) == self._count:
+            self._callback([results[each] for each in range(self._count)])

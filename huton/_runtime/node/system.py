@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from random import Random, SystemRandom
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
@@ -365,7 +365,11 @@ class _ThreadOffload:
 
     def start(self, function: Callable[[], T], on_done: Callable[[T], object]) -> None:
         run_sync_soon = trio.lowlevel.current_trio_token().run_sync_soon
-        trio.lowlevel.start_thread_soon(function, lambda result: run_sync_soon(on_done, result.unwrap()))
+        trio.lowlevel.start_thread_soon(function, partial(_deliver, run_sync_soon, on_done))
+
+
+def _deliver(run_sync_soon: Callable[..., None], on_done: Callable[[T], object], outcome: Any) -> None:
+    run_sync_soon(on_done, outcome.unwrap())
 
 
 def _refuse_abort(_: object) -> trio.lowlevel.Abort:
@@ -398,25 +402,25 @@ def system_env(config: Config, *, may_block: bool = False) -> Env:
             round trip to a thread, as long as syncs take less than ``INLINE_AVERAGE_NS_MAX``.
     """
     clock, system = _SystemClock(), SystemRandom()
-
-    def open_storage(path: Path, name: str, incarnation: bytes) -> Storage:
-        from huton._lmdb.storage import open_lmdb_storage  # Remote clients start faster without it.
-
-        return open_lmdb_storage(
-            path,
-            name,
-            incarnation,
-            map_size_bytes=config.map_size_bytes,
-            reserve_bytes=config.disk_reserve_bytes,
-            randbytes=system.randbytes,
-        )
-
     return Env(
         clock=clock,
         boot_id=read_boot_id(),
         # A fast generator seeded by the system: ids and timeouts must be unique, not secret.
         random=Random(system.getrandbits(256)),
         network=_TcpNetwork(),
-        open_storage=open_storage,
+        open_storage=partial(_open_storage, config, system),
         offload=_ThreadOffload(clock, may_block=may_block),
+    )
+
+
+def _open_storage(config: Config, random: Random, path: Path, name: str, incarnation: bytes) -> Storage:
+    from huton._lmdb.storage import open_lmdb_storage  # Remote clients start faster without it.
+
+    return open_lmdb_storage(
+        path,
+        name,
+        incarnation,
+        map_size_bytes=config.map_size_bytes,
+        reserve_bytes=config.disk_reserve_bytes,
+        randbytes=random.randbytes,
     )

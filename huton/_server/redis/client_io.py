@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from huton._runtime.eventloop.coroutines import CallbackFuture, InTask
+from huton._runtime.eventloop.coroutines import CallbackFuture, InTask, append_and_call
 from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.slices import report_long_work
 from huton._server.common.listener import RECEIVE_BYTES, send
@@ -260,12 +260,7 @@ class StreamTransport:
     async def _watch_for_disconnect(self, outcome: CallbackFuture[bytes], disconnected: Callable[[], None]) -> bytes:
         results: list[bytes | Exception] = []
         waiting = trio.CancelScope()
-
-        def on_done(result: bytes | Exception) -> None:
-            results.append(result)
-            waiting.cancel()
-
-        outcome.start(on_done)
+        outcome.start(partial(append_and_call, results, waiting.cancel))
         with waiting:
             connected = True
             try:

@@ -184,9 +184,12 @@ class OutgoingConnections:
         pending = list(self.links)
         if previous_address not in ("", me.address):
             pending.append(me.id)
-            self.probe_liveness(now, me.id, previous_address, lambda then, _: self._record_no_objection(then, me.id))
+            self.probe_liveness(now, me.id, previous_address, self._on_previous_address_probed)
         self.startup_check.start(now, pending)
         self.admit_if_ready(now)
+
+    def _on_previous_address_probed(self, now: int, hello: Hello | None) -> None:
+        self._record_no_objection(now, self._identity.me.id)
 
     def _record_no_objection(self, now: int, member: NodeId) -> None:
         """Stop waiting for *member* to approve this node's restart, because *member* has approved or is unreachable."""
@@ -358,14 +361,13 @@ class OutgoingConnections:
 
         This lets the node find its cluster even if all the members that it knows have left.
         """
-
-        def on_result(now: int, hello: Hello | None) -> None:
-            if hello is not None:
-                self._callbacks.on_handshake(hello)
-
         for entry in entries:
             if entry.node not in self.links and entry.node != self._identity.me.id and is_address(entry.address):
-                self.probe_liveness(now, entry.node, entry.address, on_result)
+                self.probe_liveness(now, entry.node, entry.address, self._on_unknown_member_probed)
+
+    def _on_unknown_member_probed(self, now: int, hello: Hello | None) -> None:
+        if hello is not None:
+            self._callbacks.on_handshake(hello)
 
 
 def _reject_frame(now: int, frame: Frame) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Final, NamedTuple, Protocol
 
 from huton.core.kv.redis.patterns import GlobPattern, compile_pattern
@@ -98,10 +97,12 @@ class ChannelIndex:
         for subscriber in self.by_shard_channel.get(change.key, {}):
             subscriber.receive(message, change.new == OMITTED)
 
-    def _matches(self, channel: bytes) -> Iterator[tuple[bytes | None, dict[Receiver, None]]]:
-        """Yield None with the subscribers of *channel* itself, then each matching pattern with its subscribers."""
+    def _matches(self, channel: bytes) -> list[tuple[bytes | None, dict[Receiver, None]]]:
+        """Return None with the subscribers of *channel* itself, then each matching pattern with its subscribers."""
+        matches: list[tuple[bytes | None, dict[Receiver, None]]] = []
         if channel in self.by_channel:
-            yield None, self.by_channel[channel]
+            matches.append((None, self.by_channel[channel]))
         for pattern, glob in self._globs.items():
             if glob.matches(channel):
-                yield pattern, self.by_pattern[pattern]
+                matches.append((pattern, self.by_pattern[pattern]))
+        return matches

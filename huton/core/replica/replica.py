@@ -7,6 +7,7 @@ checkpoint, and callers get the results. Only the Raft core decides when a messa
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, cast
 
 from huton._util.pacing import Pacer
@@ -129,16 +130,13 @@ class Replica:
     ) -> None:
         self.config: Final = config
         self.epoch: Final = epoch
-
-        def may_be_full(command: bytes) -> bool:
-            return is_client_session_command(command) or frees_space(command)
-
+        may_be_full = partial(_is_allowed_when_full, frees_space)
         applied = self._applied = AppliedState(config, boot, base, machine)
         self.revisions: Final = applied.revisions
         self.sessions: Final = applied.sessions
         self.history: Final = applied.history
         self.overlay: Final = applied.overlay
-        self.raft: Final = Raft(config.raft, boot, timeouts, lambda entry: all_commands_match(entry, may_be_full))
+        self.raft: Final = Raft(config.raft, boot, timeouts, partial(all_commands_match, predicate=may_be_full))
         self.contact: Final = ContactTracker(self.raft)
         self._maintenance = LeaderMaintenance(config, machine, self.raft, applied)
         self.revisions.restore(base, boot.applied, self._version_at(boot.applied))
@@ -634,3 +632,7 @@ def _refuse_session_command(command: bytes, _bytes_ahead: int) -> None:
             f"a command must not begin with the byte {command[0]}, which huton reserves for sessions: "
             "put another byte before each command"
         )
+
+
+def _is_allowed_when_full(frees_space: Callable[[bytes], bool], command: bytes) -> bool:
+    return is_client_session_command(command) or frees_space(command)

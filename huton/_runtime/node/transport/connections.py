@@ -10,10 +10,12 @@ import logging
 import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from functools import partial
 from typing import Final, NoReturn
 
 import trio
 
+from huton._runtime.eventloop.coroutines import append_and_call
 from huton._runtime.eventloop.env import Env, PausingListener
 from huton._runtime.eventloop.interrupts import ProtectedNursery, serve_listeners
 from huton._runtime.eventloop.polled_stream import PolledStream
@@ -183,12 +185,7 @@ class PeerTransport:
         """Return the ``Hello`` of the node at *address*, or the reason why the probe failed."""
         results: list[Hello | str] = []
         done = trio.Event()
-
-        def on_result(result: Hello | str) -> None:
-            results.append(result)
-            done.set()
-
-        self._peers.probe_address(self._env.clock.now(), address, on_result)
+        self._peers.probe_address(self._env.clock.now(), address, partial(append_and_call, results, done.set))
         self._execute_effects()
         with trio.move_on_after(2 * DIAL_TIMEOUT_NS / 1e9):  # No result arrives once ``run`` has ended.
             await done.wait()
@@ -229,10 +226,11 @@ class PeerTransport:
 
     async def connect(self, to: NodeId) -> trio.abc.Stream | None:
         """Open a separate connection to a member for a bulk transfer; return None on failure."""
-        connection = self._peers.connect(self._env.clock.now(), to, lambda: sock.released.set())
+        sock = PeerSocket(self._reactor)
+        connection = self._peers.connect(self._env.clock.now(), to, sock.released.set)
         if connection is None:
             return None
-        sock = self._sockets[connection] = PeerSocket(self._reactor)
+        self._sockets[connection] = sock
         self._execute_effects()
         try:
             await sock.released.wait()
@@ -392,18 +390,17 @@ class PeerTransport:
                 nursery.cancel_scope.cancel()
 
     async def _read(self, connection: PeerConnection, sock: PeerSocket, polled: PolledStream) -> None:
-        clock, peers = self._env.clock, self._peers
-
-        def on_data(data: bytes | bytearray) -> bool:
-            peers.on_data(clock.now(), connection, data)
-            self._execute_effects()
-            return sock.detached is None
-
+        on_data = partial(self._on_data, connection, sock)
         try:
             if sock.detached is None and not await polled.receive_each(RECEIVE_BYTES, on_data):
                 self._on_closed(connection, "")
         except trio.BrokenResourceError as error:
             self._on_broken(connection, error)
+
+    def _on_data(self, connection: PeerConnection, sock: PeerSocket, data: bytes | bytearray) -> bool:
+        self._peers.on_data(self._env.clock.now(), connection, data)
+        self._execute_effects()
+        return sock.detached is None
 
     async def _write(self, connection: PeerConnection, sock: PeerSocket, polled: PolledStream) -> None:
         try:

@@ -77,12 +77,11 @@ def strlen_reply(entries: Sequence[KeyValue | None]) -> Reply:
 @STRING.register(b"SUBSTR", Dispatch, 4, "Alias of GETRANGE", READ, FIRST_KEY)
 def get_range(command: Command) -> CommandKind:
     """Parse ``GETRANGE key start end``, and return a read that replies with that range of the key's value."""
-    start, end = parse_integer(command[2]), parse_integer(command[3])
+    return read_key(partial(_range_reply, parse_integer(command[2]), parse_integer(command[3])))
 
-    def make_reply(entries: Sequence[KeyValue | None]) -> Reply:
-        return substring(string_value(entries[0]) or b"", start, end)
 
-    return read_key(make_reply)
+def _range_reply(start: int, end: int, entries: Sequence[KeyValue | None]) -> Reply:
+    return substring(string_value(entries[0]) or b"", start, end)
 
 
 # ------------------------------------------------------------------------- SET

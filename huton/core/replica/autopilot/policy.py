@@ -158,7 +158,8 @@ def _has_surplus(view: ClusterView) -> bool:
 
 def _change_voters(view: ClusterView) -> Decision | None:
     # The leader comes last, because its departure takes an election.
-    voters = sorted(view.voters, key=lambda voter: voter.id == view.leader)
+    voters = [voter for voter in view.voters if voter.id != view.leader]
+    voters += [voter for voter in view.voters if voter.id == view.leader]
     if _has_surplus(view):
         weakest = max(voters, key=lambda each: (not each.is_up, each.is_stopping, each.is_full, not each.is_caught_up))
         return Decision(DecisionKind.REPLACE_SILENT, view.now, NodeId(""), weakest.id)
