@@ -617,7 +617,7 @@ def test_compiled_modules_do_not_use_in_on_a_generator() -> None:
                 case ast.Compare(_, [ast.In() | ast.NotIn()], [ast.Call(ast.Name(name))]) if name in generators:
                     yield f"{position(node)}: {ast.unparse(node)}"
 
-    assert list(membership_tests(ast.parse("bucket in scan_backlog(state)")))
+    assert list(membership_tests(ast.parse("size in _queue_sizes(member)")))
     assert offences_in(COMPILED, membership_tests) == []
 
 
@@ -680,7 +680,7 @@ def test_compiled_modules_are_found_from_pyproject() -> None:
     """``is_among`` supports only the simple hatch patterns that pyproject.toml uses."""
     compiled = names(COMPILED)
 
-    assert {"huton/core/kv/keyspace.py", "huton/core/raft/log.py", "huton/core/storage/overlay.py"} <= set(compiled)
+    assert {"huton/core/kv/machine.py", "huton/core/raft/log.py", "huton/core/storage/records.py"} <= set(compiled)
     assert not {"huton/core/raft/__init__.py", "huton/core/raft/types.py", "huton/_lmdb/state.py"} & set(compiled)
 
 

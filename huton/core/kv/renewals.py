@@ -25,6 +25,8 @@ class RenewalForecast:
         self._until: dict[tuple[bytes, int, int], int] = {}
         # The holders that a command may have changed: the name, and a token, attempt id or fencing token.
         self._changed_holders: set[tuple[bytes, bytes | int]] = set()
+        # The TTLs of the requests so far, by name and token. A holder that repeats its request may change its TTL.
+        self._requested_ttls: dict[tuple[bytes, bytes], set[int]] = {}
         # The jobs whose leases a command may have ended: the queue, and a job id or None for all.
         self._ended_jobs: set[tuple[bytes, int | None]] = set()
 
@@ -48,7 +50,9 @@ class RenewalForecast:
                 for operation in (*command.then, *command.otherwise):
                     if isinstance(operation, SettleJobs | Acquire | Release):
                         self._record_endings(operation)
-            case Acquire() | Release():  # A holder that acquires again may change its TTL.
+            case Acquire():
+                self._requested_ttls.setdefault((command.name, command.token), set()).add(command.ttl)
+            case Release():
                 self._changed_holders.add((command.name, command.token))
             case Withdraw():
                 self._changed_holders.add((command.name, command.attempt))
@@ -75,7 +79,8 @@ class RenewalForecast:
             leases = [(lock.holder.token, lock.fence, lock.holder.attempt, lock.until, lock.ttl)] if lock else []
         for token, fence, attempt, until, ttl in leases:
             is_unchanged = self._changed_holders.isdisjoint([(name, token), (name, fence), (name, attempt)])
-            if (token, fence) == (command.token, command.fence) and is_unchanged:
+            has_same_ttl = self._requested_ttls.get((name, token), {ttl}) == {ttl}
+            if (token, fence) == (command.token, command.fence) and is_unchanged and has_same_ttl:
                 return self._extend((name, fence, 0), until, ttl, now)
         return 0
 

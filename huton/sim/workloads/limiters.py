@@ -111,7 +111,7 @@ class LimiterClient(LockClient):
         if abandon % (8 if lease.fence else 2) == 0 and not world.healed:
             self.abandoned_tokens[token] = None
         else:
-            await self._release(lease, token)
+            await self._release(lease, command, sleeper)
 
     async def _act_late(self, renewal: RenewPermit, draw: int, member_draw: int) -> None:
         """After a pause, write with a permit that may be lost. First renew it, release it by force, or do neither."""

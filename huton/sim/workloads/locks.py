@@ -199,19 +199,22 @@ class LockClient:
         if abandon % 8 == 0 and not world.healed:
             self.abandoned_tokens[token] = None
         else:
-            await self._release(lease, token)
+            await self._release(lease, command, sleeper)
 
     def _expect_not_held(self, lease: LockLease, when: str) -> None:
         if lease.is_held:
             raise Violation("lock-told", f"{self.name} is told that its lease is held {when}")
 
-    async def _release(self, lease: LockLease, token: bytes) -> None:
-        """Release *lease*. If the process crashes meanwhile, the lock may stay held until it expires."""
+    async def _release(self, lease: LockLease, command: Acquire, sleeper: ProcessSleeper) -> None:
+        """Release *lease*. The request may remain if the process crashes, or if the release gives up after a TTL."""
+        gives_up_at = sleeper.now() + command.ttl
         try:
             await lease.release()
         except ProcessDied:
-            self.abandoned_tokens[token] = None
+            self.abandoned_tokens[command.token] = None
             raise
+        if sleeper.now() >= gives_up_at:
+            self.abandoned_tokens[command.token] = None
 
     async def _keep_alive(self, lease: LockLease) -> None:
         """Keep renewing *lease*. Fail the simulation run if the renewals stop before the lease has ended."""
@@ -234,13 +237,12 @@ class LockClient:
         member = self._choose_member(member_draw)
         if member is not None:
             attempt = AcquireAttempt.from_acquire(command, b"before " + command.token)
-            lease = local_lease(
-                ProcessBackend(self._world, member, self.name), ProcessSleeper(self._world, member), attempt
-            )
+            sleeper = ProcessSleeper(self._world, member)
+            lease = local_lease(ProcessBackend(self._world, member, self.name), sleeper, attempt)
             try:
                 with suppress(RequestError):
                     await self._run_with_timeout(lease.acquire(), for_ns)
-                await lease.release()
+                await self._release(lease, command, sleeper)
             except ProcessDied:
                 self.abandoned_tokens[command.token] = None
                 raise

@@ -56,6 +56,22 @@ def test_renewals_are_predicted_until_one_is_late(renewal: Command) -> None:
 
 
 @pytest.mark.parametrize(
+    ("renewal", "repeated"),
+    [
+        (LOCK, AcquireAttempt(b"l", b"t", 10 * S, "other", "", attempt=b"b")),
+        (PERMIT, AcquirePermit(b"s", b"t", 10 * S, "other", "", permits=1)),
+    ],
+)
+def test_renewals_are_predicted_after_a_late_copy_of_the_holders_request(renewal: Command, repeated: Command) -> None:
+    forecast, state = RenewalForecast(leased_for_ten_seconds()), leased_for_ten_seconds()
+    for command in (repeated, Withdraw(b"l", b"b")):
+        apply(state, command, S)
+        forecast.predict(encode_command(command), S, will_run=True)
+
+    assert forecast.predict(encode_command(renewal), 3 * S, will_run=True) == apply(state, renewal, 3 * S)
+
+
+@pytest.mark.parametrize(
     ("renewal", "ending"),
     [
         (LOCK, Release(b"l", b"t")),
