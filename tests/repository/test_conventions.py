@@ -680,7 +680,7 @@ def test_compiled_modules_are_found_from_pyproject() -> None:
     """``is_among`` supports only the simple hatch patterns that pyproject.toml uses."""
     compiled = names(COMPILED)
 
-    assert {"huton/core/kv/machine.py", "huton/core/raft/log.py", "huton/core/storage/records.py"} <= set(compiled)
+    assert {"huton/core/kv/keyspace.py", "huton/core/raft/log.py", "huton/core/storage/overlay.py"} <= set(compiled)
     assert not {"huton/core/raft/__init__.py", "huton/core/raft/types.py", "huton/_lmdb/state.py"} & set(compiled)
 
 

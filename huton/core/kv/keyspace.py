@@ -23,11 +23,12 @@ bucket exists only while it has a key. These state keys add at most 1 + 8 + 2 + 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import chain, islice, starmap
 from math import inf
 from struct import Struct
-from typing import Final
+from typing import Final, TypeVar
 
 from huton._util.pacing import paced
 from huton.core.kv.entry import CollectionEntry, KeyValue
@@ -35,6 +36,8 @@ from huton.core.kv.limits import BUCKET_NAME_BYTES_MAX, check_range
 from huton.core.kv.ttl import unpack_time
 from huton.core.statemachine import StateReader, StateWriter
 from huton.errors import WrongType
+
+T = TypeVar("T")
 
 BUCKET_COUNT: Final = Struct(">Q")
 """The key count at the start of a bucket's record."""
@@ -169,36 +172,59 @@ def _holds_string(item: tuple[bytes, bytes]) -> bool:
     return not record_kind(item[1])
 
 
+def _lazily(open_scan: Callable[..., Iterator[T]], *arguments: object) -> Iterator[T]:
+    """Call *open_scan* only when its first item is needed, like a generator, which a compiled module cannot have."""
+    return chain.from_iterable(starmap(open_scan, [arguments]))
+
+
+def _without_prefix(length: int, item: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
+    return item[0][length:], item[1]
+
+
+def _is_live(cluster_time: int, item: tuple[bytes, bytes]) -> bool:
+    return not is_expired(item[1], cluster_time)
+
+
+def _live_record(cluster_time: int, item: tuple[bytes, bytes]) -> bytes | None:
+    return None if is_expired(item[1], cluster_time) else item[1]
+
+
 def scan_range(
     reader: StateReader, bucket: bytes, prefix: bytes, start: bytes | None, stop: bytes | None, *, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield ``(key, record)`` for the keys that ``scan`` returns. Each record is read only when it is needed."""
+    return _lazily(partial(_open_range, reverse=reverse), reader, bucket, prefix, start, stop)
+
+
+def _open_range(
+    reader: StateReader, bucket: bytes, prefix: bytes, start: bytes | None, stop: bytes | None, *, reverse: bool
+) -> Iterator[tuple[bytes, bytes]]:
     bucket_record = reader.get_cached(b"b" + bucket)
     if bucket_record is None:
-        return
+        return iter(())
     base = bucket_prefix(bucket_record, bucket)
     low = base + (prefix if start is None else max(prefix, start))
     high = prefix_end(base + prefix)
     if stop is not None:
         high = min(high, base + stop)
     if low >= high:
-        return
-    skip, cluster_time = len(base), reader.cluster_time
-    for state_key, record in reader.scan(low, high, reverse=reverse):
-        if not is_expired(record, cluster_time):
-            yield state_key[skip:], record
+        return iter(())
+    live = filter(partial(_is_live, reader.cluster_time), reader.scan(low, high, reverse=reverse))
+    return map(partial(_without_prefix, len(base)), live)
 
 
 def scan_records(reader: StateReader, bucket: bytes, start: bytes, stop: bytes | None) -> Iterator[bytes | None]:
     """Yield the records of the keys in ``start <= key < stop`` in byte order. Yield None for an expired key."""
+    return _lazily(_open_records, reader, bucket, start, stop)
+
+
+def _open_records(reader: StateReader, bucket: bytes, start: bytes, stop: bytes | None) -> Iterator[bytes | None]:
     bucket_record = reader.get_cached(b"b" + bucket)
     if bucket_record is None:
-        return
-    base, cluster_time = bucket_prefix(bucket_record, bucket), reader.cluster_time
+        return iter(())
+    base = bucket_prefix(bucket_record, bucket)
     low, high = base + start, prefix_end(base) if stop is None else base + stop
-    if low < high:
-        for _, record in reader.scan(low, high):
-            yield None if is_expired(record, cluster_time) else record
+    return map(partial(_live_record, reader.cluster_time), reader.scan(low, high)) if low < high else iter(())
 
 
 def scan_with_expired(
@@ -208,12 +234,17 @@ def scan_with_expired(
 
     This includes expired keys that are still stored. Watchers have not been notified of their expiry yet.
     """
+    return _lazily(_open_with_expired, reader, bucket, prefix, start)
+
+
+def _open_with_expired(
+    reader: StateReader, bucket: bytes, prefix: bytes, start: bytes
+) -> Iterator[tuple[bytes, bytes]]:
     bucket_record = reader.get_cached(bucket_key(bucket))
     if bucket_record is None:
-        return
+        return iter(())
     base = bucket_prefix(bucket_record, bucket)
-    for state_key, record in reader.scan(base + max(prefix, start), prefix_end(base + prefix)):
-        yield state_key[len(base) :], record
+    return map(partial(_without_prefix, len(base)), reader.scan(base + max(prefix, start), prefix_end(base + prefix)))
 
 
 def get_with_expired(reader: StateReader, bucket: bytes, key: bytes) -> bytes | None:
@@ -418,8 +449,7 @@ def scan_expiries(reader: StateReader, start: bytes) -> Iterator[tuple[bytes, by
     Each entry is a pair. The first item is the 8-byte expiry time followed by the storage key of the expiring key. The
     second is the name of that key's bucket.
     """
-    for key, bucket in reader.scan(b"e" + start, b"f"):
-        yield key[1:], bucket
+    return map(partial(_without_prefix, 1), _lazily(reader.scan, b"e" + start, b"f"))
 
 
 def cleared_prefix_key(prefix: bytes) -> bytes:
@@ -438,8 +468,7 @@ def scan_cleared_prefixes(reader: StateReader) -> Iterator[tuple[bytes, bytes]]:
 
     The pair holds the bucket's key prefix and the first of its keys that has not been deleted yet.
     """
-    for key, start in reader.scan(b"g", b"h"):
-        yield key[1:], start
+    return map(partial(_without_prefix, 1), _lazily(reader.scan, b"g", b"h"))
 
 
 def prefix_end(prefix: bytes) -> bytes:

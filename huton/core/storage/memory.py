@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from hashlib import blake2b
 from typing import Final
 
@@ -111,7 +112,7 @@ class MemoryState:
         low = bisect_left(keys, start)
         high = max(low, len(keys) if stop is None else bisect_left(keys, stop))
         positions = range(high - 1, low - 1, -1) if reverse else range(low, high)
-        return _items_at(items, keys, positions)
+        return map(partial(_item_at, items, keys), positions)
 
     def apply_changes(self, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
         """Apply *changes*; a value of None deletes the key."""
@@ -124,9 +125,8 @@ class MemoryState:
         self._items, self._keys = items, sorted(items)
 
 
-def _items_at(items: dict[bytes, bytes], keys: list[bytes], positions: range) -> Iterator[tuple[bytes, bytes]]:
-    for position in positions:
-        yield keys[position], items[keys[position]]
+def _item_at(items: dict[bytes, bytes], keys: list[bytes], position: int) -> tuple[bytes, bytes]:
+    return keys[position], items[keys[position]]
 
 
 class MemorySnapshotReader:

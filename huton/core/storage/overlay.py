@@ -17,8 +17,9 @@ changes, so it records the previous values in an undo log for each such view.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Final, cast
 
 from huton.core.statemachine import FIRST_KEY, STATE_KEY_BYTES_MAX
 from huton.core.storage.interface import LiveState, PinnedState
@@ -69,12 +70,10 @@ class _Generation:
     def scan(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[KeyChange] | None:
         """Return this layer's changes to the keys in ``start <= key < stop``, or None if there are no such changes."""
         keys = self.sorted_keys()
-        return self._walk(keys.between(start, stop, reverse)) if keys.has_any(start, stop) else None
+        return map(self._change, keys.between(start, stop, reverse)) if keys.has_any(start, stop) else None
 
-    def _walk(self, keys: Iterator[bytes]) -> Iterator[KeyChange]:
-        changes = self.changes
-        for key in keys:
-            yield key, changes[key]
+    def _change(self, key: bytes) -> KeyChange:
+        return key, self.changes[key]
 
 
 class Overlay:
@@ -188,16 +187,15 @@ class Overlay:
             merged = merge_changes(sealed, merged, reverse)
         if active is not None:
             merged = merge_changes(active, merged, reverse)
-        return self._checked_values(merged, self._commits)
+        return _skip_deletions(partial(self._check_change, self._commits), merged)
 
-    def _checked_values(self, merged: Iterator[KeyChange], commits: int) -> Iterator[tuple[bytes, bytes]]:
-        for key, value in merged:
-            if self._commits != commits:
-                raise RuntimeError("the state changed during a scan")
-            if value is not None:
-                yield key, value
-            else:
-                self.skipped_deletions += 1
+    def _check_change(self, commits: int, change: KeyChange) -> bool:
+        """Return whether *change* has a value. Raise an error if there have been more than *commits* commits."""
+        if self._commits != commits:
+            raise RuntimeError("the state changed during a scan")
+        if change[1] is None:
+            self.skipped_deletions += 1
+        return change[1] is not None
 
     def pin(self) -> PinnedState:
         """Return a point-in-time view of the state.
@@ -327,7 +325,7 @@ class OverlayTransaction:
         )
         if not local:
             return below
-        return _skip_deletions(merge_changes(iter(local), below, reverse))
+        return _skip_deletions(_has_value, merge_changes(iter(local), below, reverse))
 
     def put(self, key: bytes, value: bytes) -> None:
         # Inline the check, so that a valid key costs no function call.
@@ -385,15 +383,14 @@ class _PinnedOverlay:
         merged: Iterator[KeyChange] = self._base.scan(max(start, FIRST_KEY), stop, reverse=reverse)
         for generation, undo_log in reversed(self._layers):
             merged = merge_changes(_scan_pinned(generation, undo_log, start, stop, reverse), merged, reverse)
-        return self._values(merged)
+        return _skip_deletions(self._has_value, merged)
 
-    def _values(self, merged: Iterator[KeyChange]) -> Iterator[tuple[bytes, bytes]]:
+    def _has_value(self, change: KeyChange) -> bool:
         overlay = self._overlay
-        for key, value in merged:
-            if value is not None:
-                yield key, value
-            elif overlay.base_count == self._base_count:  # Another checkpoint would not help an older view.
-                overlay.skipped_deletions += 1
+        # Another checkpoint would not help an older view.
+        if change[1] is None and overlay.base_count == self._base_count:
+            overlay.skipped_deletions += 1
+        return change[1] is not None
 
     def close(self) -> None:
         for generation, undo_log in self._layers:
@@ -414,17 +411,25 @@ def _scan_pinned(
     *generation* is the layer that holds the changes. *undo_log* holds the previous values of the keys that have changed
     since the view was created.
     """
-    for key in generation.sorted_keys().between(start, stop, reverse):
-        value = undo_log[key] if key in undo_log else generation.changes[key]
-        if not isinstance(value, _Missing):
-            yield key, value
+    keys = generation.sorted_keys().between(start, stop, reverse)
+    return filter(None, map(partial(_pinned_change, generation, undo_log), keys))
 
 
-def _skip_deletions(changes: Iterator[KeyChange]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield *changes* without the deletions."""
-    for key, value in changes:
-        if value is not None:
-            yield key, value
+def _pinned_change(
+    generation: _Generation, undo_log: dict[bytes, bytes | _Missing | None], key: bytes
+) -> KeyChange | None:
+    value = undo_log[key] if key in undo_log else generation.changes[key]
+    return None if isinstance(value, _Missing) else (key, value)
+
+
+def _skip_deletions(
+    has_value: Callable[[KeyChange], bool], changes: Iterator[KeyChange]
+) -> Iterator[tuple[bytes, bytes]]:
+    return cast("Iterator[tuple[bytes, bytes]]", filter(has_value, changes))
+
+
+def _has_value(change: KeyChange) -> bool:
+    return change[1] is not None
 
 
 def _check_key(key: bytes) -> None:
