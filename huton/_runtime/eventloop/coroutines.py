@@ -112,12 +112,14 @@ class Coroutine(Generic[T]):
             generator.close()
 
 
-def start_coroutine(work: Awaitable[T], on_done: Callable[[T], object]) -> None:
-    """Run the coroutine *work* until it first suspends.
+def start_coroutine(work: Awaitable[T], on_done: Callable[[T], object]) -> Coroutine[T]:
+    """Run the coroutine *work* until it first suspends, and return the object that can stop it.
 
     From then on, callbacks resume the coroutine. When it finishes, *on_done* receives its return value.
     """
-    Coroutine(work, on_done).resume()
+    coroutine = Coroutine(work, on_done)
+    coroutine.resume()
+    return coroutine
 
 
 def call_when_done(work: Awaitable[Any], on_done: Callable[[Any], None]) -> None:

@@ -19,6 +19,7 @@ from huton._server.common import listener, reply_budget
 from huton._server.common.listener import ClientSlot, ConnectionStats, listen
 from huton._server.common.reply_budget import ReplyBudget, get_reply_budget
 from huton._server.redis import client_io as resp_client
+from huton._server.redis.commands import transactions
 from huton._util.log_limiter import RateLimitedLog
 from huton.config import Address
 from tests.runtime.node.cluster import single_node_config
@@ -153,6 +154,21 @@ async def test_failed_conditional_write_frees_its_value(tmp_path: Path) -> None:
                 await stream.send_all(command(b"SETNX", b"k", bytes(LONG)) + command(b"INCRBY", b"l", bytes(LONG)))
                 await read_until(stream, b"out of range\r\n")
             await wait_until_only_client(servers)
+
+
+@pytest.mark.slow
+async def test_aborted_transaction_frees_its_values(tmp_path: Path) -> None:
+    """Its commands are coroutines that wait for a commit."""
+    async with open_servers(tmp_path) as servers:
+        with no_reference_cycles():
+            async with await servers.connect_resp() as stream:
+                writes = command(b"SET", b"a", bytes(LONG)) * 2 + command(b"APPEND", b"b", bytes(LONG))
+                refused = command(b"SET", b"k" * 8193, b"1")
+                await stream.send_all(b"MULTI\r\n" + writes + refused + b"EXEC\r\nPING\r\n")
+                assert b"-EXECABORT" in await read_until(stream, b"+PONG\r\n")
+            await wait_until_only_client(servers)
+            # A collection would close the coroutines, and so hide their values.
+            assert not [each for each in gc.get_objects() if type(each) is transactions._CommandRecorder]
 
 
 @pytest.mark.slow

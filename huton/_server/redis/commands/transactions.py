@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from huton._runtime.backend.submit import (
     ReadWriteBackend,
@@ -27,7 +27,7 @@ from huton._runtime.backend.submit import (
     submit_transaction,
     supports_transactions,
 )
-from huton._runtime.eventloop.coroutines import CallbackFuture, start_coroutine
+from huton._runtime.eventloop.coroutines import CallbackFuture, Coroutine, start_coroutine
 from huton._runtime.eventloop.slices import DirectRunner
 from huton._server.redis.calls import is_callable, needs_call, submit_call
 from huton._server.redis.command_spec import (
@@ -182,15 +182,26 @@ async def exec_(session: RedisSession, _command: Command) -> Reply:
     finally:
         session.discard_transaction()
     estimates = await count_before_exec(session, queued)
-    return await add_receiver_counts(await _commit(session, queued, conditions), estimates)
+    started: list[Coroutine[Any]] = []
+    try:
+        reply = await _commit(session, queued, conditions, started)
+    finally:
+        # After an abort, the commands still wait for their results, and hold their values in a reference cycle.
+        for coroutine in started:
+            coroutine.stop()
+    return await add_receiver_counts(reply, estimates)
 
 
 async def _commit(
     session: RedisSession,
     queued: Sequence[tuple[CommandKind | LocalCommand, Command]],
     conditions: Sequence[Condition] | None,
+    started: list[Coroutine[Any]],
 ) -> Reply:
-    """Run the *queued* commands, and return the reply to EXEC. *conditions* is None if a watched key has changed."""
+    """Run the *queued* commands, add their coroutines to *started*, and return the reply to EXEC.
+
+    *conditions* is None if a watched key has changed.
+    """
     aborted = NULL_ARRAY if session.protocol == 2 else None
     if conditions is None:
         return aborted
@@ -201,11 +212,13 @@ async def _commit(
     for batch in await runner.run(lambda: batch_writes(paced(queued))):
         parts = slice(position, position + len(batch.commands))
         if len(batch.commands) > 1:
-            start_coroutine(batch.submit(session, backend), partial(_set_batch_replies, replies, parts, batch))
+            on_done = partial(_set_batch_replies, replies, parts, batch)
+            started.append(start_coroutine(batch.submit(session, backend), on_done))
         if len(batch.commands) == 1 or batch.validation_error is not None:
             for number, (action, command) in enumerate(batch.commands, position):
                 replies[number] = None
-                start_coroutine(_execute_queued(session, action, command), partial(replies.__setitem__, number))
+                work = _execute_queued(session, action, command)
+                started.append(start_coroutine(work, partial(replies.__setitem__, number)))
         if parts.stop // TURN_COMMANDS > position // TURN_COMMANDS:
             await runner.pause()
         position = parts.stop
