@@ -145,8 +145,12 @@ class SweptUnderLoad(Check):
 
 
 def _is_useful_tiny_sweep(world: BaseWorld, member: SimMember, context: ApplyContext, command: bytes) -> bool:
-    """Return whether *command*, which *member* is applying, is a sweep with a lowered limit that deletes records."""
-    if not world.options.limits.sweep_keys or command != ENCODED_SWEEP or member.replica is None:
+    """Return whether *command*, which *member* is applying, is a sweep that deletes records, but too few.
+
+    A lowered limit must explain that: either sweeps are tiny, or collections leave many tiny pages to sweep.
+    """
+    limits = world.options.limits
+    if not (limits.sweep_keys or limits.tree_page_entries) or command != ENCODED_SWEEP or member.replica is None:
         return False
     before = member.replica.state
     after = Overlay(before)
