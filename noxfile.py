@@ -100,7 +100,7 @@ BLACK_BOX = """
     tests/cli tests/system/cluster tests/system/macos tests/server/redis/test_libraries.py
     tests/api/bridge/test_processes.py tests/lmdb/test_kill.py tests/api/test_arguments.py tests/api/test_transact.py
     tests/api/test_trio_api.py
-    tests/core/storage/test_sorted_keys.py::test_merge_that_begins_while_another_is_freed_has_all_its_keys
+    tests/core/storage/test_overlay.py::test_scan_that_begins_while_another_is_freed_has_all_its_keys
 """
 """Tests that can run against the compiled wheel. The others patch internals, which mypyc does not allow."""
 

@@ -338,3 +338,32 @@ def test_other_threads_never_see_part_of_a_change(change: str) -> None:
         sys.setprofile(None)
 
     assert seen == {(b"old", b"old"), (b"new", b"new")}
+
+
+@pytest.mark.parametrize("reader", ["overlay", "view", "transaction"])
+def test_scan_that_begins_while_another_is_freed_has_all_its_keys(reader: str) -> None:
+    """mypyc offers a freed generator for reuse before it has cleared it. An LMDB cursor then lets other threads run."""
+    begun = []
+
+    class Base(DictState):
+        def pin(self):
+            return self
+
+        def scan(self, start, stop, *, reverse=False):
+            try:
+                yield from ((b"a", b""), (b"c", b""))
+            finally:
+                if not begun:
+                    begun.append(scan())
+                    next(begun[0])
+
+    def scan():
+        commit(overlay := Overlay(Base()), (b"b", b""))
+        (transaction := overlay.begin()).put(b"b", b"")
+        return {"overlay": overlay, "view": overlay.pin(), "transaction": transaction}[reader].scan(b"a", None)
+
+    _on_offer, abandoned = scan(), scan()  # The first scan takes the generators that earlier tests have freed.
+    next(abandoned)
+    del abandoned
+
+    assert list(begun[0]) == [(b"b", b""), (b"c", b"")]

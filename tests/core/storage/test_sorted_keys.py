@@ -65,22 +65,3 @@ def test_iteration_misses_no_key_during_insertions(
 
     assert found == sorted(set(found), reverse=reverse)
     assert set(there) <= set(found) <= set(within(known, start, stop, reverse))
-
-
-def test_merge_that_begins_while_another_is_freed_has_all_its_keys() -> None:
-    """mypyc offers a freed generator for reuse before it has cleared it. A finalizer lets another thread in there."""
-    changes, merges = [(b"a", b""), (b"b", b""), (b"c", b"")], []
-
-    def lower():
-        try:
-            yield from changes
-        finally:
-            merges.append(sorted_keys.merge_changes(iter(changes[:2]), iter(changes[2:]), False))
-            next(merges[-1])
-
-    merges.append(sorted_keys.merge_changes(iter([]), iter([]), False))  # This takes the generator that is on offer.
-    abandoned = sorted_keys.merge_changes(iter(changes[1:]), lower(), False)
-    next(abandoned)
-    del abandoned
-
-    assert list(merges[1]) == changes[1:]
