@@ -105,6 +105,8 @@ def serve(site, bind, *command):
     with hosting(site, *command) as process:
         wait_until(lambda: socket.create_connection((bind.host, bind.port)).close() is None, ignoring=OSError)
         assert [User().get(bind, "/") for _ in range(VISITS)] == list(range(1, VISITS + 1))
+        if "--lazy-apps" in command:  # uWSGI interrupts a worker that is still importing, which prints a traceback.
+            wait_until(lambda: (site / "host.log").read_text().count("WSGI app 0") == 2, "both workers to load the app")
         process.terminate()
         process.wait(DEADLINE_S)
 
