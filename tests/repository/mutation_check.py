@@ -23,6 +23,7 @@ version = "0"
 [dependency-groups]
 tests = ["pytest", "pytest-timeout", "pytest-xdist"]
 queues = []
+[tool.pytest.ini_options]  # Without this table, pytest takes the settings of a project that contains the directory.
 """
 
 MODULE = """\
