@@ -10,7 +10,7 @@ from typing import Final
 
 from huton._lmdb.env import DATA_FILE, LmdbEnvironment, create_environment
 from huton._lmdb.pages import BRANCH, LEAF, NO_PAGE, Page, PageFile, Tree
-from huton._lmdb.state import HEADROOM_DIVISOR, LmdbState
+from huton._lmdb.state import LmdbState, state_headroom
 from huton._lmdb.verify import open_environment_tree
 from huton._util.system import files
 from huton._util.system.fsync import sync_directory
@@ -43,7 +43,7 @@ class StateCopy:
         self._position = layout.STATE_PREFIX
         try:
             create_environment(path, map_size_bytes, {})
-            headroom = map_size_bytes // HEADROOM_DIVISOR
+            headroom = state_headroom(map_size_bytes)
             self._environment = LmdbEnvironment(path, map_size_bytes, readahead=False, headroom_bytes=headroom)
         except BaseException:
             files.discard_tree(path)

@@ -46,6 +46,9 @@ DATA_FILE: Final = "data.mdb"
 NEW_MAP_BYTES: Final = 1 << 20
 """The map size with which an environment is created."""
 
+HEADROOM_DIVISOR: Final = 8
+"""The state's map exceeds its data by at least 1/8, to allow for fragmentation: large values need contiguous pages."""
+
 STATE_MARGIN: Final = 1 / 4
 LOG_MARGIN: Final = 1 / 8
 """The shares of a limited address space that a growing map leaves free. The log must outlast the state, for deletes."""
@@ -58,8 +61,7 @@ class LmdbEnvironment:
         path: the environment's directory.
         map_size_bytes: the maximum size of the data.
         readahead: whether the operating system should read ahead.
-        headroom_bytes: extra address space that is not reported as free. It allows for fragmentation, because large
-            values need contiguous pages.
+        headroom_bytes: extra address space that is not reported as free.
         is_read_only: whether to write no file, not even LMDB's lock file. The caller must keep writers away.
 
     Attributes:
@@ -194,7 +196,9 @@ class LmdbEnvironment:
         """The maximum size of the data: the quota, or the part of it for which there is address space."""
         if self._growing is None:
             return self._map_size_bytes
-        return self._map_size_bytes * self._growing.capacity // self._map_bytes_max
+        size = self._growing.capacity
+        headroom = min(self._map_bytes_max - self._map_size_bytes, size // (HEADROOM_DIVISOR + 1))
+        return min(self._map_size_bytes, size - headroom)
 
     @contextmanager
     def read(self) -> Iterator[lmdb.Transaction[bytes]]:

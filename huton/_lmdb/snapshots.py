@@ -18,8 +18,8 @@ from typing import Final
 
 import msgspec
 
-from huton._lmdb.env import LmdbEnvironment, create_environment
-from huton._lmdb.state import HEADROOM_DIVISOR, PinnedRecords
+from huton._lmdb.env import HEADROOM_DIVISOR, LmdbEnvironment, create_environment
+from huton._lmdb.state import PinnedRecords
 from huton._util.system import files
 from huton._util.system.fsync import sync_directory, sync_file
 from huton.core.raft.types import Snapshot

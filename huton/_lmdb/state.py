@@ -11,7 +11,7 @@ from zlib import crc32
 
 import lmdb
 
-from huton._lmdb.env import LmdbEnvironment
+from huton._lmdb.env import HEADROOM_DIVISOR, LmdbEnvironment
 from huton._lmdb.filter import KeyFilter
 from huton._lmdb.log_summary import read_summary, write_summary
 from huton._lmdb.reads import VALUE_HEAD, CheckedTree
@@ -39,14 +39,19 @@ milliseconds.
 """
 
 
-HEADROOM_DIVISOR: Final = 8
-"""The state's memory map is larger than its quota by quota / HEADROOM_DIVISOR, to allow for fragmentation.
-
-Without that headroom, a checkpoint might find no contiguous free pages. That checkpoint could never finish, because any
-deletion that would free pages can only be written after it.
-"""
+HEADROOM_BYTES_MIN: Final = 128 << 20
+"""The headroom of a small quota. Each member can have 8 MiB of writes in flight, which can need twice that in pages."""
 
 _unpack_head: Final = VALUE_HEAD.unpack_from  # a record's version and checksum
+
+
+def state_headroom(quota: int) -> int:
+    """Return by how many bytes the state's memory map exceeds its *quota*.
+
+    The headroom takes fragmentation, and the writes that were committed before the node noticed that it is full. A
+    checkpoint that does not fit can never finish, because any deletion that would free pages is only written after it.
+    """
+    return max(quota // HEADROOM_DIVISOR, HEADROOM_BYTES_MIN)
 
 
 class LmdbState:
@@ -62,7 +67,7 @@ class LmdbState:
 
     def __init__(self, path: Path, generation: int, map_size_bytes: int, *, is_read_only: bool = False) -> None:
         self.generation = generation
-        headroom = map_size_bytes // HEADROOM_DIVISOR
+        headroom = state_headroom(map_size_bytes)
         self.environment = LmdbEnvironment(
             path, map_size_bytes, readahead=False, headroom_bytes=headroom, is_read_only=is_read_only
         )

@@ -20,14 +20,14 @@ from huton._lmdb.bulk_load import build_state
 from huton._lmdb.commit_mark import CommitMarkFile
 from huton._lmdb.compaction import StateCopy, release_unused_pages
 from huton._lmdb.directory import SNAPSHOTS_DIRECTORY, DataDirectory, state_directory
-from huton._lmdb.env import DATA_FILE, LmdbEnvironment, create_environment
+from huton._lmdb.env import DATA_FILE, HEADROOM_DIVISOR, LmdbEnvironment, create_environment
 from huton._lmdb.log_summary import SummarizedLog
 from huton._lmdb.metadata import NodeMetadata
 from huton._lmdb.permissions import inherit_access
 from huton._lmdb.quarantine import discard_state, mark_quarantined, read_dispute, read_quarantine, save_dispute
 from huton._lmdb.scrub import check_at_startup, has_damage_mark, scrub_from, scrub_until
 from huton._lmdb.snapshots import FileSnapshotReader, FileSnapshotWriter, PinnedSnapshotReader
-from huton._lmdb.state import HEADROOM_DIVISOR, LmdbState, open_state
+from huton._lmdb.state import LmdbState, open_state
 from huton._lmdb.verify import open_environment_tree
 from huton._util.fork_safety import detect_fork
 from huton._util.system import files

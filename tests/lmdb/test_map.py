@@ -32,6 +32,7 @@ def mapped_bytes(state: LmdbState) -> int:
 @pytest.fixture
 def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LmdbState]:
     monkeypatch.setattr(lmdb_map, "SPARE_BYTES", 1 << 17)
+    monkeypatch.setattr("huton._lmdb.state.HEADROOM_BYTES_MIN", 0)
     monkeypatch.setattr(lmdb_map, "free_address_space", lambda margin=0: 4 * QUOTA)
     create_environment(tmp_path / "state", QUOTA, {})
     opened = LmdbState(tmp_path / "state", 0, QUOTA)

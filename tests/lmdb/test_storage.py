@@ -20,6 +20,7 @@ import pytest
 from huton._lmdb import bulk_load
 from huton._lmdb.directory import DataDirectory
 from huton._lmdb.env import READERS_MAX
+from huton._lmdb.state import HEADROOM_BYTES_MIN
 from huton._lmdb.storage import LmdbStorage
 from huton._lmdb.verify import open_file_tree
 from huton.core.raft.types import DATA_VERSION, HardState, Index, NodeId, Term
@@ -514,7 +515,7 @@ def test_full_map_rejects_the_write_and_keeps_existing_data(path: Path) -> None:
     with pytest.raises(StorageError, match="full"):
         storage.persist([persist_term(3), persist(large, first=4)])
     with pytest.raises(StorageError, match="full"):
-        storage.checkpoint([(b"key", bytes(5 << 18))], snapshot_at(1))
+        storage.checkpoint([(b"key", bytes(HEADROOM_BYTES_MIN + (5 << 18)))], snapshot_at(1))
 
     storage.persist([persist(entry(2, b"small"), first=4)])
     storage.close()

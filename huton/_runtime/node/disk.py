@@ -495,6 +495,7 @@ class DiskDriver:
                         self._on_disk_full("a checkpoint", full, cause=free_space)
                     break  # ``_poll_free_space`` triggers the retry.
                 log.debug("wrote a checkpoint at index %d", effect.snapshot.index)
+                self._free_space_expires_at = 0  # The cached value does not include this checkpoint.
                 self._post_event(self._queue.finish_checkpoint(free_space))
                 # A snapshot may have been waiting for the checkpoint to finish.
                 self._writes_wakeup.set()

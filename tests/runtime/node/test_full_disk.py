@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -19,7 +20,7 @@ from huton._api.open import open_node
 from huton._runtime.node.system import system_env
 from huton.config import Config
 from huton.core.storage.interface import FreeSpace, Storage
-from huton.errors import OutcomeUnknown, StorageFull
+from huton.errors import NoLeader, OutcomeUnknown, StorageFull
 from tests.runtime.node.clocks import HOUR, Machine
 from tests.runtime.node.cluster import local_cluster, single_node_config
 from tests.support.waiting import DEADLINE_S, sleep_at_least, until
@@ -152,6 +153,55 @@ async def test_deletes_free_space_on_full_disks(tmp_path: Path, size: int) -> No
             for start in range(0, count, 5):
                 assert await node.bucket("b").delete(*(b"%06d" % each for each in range(start, start + 5))) == 5
             await write_when_space_is_free(node)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+async def test_deletes_free_space_after_a_burst_exceeds_the_quota(tmp_path: Path, seed: int) -> None:
+    """Writes in flight are committed before the node is full, so the state must have room for all of them."""
+    random, stored = Random(seed), []
+    value = bytes(random.choice((2100, 30_000, 200_000)))
+    per_write = 200_000 // len(value)
+
+    async def write(node: Node, name: int) -> None:
+        keys = [f"{name}-{number}" for number in range(per_write)]
+        with suppress(*NO_SPACE):
+            await node.bucket("b").set_many(dict.fromkeys(keys, value))
+            stored.extend(keys)
+
+    async with local_cluster(tmp_path, 1 + 2 * (seed % 2), map_size_bytes=8 * MIB, steady=False) as cluster:
+        await cluster.ready()
+        for name in range(15):
+            await write(cluster.node("n1"), name)
+        async with trio.open_nursery() as nursery:
+            for name in range(15, 60):
+                nursery.start_soon(write, random.choice(list(cluster.nodes.values())), name)
+        if random.random() < 0.5:
+            await cluster.stop()
+            await cluster.start()
+        bucket = cluster.node("n1").bucket("b")
+        found = await until(partial(bucket.get_many, stored), "a read", ignoring=NoLeader)
+        assert [each.value for each in found] == [value] * len(stored)
+
+        async def clear() -> bool:
+            await bucket.clear()
+            return True
+
+        await until(clear, "a deletion", ignoring=(*NO_SPACE, NoLeader))
+        await write_when_space_is_free(cluster.node("n1"))
+
+
+@pytest.mark.slow
+async def test_checkpoint_renews_the_cached_free_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A fast disk can fill a small quota before the cached measurement expires."""
+    monkeypatch.setattr("huton._runtime.node.disk.FREE_SPACE_CACHE_NS", 1 << 60)
+    async with open_node(quota_config(tmp_path, map_size_bytes=32 * MIB)) as node:
+        await node.wait_ready()
+        bucket = node.bucket("b")
+        with suppress(StorageFull):
+            for number in range(100):
+                await bucket.set(str(number), bytes(MIB - 1000))
+        assert 24 < await bucket.count() <= 32
 
 
 @pytest.mark.slow
