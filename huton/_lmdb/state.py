@@ -39,8 +39,8 @@ milliseconds.
 """
 
 
-HEADROOM_BYTES_MIN: Final = 128 << 20
-"""The headroom of a small quota. Each member can have 8 MiB of writes in flight, which can need twice that in pages."""
+HEADROOM_BYTES_MIN: Final = 1 << 30
+"""The headroom of a small quota. One command can write 512 MiB, which can need twice that in pages."""
 
 _unpack_head: Final = VALUE_HEAD.unpack_from  # a record's version and checksum
 

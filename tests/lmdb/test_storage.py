@@ -20,7 +20,6 @@ import pytest
 from huton._lmdb import bulk_load
 from huton._lmdb.directory import DataDirectory
 from huton._lmdb.env import READERS_MAX
-from huton._lmdb.state import HEADROOM_BYTES_MIN
 from huton._lmdb.storage import LmdbStorage
 from huton._lmdb.verify import open_file_tree
 from huton.core.raft.types import DATA_VERSION, HardState, Index, NodeId, Term
@@ -505,8 +504,9 @@ def test_missing_or_truncated_file_is_corruption(path: Path, directory: str, lef
 # -------------------------------------------------------------------------- bounds and failures
 
 
-def test_full_map_rejects_the_write_and_keeps_existing_data(path: Path) -> None:
+def test_full_map_rejects_the_write_and_keeps_existing_data(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The failed write has no effect, and smaller writes still succeed."""
+    monkeypatch.setattr("huton._lmdb.state.HEADROOM_BYTES_MIN", 0)
     storage = open_storage(path, map_size_bytes=1 << 20)
     storage.save_cluster_info(CLUSTER_INFO)
     storage.persist([persist_term(2), persist(*ENTRIES, first=1)])
@@ -515,7 +515,7 @@ def test_full_map_rejects_the_write_and_keeps_existing_data(path: Path) -> None:
     with pytest.raises(StorageError, match="full"):
         storage.persist([persist_term(3), persist(large, first=4)])
     with pytest.raises(StorageError, match="full"):
-        storage.checkpoint([(b"key", bytes(HEADROOM_BYTES_MIN + (5 << 18)))], snapshot_at(1))
+        storage.checkpoint([(b"key", bytes(5 << 18))], snapshot_at(1))
 
     storage.persist([persist(entry(2, b"small"), first=4)])
     storage.close()

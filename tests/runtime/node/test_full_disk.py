@@ -17,8 +17,10 @@ import trio
 
 from huton._api.node import Node
 from huton._api.open import open_node
+from huton._lmdb.state import state_headroom
 from huton._runtime.node.system import system_env
 from huton.config import Config
+from huton.core.kv.limits import LIMITS
 from huton.core.storage.interface import FreeSpace, Storage
 from huton.errors import NoLeader, OutcomeUnknown, StorageFull
 from tests.runtime.node.clocks import HOUR, Machine
@@ -189,6 +191,11 @@ async def test_deletes_free_space_after_a_burst_exceeds_the_quota(tmp_path: Path
 
         await until(clear, "a deletion", ignoring=(*NO_SPACE, NoLeader))
         await write_when_space_is_free(cluster.node("n1"))
+
+
+def test_headroom_takes_the_largest_command() -> None:
+    """A short script can generate far more data than a small quota holds."""
+    assert state_headroom(MIB) >= 2 * LIMITS.written_bytes
 
 
 @pytest.mark.slow
