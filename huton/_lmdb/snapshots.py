@@ -18,8 +18,8 @@ from typing import Final
 
 import msgspec
 
-from huton._lmdb.env import HEADROOM_DIVISOR, LmdbEnvironment, create_environment
-from huton._lmdb.state import PinnedRecords
+from huton._lmdb.env import LmdbEnvironment, create_environment
+from huton._lmdb.state import PinnedRecords, state_headroom
 from huton._util.system import files
 from huton._util.system.fsync import sync_directory, sync_file
 from huton.core.raft.types import Snapshot
@@ -172,7 +172,7 @@ class FileSnapshotWriter:
         self._unsynced = 0
         self._finished = False
         create_environment(path, map_size_bytes, {})
-        headroom = map_size_bytes // HEADROOM_DIVISOR
+        headroom = state_headroom(map_size_bytes)
         self._state = LmdbEnvironment(path, map_size_bytes, readahead=False, headroom_bytes=headroom)
 
     def write(self, data: bytes) -> None:

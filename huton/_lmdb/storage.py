@@ -20,14 +20,14 @@ from huton._lmdb.bulk_load import build_state
 from huton._lmdb.commit_mark import CommitMarkFile
 from huton._lmdb.compaction import StateCopy, release_unused_pages
 from huton._lmdb.directory import SNAPSHOTS_DIRECTORY, DataDirectory, state_directory
-from huton._lmdb.env import DATA_FILE, HEADROOM_DIVISOR, LmdbEnvironment, create_environment
+from huton._lmdb.env import DATA_FILE, LmdbEnvironment, create_environment
 from huton._lmdb.log_summary import SummarizedLog
 from huton._lmdb.metadata import NodeMetadata
 from huton._lmdb.permissions import inherit_access
 from huton._lmdb.quarantine import discard_state, mark_quarantined, read_dispute, read_quarantine, save_dispute
 from huton._lmdb.scrub import check_at_startup, has_damage_mark, scrub_from, scrub_until
 from huton._lmdb.snapshots import FileSnapshotReader, FileSnapshotWriter, PinnedSnapshotReader
-from huton._lmdb.state import LmdbState, open_state
+from huton._lmdb.state import LmdbState, open_state, state_headroom
 from huton._lmdb.verify import open_environment_tree
 from huton._util.fork_safety import detect_fork
 from huton._util.system import files
@@ -284,7 +284,7 @@ class LmdbStorage:
     def write_snapshot(self, snapshot: Snapshot, size: int, digest: bytes) -> SnapshotWriter:
         self._require_bootstrapped()
         # A snapshot gets its own file and map. It may be as large as the state of a full member with the same quota.
-        if size > self._map_size_bytes + self._map_size_bytes // HEADROOM_DIVISOR:
+        if size > self._map_size_bytes + state_headroom(self._map_size_bytes):
             raise NoSpace(
                 f"{self._directory.path}: not enough space for a snapshot: {size} bytes needed, "
                 f"but the quota is {self._map_size_bytes}"

@@ -16,6 +16,7 @@ import pytest
 
 from huton._lmdb.env import LmdbEnvironment
 from huton._lmdb.snapshots import BLOCK_BYTES, SYNC_INTERVAL_BYTES
+from huton._lmdb.state import state_headroom
 from huton._lmdb.storage import LmdbStorage
 from huton._util.system import files
 from huton.core.storage.interface import SnapshotReader, SnapshotWriter, Storage
@@ -400,7 +401,7 @@ def test_snapshot_without_a_file_outlives_its_storage_safely(sender: LmdbStorage
             reader.read(0, 1)
 
 
-@pytest.mark.parametrize("eighths", [7, 8])
+@pytest.mark.parametrize("eighths", [7, 8, 24])
 def test_full_state_fits_a_receiver_with_the_same_quota(tmp_path: Path, eighths: int) -> None:
     """The state may reach into the reserve of its quota, and into the headroom beyond it."""
     quota = 2 << 20
@@ -419,7 +420,7 @@ def test_full_state_fits_a_receiver_with_the_same_quota(tmp_path: Path, eighths:
                 send(reader.read(0, reader.size), writer)
                 receiver.restore(writer)
             with pytest.raises(NoSpace, match="quota"):
-                receiver.write_snapshot(reader.snapshot, 2 * quota, reader.digest)
+                receiver.write_snapshot(reader.snapshot, 2 * quota + state_headroom(quota), reader.digest)
 
         assert receiver.state().get(b"6") == bytes(quota // 8)
 

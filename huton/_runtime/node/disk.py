@@ -497,6 +497,8 @@ class DiskDriver:
                 log.debug("wrote a checkpoint at index %d", effect.snapshot.index)
                 self._free_space_expires_at = 0  # The cached value does not include this checkpoint.
                 self._post_event(self._queue.finish_checkpoint(free_space))
+                if (full := self._queue.check_state_space(free_space)) is not None:
+                    self._on_disk_full("more data", full)
                 # A snapshot may have been waiting for the checkpoint to finish.
                 self._writes_wakeup.set()
 

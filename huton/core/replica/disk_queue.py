@@ -260,6 +260,10 @@ class DiskQueue:
         self.full, self._reserve_bytes = True, reserve_bytes
         return DiskSpaceChanged(has_space=False, reserve_bytes=reserve_bytes)
 
+    def check_state_space(self, free_space: FreeSpace) -> DiskSpaceChanged | None:
+        """Return an event for the replica if a checkpoint that left *free_space* has filled the disk or the quota."""
+        return None if free_space.state >= 0 else self._mark_full(_usable_reserve_bytes(free_space))
+
     def check_free_space(self, free_space: FreeSpace) -> DiskSpaceChanged | None:
         """Check whether a disk that was full has space again, given its current *free_space*.
 

@@ -46,6 +46,28 @@ def eventually(write):
     return wait_until(lambda: [write()], ignoring=redis.RedisError)[0]
 
 
+def test_script_is_refused_after_another_has_exceeded_the_quota(tmp_path):
+    """The second script follows at once, so the first one's data may not be in a checkpoint yet."""
+    script = "for i = 1, 30 do redis.call('setrange', ARGV[1] .. i, 1000000, 'x') end"
+    with open_client(tmp_path, broker=False) as client:
+        client.eval(script, 0, "a")
+        with pytest.raises(redis.RedisError, match="nothing was written"):
+            client.eval(script, 0, "b")
+
+        assert client.dbsize() == 30
+        eventually(client.flushall)
+        eventually(lambda: client.set("k", "v"))
+
+
+def test_idle_node_reports_that_a_checkpoint_has_filled_it(tmp_path, caplog):
+    with open_client(tmp_path, broker=False) as client:
+        client.eval("for i = 1, 5 do redis.call('setrange', i, 1000000, 'x') end", 0)
+
+        wait_until(lambda: "no disk space for more data" in caplog.text)
+        with pytest.raises(redis.RedisError, match="nothing was written"):
+            client.set("k", "v")
+
+
 def finish_list_job(client):
     job = eventually(lambda: client.brpop("q"))[1]
     eventually(lambda: client.pipeline().zadd("running", {"job": 1}).hset("unacked", "job", job).execute())

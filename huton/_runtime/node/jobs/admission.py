@@ -130,8 +130,9 @@ class JobAdmission:
 
     def _check_jobs(self, command: bytes, pending_bytes: int) -> None:
         space = self._free_space()
-        if len(command) > max(SMALL_BYTES, space.reserve // 4):
-            _check_fits(command, space.state + space.reserve - self._replica.overlay.bytes_total - pending_bytes)
+        free_bytes = space.state + space.reserve - self._replica.overlay.bytes_total
+        if free_bytes < 0 or len(command) > max(SMALL_BYTES, space.reserve // 4):
+            _check_fits(command, free_bytes - pending_bytes)
         unsaved, finish_max, is_tight_for_pushes, is_tight_for_puts = self._measure(space, len(command), pending_bytes)
         if is_tight_for_pushes and command[1] in PUSH_TAGS:
             self._claims.release(self._admitted_bytes - pending_bytes)
