@@ -13,6 +13,7 @@ from huton.core.kv.expiry import next_sweep_time, sweep
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import LEADER, Index
 from huton.core.replica import Event
+from huton.core.replica.maintenance import FILL_MAX_WITH_CREDIT
 from huton.core.statemachine import ApplyContext
 from huton.core.storage.overlay import Overlay
 from huton.sim.base_check import Check
@@ -133,6 +134,10 @@ class SweptUnderLoad(Check):
         ):
             self._late.pop(member.name, None)
         elif state.applied != previous.applied and cluster_time + INTERVAL_NS > state.cluster_time:
+            applied = replica._applied
+            if applied.checkpointing is not None and applied.fill_ratio >= FILL_MAX_WITH_CREDIT:
+                self.run_state.count_exemption("sweeps_wait_for_checkpoint")
+                return
             interval = self.world.now // INTERVAL_NS
             last, count = self._late.get(member.name, (0, 0))
             count += interval != last
