@@ -199,7 +199,7 @@ def test_headroom_takes_the_largest_command() -> None:
 
 
 @pytest.mark.slow
-async def test_checkpoint_renews_the_cached_free_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cached_free_space_does_not_defeat_the_quota(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A fast disk can fill a small quota before the cached measurement expires."""
     monkeypatch.setattr("huton._runtime.node.disk.FREE_SPACE_CACHE_NS", 1 << 60)
     async with open_node(quota_config(tmp_path, map_size_bytes=32 * MIB)) as node:
