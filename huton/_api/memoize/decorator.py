@@ -205,6 +205,7 @@ class _TrioRunner:
         self._backend.guard.check_task()
         return trio.lowlevel.current_task()
 
+    @trio.lowlevel.enable_ki_protection
     def call_soon(self, function: Callable[[], None]) -> None:
         function()
 

@@ -19,6 +19,7 @@ PAUSE_NS_MAX: Final = 100_000_000
 """The maximum pause between two blocks of a backup, however long the previous block took to produce."""
 
 
+@trio.lowlevel.enable_ki_protection
 async def stream_backup(
     node: LocalNodeProtocol, *, local: bool, on_start: Callable[[], None] = lambda: None
 ) -> AsyncGenerator[bytes, None]:

@@ -44,7 +44,11 @@ async def _run_protected(function: Callable[..., Awaitable[T]], /, *args: object
 
 
 class ProtectedNursery:
-    """A nursery whose tasks are protected. Use it instead of ``trio.open_nursery()``."""
+    """A nursery whose tasks are protected. Use it instead of ``trio.open_nursery()``.
+
+    Starting a task is protected too. An interrupt there could leave a task that never runs, and the nursery would wait
+    for it forever.
+    """
 
     async def __aenter__(self) -> ProtectedNursery:
         self._manager = trio.open_nursery()  # noqa: TID251  # the one place that may
@@ -57,9 +61,11 @@ class ProtectedNursery:
     ) -> Awaitable[bool | None]:
         return self._manager.__aexit__(kind, error, traceback)
 
+    @trio.lowlevel.enable_ki_protection
     def start_soon(self, function: Callable[..., Awaitable[object]], *args: object) -> None:
         self._nursery.start_soon(_run_protected, function, *args, name=function)
 
+    @trio.lowlevel.enable_ki_protection
     async def start(self, function: Callable[..., Awaitable[object]], *args: object) -> Any:  # Any: as in trio
         return await self._nursery.start(_run_protected, function, *args, name=function)
 

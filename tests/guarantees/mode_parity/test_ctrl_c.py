@@ -5,7 +5,7 @@ from __future__ import annotations
 import dis
 import signal
 import sys
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import aclosing, asynccontextmanager, contextmanager
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -18,7 +18,12 @@ from tests.guarantees.mode_parity.cases import PATIENT, address
 from tests.support.long_timeouts import LEASE_S, raise_waits
 from tests.support.waiting import DEADLINE_S
 
-pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.real_time,
+    # Ctrl-C may come between the call of the program's function and the ``await`` of its result.
+    pytest.mark.filterwarnings("ignore:coroutine '(use_each_feature|square_of).<locals>.* was never awaited"),
+]
 
 PACKAGE = f"{Path(huton.__file__).parent}/"
 TRIO = f"{Path(trio.__file__).parent}/"
@@ -60,16 +65,20 @@ def press_ctrl_c(frame):
     signal.getsignal(signal.SIGINT)(signal.SIGINT, frame)
 
 
+async def square_of(bucket, number):
+    @bucket.memoize(ttl=None, name="square")
+    async def square(number):
+        return b"%d" % (number * number)
+
+    return await square(number)
+
+
 async def use_each_feature(node, name, popped):
     bucket = node.bucket(name)
 
     async def transfer(transaction):
         await bucket.within(transaction).get("count")
         transaction.bucket(name).set("transferred", b"")
-
-    @bucket.memoize(ttl=None, name="square")
-    async def square(number):
-        return b"%d" % (number * number)
 
     async def run_job(job):
         await bucket.increment("count")
@@ -84,12 +93,22 @@ async def use_each_feature(node, name, popped):
         await anext(watch)
         await node.publish(name, b"")
         await anext(messages)
-        await square(3)
+        await square_of(bucket, 3)
         await bucket.count()
+    async with node.semaphore(f"{name} permit", 1, ttl=LEASE_S), bucket.mirror("count"):
+        await node.rate_limit(name, 1)
+        await anext(bucket.keys())
+    async with node.queue(f"{name} timer").periodic("timer", b"", every=LEASE_S), node.transaction() as transaction:
+        transaction.bucket(name).set("transferred", b"")
+    async with aclosing(node.lead(name, ttl=LEASE_S)) as terms, await anext(terms), aclosing(node.backup()) as blocks:
+        await anext(blocks)
 
 
-async def interrupt_at(node, name, number):
-    """Press Ctrl-C at the call or return *number* in huton or trio. Return the count of those, if it was too small."""
+async def interrupt_at(node, name, number, *, unprotected=False):
+    """Press Ctrl-C at the call or return *number* in huton or trio. Return the count of those, if it was too small.
+
+    With *unprotected*, count only the points at which trio raises the interrupt at once.
+    """
     bucket, queue, popped, events, where = node.bucket(name), node.queue(name, tries=1), [], count(), []
     await bucket.as_deque("deque").append(b"element")
     await queue.put(b"job")
@@ -97,7 +116,10 @@ async def interrupt_at(node, name, number):
     def on_event(frame, event, _):
         # No handler runs when a coroutine is suspended or resumed by an exception, which are events too.
         is_possible = event == "c_return" or (event == "call" and frame.f_lasti <= frame.f_code.co_code.index(RESUME))
-        if is_possible and frame.f_code.co_filename.startswith((PACKAGE, TRIO)) and next(events) == number:
+        if where or not (is_possible and frame.f_code.co_filename.startswith((PACKAGE, TRIO))):
+            return
+        # This function has the protection of *frame*.
+        if not (unprotected and trio.lowlevel.currently_ki_protected()) and next(events) == number:
             where.append(f"Ctrl-C in {frame}")
             press_ctrl_c(frame)
 
@@ -112,14 +134,13 @@ async def interrupt_at(node, name, number):
     assert is_interrupted == bool(where), where
     with trio.fail_after(DEADLINE_S):
         assert await bucket.increment("cleanups", 7) == 7, where
-        async with node.lock(name), await queue.take() as job:
+        assert await square_of(bucket, 3) == b"9", where
+        async with node.lock(name), node.semaphore(f"{name} permit", 1), await queue.take() as job:
             assert job.attempt == 1, where
         assert popped or await bucket.as_deque("deque").popleft(timeout=None) == b"element", where
     return next(events)
 
 
-# Ctrl-C may come between the call of the program's function and the ``await`` of its result.
-@pytest.mark.filterwarnings("ignore:coroutine 'use_each_feature.<locals>.* was never awaited")
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("rounds", [12, pytest.param(150, marks=pytest.mark.long)])
 def test_ctrl_c_at_any_point(mode, rounds, tmp_path):
@@ -133,6 +154,19 @@ def test_ctrl_c_at_any_point(mode, rounds, tmp_path):
     trio.run(main)
 
 
+@pytest.mark.long
+def test_ctrl_c_at_each_unprotected_point(tmp_path):
+    async def main():
+        async with open_node("connect", tmp_path) as node:
+            await interrupt_at(node, "imports", -1)
+            events = await interrupt_at(node, "count", -1, unprotected=True)
+            assert events > 100
+            for number in range(events):
+                await interrupt_at(node, str(number), number, unprotected=True)
+
+    trio.run(main)
+
+
 @pytest.mark.parametrize("mode", MODES)
 def test_background_tasks_and_wakeups_are_protected(mode, tmp_path):
     checked, exposed = set(), set()
@@ -141,7 +175,7 @@ def test_background_tasks_and_wakeups_are_protected(mode, tmp_path):
         if event != "call" or not trio.lowlevel.in_trio_task():
             return
         code = frame.f_code
-        is_wakeup = not {"reschedule", "wait_task_rescheduled"}.isdisjoint(code.co_names)
+        is_wakeup = not {"reschedule", "wait_task_rescheduled", "start_soon"}.isdisjoint(code.co_names)
         is_background = trio.lowlevel.current_task().name not in program_tasks
         if code.co_filename.startswith(PACKAGE) and (is_wakeup or is_background):
             checked.add(code.co_qualname)
