@@ -9,8 +9,9 @@ import trio
 
 from huton._api.arguments import Seconds, check_address, check_flag, check_member_name, check_timeout
 from huton._api.bucket import Bucket
-from huton._api.codecs import Codec, CodecName, TypedCodecName, make_coder
+from huton._api.codecs import Codec, CodecName, Coder, TypedCodecName, make_coder
 from huton._api.coded_bucket import CodedBucket
+from huton._api.collections.arguments import element_words, pair_list
 from huton._api.locks import Lock, as_leadership_term, leadership_terms
 from huton._api.publishing import Patterns, check_subscription, encode_message, publish_command
 from huton._api.queues.arguments import Backoff, QueueOptions
@@ -46,6 +47,13 @@ from huton.config import NO_ADDRESS
 
 V = TypeVar("V")
 Ts = TypeVarTuple("Ts")
+
+# These run the program's iterators and encoders before a request is sent, so Ctrl-C may end them. Their own modules
+# must not import trio. A decoder stays protected, because an interrupt there could lose a popped element.
+trio.lowlevel.disable_ki_protection(Coder.encode)
+trio.lowlevel.disable_ki_protection(QueueOptions.put_many_command)
+trio.lowlevel.disable_ki_protection(element_words)
+trio.lowlevel.disable_ki_protection(pair_list)
 
 
 @public("huton")

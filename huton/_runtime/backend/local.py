@@ -31,7 +31,7 @@ from huton._runtime.backend.server_context import Certificates, NodeAdmin, Serve
 from huton._runtime.backend.verify import verify_members
 from huton._runtime.backend.waiting.job_waiter import JobWaiter
 from huton._runtime.backend.waiting.waiters import Waiter
-from huton._runtime.eventloop.interrupts import run_in_background
+from huton._runtime.eventloop.interrupts import finish_despite_ctrl_c, run_in_background
 from huton._runtime.eventloop.slices import TaskRunner
 from huton._runtime.node.admin import MembershipAdmin
 from huton._runtime.node.backend import ReactorBackend, TaskBackend
@@ -82,12 +82,17 @@ class InProcessBackend(ReplicaBackend, ABC):
                 yield
             finally:
                 try:
-                    if self.guard.is_open:
-                        await self.held_leases.release_all(lambda: self.guard.is_open and self.status().leader)
-                    if self.guard.is_open and finish is not None:
-                        await finish()
+                    await finish_despite_ctrl_c(self._release_leases)
                 finally:
-                    await self._node.transfer_before_shutdown()
+                    try:
+                        if self.guard.is_open and finish is not None:
+                            await finish()
+                    finally:
+                        await self._node.transfer_before_shutdown()
+
+    async def _release_leases(self) -> None:
+        if self.guard.is_open:
+            await self.held_leases.release_all(lambda: self.guard.is_open and self.status().leader)
 
     @property
     def last_write(self) -> int:

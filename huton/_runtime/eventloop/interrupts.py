@@ -43,6 +43,15 @@ async def _run_protected(function: Callable[..., Awaitable[T]], /, *args: object
     return await function(*args, **kwargs)
 
 
+async def finish_despite_ctrl_c(cleanup: Callable[..., Awaitable[object]], *args: object) -> None:
+    """Await *cleanup*. If Ctrl-C interrupts it, which no shield prevents, run it once more before raising that."""
+    try:
+        await cleanup(*args)
+    except KeyboardInterrupt:
+        await cleanup(*args)
+        raise
+
+
 class ProtectedNursery:
     """A nursery whose tasks are protected. Use it instead of ``trio.open_nursery()``.
 

@@ -215,3 +215,47 @@ def test_ctrl_c_ends_an_endless_loop_in_a_function_of_the_program(caller, tmp_pa
 
     with pytest.raises(KeyboardInterrupt):
         trio.run(main)
+
+
+def must_be_interrupted(*_):
+    signal.raise_signal(signal.SIGINT)
+    pytest.fail("the interrupt waits for a checkpoint")
+
+
+ENDLESS_CODEC = (must_be_interrupted, bytes)
+CALLS_WITH_ENDLESS_ARGUMENTS = {
+    "put_many": lambda node: node.queue("jobs").put_many(map(must_be_interrupted, "a")),
+    "extend": lambda node: node.bucket("b").as_deque("k").extend(map(must_be_interrupted, "a")),
+    "update": lambda node: node.bucket("b").as_ranking("k").update(map(must_be_interrupted, "a")),
+    "put": lambda node: node.queue("jobs", codec=ENDLESS_CODEC).put(1),
+    "publish": lambda node: node.publish("channel", 1, codec=ENDLESS_CODEC),
+    "append": lambda node: node.bucket("b", codec=ENDLESS_CODEC).as_deque("k").append(1),
+}
+
+
+@pytest.mark.parametrize("call", CALLS_WITH_ENDLESS_ARGUMENTS)
+def test_ctrl_c_ends_an_endless_loop_in_an_iterator_or_encoder(call, tmp_path):
+    async def main():
+        async with open_node("embedded", tmp_path) as node:
+            await CALLS_WITH_ENDLESS_ARGUMENTS[call](node)
+
+    with pytest.raises(KeyboardInterrupt):
+        trio.run(main)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_ctrl_c_that_arrives_as_the_node_closes_still_releases_locks_and_jobs(mode, tmp_path):
+    async def main():
+        async with open_node(mode, tmp_path) as node:
+            await node.lock("lock", ttl=LEASE_S).acquire()
+            await node.queue("jobs").put(b"job")
+            await node.queue("jobs").take()
+            trio.lowlevel.enable_ki_protection(lambda: signal.raise_signal(signal.SIGINT))()
+
+    async def reopen():
+        async with open_node(mode, tmp_path) as node, node.lock("lock", timeout=0):
+            assert await node.queue("jobs").take(timeout=0) is not None
+
+    with pytest.raises(KeyboardInterrupt):
+        trio.run(main)
+    trio.run(reopen)

@@ -116,15 +116,17 @@ class HeldLeases:
     async def release_all(self, has_leader: Callable[[], object]) -> None:
         """Release all locks and jobs, even if the calling task is cancelled.
 
-        Stop waiting for the releases after ``RELEASE_TIMEOUT_S``, or if the cluster has no leader.
+        Stop waiting for the releases after ``RELEASE_TIMEOUT_S``, or if the cluster has no leader. A second call
+        waits again.
         """
         await self.write_behind.finish()
-        self._closing = True
-        for lease, (cancel_scope, _) in tuple(self._leases.items()):
-            cancel_scope.cancel()
-            lease.mark_lost(NODE_CLOSED_REASON)
-        for consumer in tuple(self.consumers.values()):
-            consumer.close()
+        if not self._closing:
+            self._closing = True
+            for lease, (cancel_scope, _) in tuple(self._leases.items()):
+                cancel_scope.cancel()
+                lease.mark_lost(NODE_CLOSED_REASON)
+            for consumer in tuple(self.consumers.values()):
+                consumer.close()
         with trio.move_on_after(RELEASE_TIMEOUT_S, shield=True):
             while self._leases and has_leader():
                 await next(iter(self._leases.values()))[1].wait()

@@ -15,7 +15,7 @@ from huton._runtime.backend.remote.backend import RpcBackend
 from huton._runtime.backend.remote.connection import RpcConnection
 from huton._runtime.backend.remote.deployment import SettingsCheck, offer_deployment
 from huton._runtime.backend.remote.leave import leave_directory
-from huton._runtime.eventloop.interrupts import ProtectedNursery, run_in_background
+from huton._runtime.eventloop.interrupts import ProtectedNursery, finish_despite_ctrl_c, run_in_background
 from huton._runtime.eventloop.thread_guard import DirectoryGone, check_trio
 from huton._runtime.node.system import stream_from_socket, system_clock, system_network
 from huton._runtime.rpc.blocking_client import BlockingClient
@@ -217,7 +217,7 @@ async def run_backend(
             try:
                 yield backend
             finally:
-                await _release_leases(backend)
+                await finish_despite_ctrl_c(_release_leases, backend)
     except BaseException as error:
         if client.failure is None or any(isinstance(each, KeyboardInterrupt) for each in leaves(error)):
             raise
