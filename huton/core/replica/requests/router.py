@@ -327,6 +327,7 @@ class RequestRouter:
         if read_your_writes.omitted:
             for id in read_your_writes.pop_omitted(applied.index):
                 writes.finish_omitted(id, applied.sessions.find_outcome)
+            writes.resolve_overtaken(applied.sessions.find)  # Earlier writes must not wait for the next event.
         if self.forwarded.has_replies:
             out.extend(self.forwarded.pop_replies())
         if read_your_writes.results:
