@@ -47,6 +47,7 @@ class CopyGuard:
         self._saved_mark = NO_COMMIT_MARK
         self._file_id: Final = storage.file_id
         self.is_copy = bool(book.file_id and self._file_id and book.file_id != self._file_id and not take_over)
+        self._started_as_copy: Final = self.is_copy
         if not self.is_copy:
             book.file_id = self._file_id
 
@@ -87,7 +88,8 @@ class CopyGuard:
         with suppress(StorageError), trio.CancelScope(shield=True):
             if self._is_mark_due():
                 await self._env.offload.run_sync(self.save_mark)
-            if self._note_confirmation():
+            self._note_confirmation()
+            if self._started_as_copy and not self.is_copy:  # The stop may have cancelled the background write.
                 await self._store.write(self._book.encode())
 
     def _is_mark_due(self) -> bool:

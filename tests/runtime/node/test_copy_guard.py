@@ -14,6 +14,7 @@ from click.testing import CliRunner
 
 from huton._api.open import open_node
 from huton._runtime.node import readiness
+from huton._runtime.node.transport.address_store import AddressStore
 from huton._util.system import files
 from huton.cli import main
 from huton.core.peers import AddressBook
@@ -111,17 +112,24 @@ async def test_status_names_the_copy_while_it_prevents_an_election(tmp_path: Pat
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("needs_file_ids")
-async def test_all_members_move_to_new_disks_without_a_flag(tmp_path: Path) -> None:
+@pytest.mark.parametrize("stop_cancels_saving", [False, True])
+async def test_all_members_move_to_new_disks_without_a_flag(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stop_cancels_saving: bool
+) -> None:
     """Afterwards, two members suffice again."""
     async with local_cluster(tmp_path) as cluster:
         await cluster.ready()
         await cluster.stop()
+        if stop_cancels_saving:
+            monkeypatch.setattr(AddressStore, "save_soon", lambda *_: None)
         for name, config in cluster.configs.items():
             cluster.configs[name] = attrs.evolve(
                 config, data_dir=shutil.copytree(config.data_dir, tmp_path / "new" / name)
             )
         await cluster.start()
         await cluster.ready()
+        if stop_cancels_saving:  # Let the members notice their confirmation.
+            await cluster.sleep_at_least(3 * cluster.configs["n1"].heartbeat_interval)
         await cluster.stop()
 
         await cluster.start("n1", "n2")
