@@ -98,6 +98,7 @@ async def test_removed_leader_stops(tmp_path: Path) -> None:
                 await node.wait_ready()
                 await node.transfer_leadership("n1")
                 assert node.status().leader == "n1"
+                await cluster.ready()  # The removal needs a reply from n3, which may not have connected yet.
                 await cluster.node("n2").remove_member("n1")
                 await cluster.node("n2").bucket("b").set(b"k", b"v")
                 await trio.sleep_forever()
