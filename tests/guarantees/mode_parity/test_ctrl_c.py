@@ -14,6 +14,7 @@ import pytest
 import trio
 
 import huton
+from huton._runtime.eventloop.interrupts import ProtectedNursery
 from tests.guarantees.mode_parity.cases import PATIENT, address
 from tests.support.long_timeouts import LEASE_S, raise_waits
 from tests.support.waiting import DEADLINE_S
@@ -259,3 +260,24 @@ def test_ctrl_c_that_arrives_as_the_node_closes_still_releases_locks_and_jobs(mo
     with pytest.raises(KeyboardInterrupt):
         trio.run(main)
     trio.run(reopen)
+
+
+def test_starting_a_task_is_protected_even_if_the_caller_is_not():
+    protected = []
+
+    class Spawns(trio.abc.Instrument):
+        def task_spawned(self, task):
+            protected.append(trio.lowlevel.currently_ki_protected())
+
+    async def child(task_status=trio.TASK_STATUS_IGNORED):
+        task_status.started()
+
+    async def main():
+        trio.lowlevel.add_instrument(Spawns())
+        async with ProtectedNursery() as nursery:
+            nursery.start_soon(child)
+            await nursery.start(child)
+
+    trio.run(main)
+
+    assert protected == [True, True]
