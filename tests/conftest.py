@@ -33,6 +33,13 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Set the default timeout. In pyproject.toml, it would break the examples for users who lack pytest-timeout."""
+    if config.option.timeout is None and "PYTEST_TIMEOUT" not in os.environ:
+        config.option.timeout = 600
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection():
     """Pause the garbage collector while pytest imports the tests, because little of that becomes garbage."""

@@ -268,3 +268,16 @@ def test_the_readme_has_the_same_commands_as_the_docstrings() -> None:
     for name in (*SERVERS, "script", "watched_settings", "database_cache", "live_page"):
         for command in commands(EXAMPLES / f"{name}.py"):
             assert f"`{command.removesuffix(' &')}`" in page
+
+
+@pytest.mark.slow
+def test_pytest_runs_in_a_checkout_without_the_development_plugins(tmp_path: Path) -> None:
+    """The README and the guides run pytest in a checkout, with only the extra ``testing`` installed."""
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    (tmp_path / "test_notes.py").write_text("def test_notes(): pass")
+
+    command = [sys.executable, "-m", "pytest", "test_notes.py"]
+    environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    result = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+
+    assert result.returncode == 0, result.stdout + result.stderr
