@@ -15,7 +15,8 @@ A program is a tree, whose nodes are ``(kind, name, seconds, children)``:
     timeout, block  a child within a native timeout, or within ``context.timeout``
     wait, wait on   children in ``asyncio.wait`` with a timeout; the latter then awaits the first one regardless
 
-Some programs begin with *episodes*, which are ``(kind, name, method)``:
+Two fifths of the programs are *crowded*: they have several branches with many native sleeps, beside which a replay
+takes real time. Some others begin with *episodes*, which are ``(kind, name, method)``:
 
     expired, failed the workflow catches an ``EventTimeout`` or a ``StepFailed``
     late            a write that only the first replay cancels, within its own task
@@ -30,8 +31,11 @@ After each timeout, and at its end, the workflow runs a step that is named after
   warning. A strict run never does.
 - Every run succeeds, except that a strict one may stop. After a warning, a run may also fail because it has asked for
   the result of a step that an earlier replay cancelled.
+- A native sleep takes its full time in a replay. So beside a native timeout or within a block, it may stop any run
+  in which a wait or that block would otherwise end differently.
 - No step runs again after it has returned.
-- A program without native timeouts and late or raced writes gets no warning, and does not stop.
+- A program without native timeouts, native sleeps in blocks, and late or raced writes gets no warning, and does not
+  stop.
 """
 
 from __future__ import annotations
@@ -57,6 +61,7 @@ from tests.tasks.simulated import start_worker_on
 
 WORKERS = ("threads", "asyncio", "trio")
 LEAVES = ("step", "step", "plain", "sleep", "retried", "rejected")
+CROWDED_LEAVES = ("step", "plain", "sleep", "nap")
 WRITES = ("transact", "start", "enqueue")
 NATIVE_TIMEOUTS = ("timeout", "wait", "wait on")
 RACES = ("late", "raced")
@@ -86,6 +91,10 @@ def kinds_in(node):
     return {node[0]}.union(*map(kinds_in, node[3]))
 
 
+def has_nap_in_block(node):
+    return "nap" in kinds_in(node) if node[0] == "block" else any(map(has_nap_in_block, node[3]))
+
+
 @attrs.define
 class Program:
     """A program, and what its replays have done."""
@@ -107,6 +116,10 @@ class Program:
             parents += ["block"] * 2
         else:
             parents += ["timeout"] * 2 + ["wait", "wait on"] * (worker != "trio")
+        if seed % 500 >= 300:
+            numbers = count(1)
+            branches = [generate(random, depth, CROWDED_LEAVES, parents, numbers) for depth in (1, 2, 3)]
+            return cls(("group", "0", 0, random.sample(branches, 3)), worker, is_strict=seed % 4 == 1, episodes=[])
         leaves = LEAVES + ("nap",) * (random.random() < 0.4) + WRITES * (seed % 5 in (2, 3))
         tree = generate(random, 3, leaves, parents, count())
         return cls(tree, worker, is_strict=seed % 2 == 1, episodes=generate_episodes(random) if seed % 10 > 6 else [])
@@ -272,9 +285,10 @@ class Program:
             return f"is {info.status}: {info.errors[-1:]}"
         kinds = kinds_in(self.tree) | {kind for kind, _, _ in self.episodes}
         alarm = info.errors[-1] if is_stopped else "".join(info.warnings)
-        if alarm and kinds.isdisjoint(NATIVE_TIMEOUTS + RACES):
+        depends_on_nap = has_nap_in_block(self.tree) or ("nap" in kinds and not kinds.isdisjoint(NATIVE_TIMEOUTS))
+        if alarm and kinds.isdisjoint(NATIVE_TIMEOUTS + RACES) and not depends_on_nap:
             return f"raised a false alarm: {alarm}"
-        if is_stopped and not self.is_strict:
+        if is_stopped and not self.is_strict and not (depends_on_nap and "would now" in alarm):
             return f"stopped: {info.errors[-1]}"
         return "stopped" if is_stopped else "warned" if info.warnings else "same"
 
@@ -283,11 +297,11 @@ def has_stopped(info):
     return not info.finished_at and any("ReplayMismatch" in each for each in info.errors)
 
 
-def check(seeds, *, in_memory=False):
+def check(seeds, *, in_memory=False, program_of=Program.of):
     """Return the verdict for each of *seeds*, which must share a kind of worker. In memory, pass one at a time."""
     tasks = Tasks("unused")
     child = tasks.task(lambda name: None, name="child")
-    programs = {seed: attrs.evolve(Program.of(seed), child=child) for seed in seeds}
+    programs = {seed: attrs.evolve(program_of(seed), child=child) for seed in seeds}
 
     async def flow(context, seed: int):
         await programs[seed].run(context)

@@ -150,6 +150,50 @@ def test_a_timeout_that_has_expired_can_be_removed_only_if_its_block_had_ended(t
     assert (Replayer(tasks, ASYNCIO, 600).check(run.id).verdict == "broken") == is_late
 
 
+@pytest.mark.parametrize("pause", [0, 0.05])
+@in_memory
+def test_a_timeout_that_has_expired_at_a_wait_beside_a_step_cannot_be_removed(tasks, pause):
+    seconds = 1
+
+    @tasks.workflow
+    async def flow(context):
+        await asyncio.sleep(pause)
+        answer = asyncio.ensure_future(context.event("answer"))
+        await asyncio.gather(asyncio.wait([answer], timeout=seconds), context.step("slow", time.sleep, 2))
+        await answer
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+    seconds = None
+    run.send("answer")
+    work(tasks, "asyncio")
+
+    assert "has expired, but huton cannot find it" in run.info().errors[-1]
+
+
+@in_memory
+def test_a_timeout_does_not_take_the_place_of_a_cancellation_that_was_removed(tasks):
+    is_cancelled = True
+
+    @tasks.workflow
+    async def flow(context):
+        async with asyncio.timeout(5):
+            answer = asyncio.ensure_future(context.event("answer"))
+            await context.step("ask", int)
+            if is_cancelled:
+                answer.cancel()
+            await asyncio.wait([answer])
+        await context.event("end")
+
+    run = flow.enqueue()
+    work(tasks, "asyncio")
+    is_cancelled = False
+    run.send("end")
+    work(tasks, "asyncio")
+
+    assert "the wait 'answer' was cancelled, but would now continue" in run.info().errors[-1]
+
+
 @every_timeout
 @in_memory
 def test_a_step_that_is_added_within_an_expired_timeout_runs_once(tasks, style, limit):

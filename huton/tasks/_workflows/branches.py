@@ -398,6 +398,7 @@ class Branches:
         delay = BUSY_S if has_work else (self._replay_log.get("suspend_delay") or 0) if doubtful else 0
         self._resting_since = min(self._resting_since, time.monotonic())
         if time.monotonic() < self._resting_since + delay:
+            self._timeouts.note_delay(coroutines)
             await self._runtime.wait(self._changed, BUSY_POLL_S)
             return
         if delay == BUSY_S:

@@ -12,7 +12,8 @@ from huton.tasks.errors import ReplayMismatch
 
 ADVICE: Final = (
     "Restore the earlier code to resume the run, or cancel it. "
-    "A block of context.timeout survives other edits as long as it keeps its name"
+    "A block of context.timeout survives other edits as long as it keeps its name. "
+    "If the code is unchanged, look for a native sleep or I/O outside steps, and move it into a step"
 )
 
 

@@ -24,7 +24,17 @@ import trio
 import huton
 import huton.sync
 from huton._runtime.backend.simulation_hook import report_try
-from huton._runtime.runs.records import Call, Exact, State, Step, StepKind, describe_error, keys_of, step_key
+from huton._runtime.runs.records import (
+    Call,
+    Exact,
+    State,
+    Step,
+    StepKind,
+    describe_error,
+    is_timeout,
+    keys_of,
+    step_key,
+)
 from huton._runtime.runs.store import CANCELLED_ERROR, RunStore, Waits
 from huton._util.public import public
 from huton.tasks._calls.attempt import Attempt, report_error, running_step
@@ -578,7 +588,8 @@ class BaseContext:
             if (blocks and not self._blocks.check_wait(order, blocks)) or step is None:
                 self._suspend({**waits, **self._blocks.timers()})
         self._enqueues.pass_wait(step)
-        recorded.returned(step, has_rivals=method == "first" or self._history.expiries > 0)
+        has_expiries = self._history.expiries > 0 or any(is_timeout(each.name) for each in self._attempt.failures)
+        recorded.returned(step, has_rivals=method == "first" or has_expiries)
         return step
 
     def _suspend(self, waits: Waits) -> NoReturn:

@@ -132,6 +132,7 @@ class Timeouts:
         self._clock = -inf  # The time of the latest outcome.
         self._offset = 0.0  # That time minus the event loop's, when the workflow saw the outcome.
         self._watched: tuple[dict[str, _Timeout], Order, TimeoutSnapshot] | None = None
+        self._delayed: Final[dict[object, str]] = {}  # See ``note_delay``: the function of each, by its subject.
         self._noted: Final[list[str]] = []
         self.update()
 
@@ -151,6 +152,12 @@ class Timeouts:
     def has_timers(self) -> bool:
         """Whether the replay has recognized a timeout that may still be running."""
         return bool(self._timers)
+
+    def note_delay(self, coroutines: Iterable[Any]) -> None:
+        """Remember the timeouts that keep running while the replay waits for a busy branch. They may end too early."""
+        if any(point.phase == STEP for point in self._points):
+            running = self._find(coroutines)
+            self._delayed.update((each.subject, name) for name, each in running if self._name_of(each) is None)
 
     def begin_wait(self, recorded: RecordedOutcome) -> None:
         self.open_waits[recorded.key] = recorded
@@ -203,17 +210,21 @@ class Timeouts:
             self._missed[order] = snapshot.landmarks
             return
         matches = snapshot.match([function for function, _ in running], [each.branch for _, each in running])
+        early = self._ended_early(snapshot, running) if order.phase == STEP else []
         for position, name in snapshot.reorder(matches, list(self.open_waits), _durations(running)).items():
             if name in stored and self._name_of(timeout := running[position][1]) is None:
+                if name in early and timeout.branch != snapshot.branches.get(name, [None])[0]:
+                    continue
                 found = self._history.find("event", name)
                 at = self._latest[name] if found is None else found[1].at
                 is_obsolete = self._replay_log.get(f"expiry/{name}") == TOO_LATE
                 self._timers[timeout.subject] = _Timer(name, timeout, at, at, timeout.deadline(), is_obsolete)
                 self._attempt.matched_timeouts.add(name)
+                self._delayed.pop(timeout.subject, None)
                 del stored[name]
         if not snapshot.waits and order.phase == STEP:
             return  # It may have expired by itself while a branch was busy. ``PathCheck`` notices another path.
-        for name in stored:
+        for name in (each for each in stored if each not in early):
             effect = self._replay_log.get(f"expiry/{name}")
             if effect is None and running:
                 message = "%s cannot find %s in the changed code, so it may start again: use context.timeout"
@@ -223,6 +234,12 @@ class Timeouts:
                 self._replay_log.cause, self._replay_log.interruptions()
             ):
                 self._attempt.refuse(mismatch(f"{name} has expired, but huton cannot find it in the changed code"))
+
+    def _ended_early(self, snapshot: TimeoutSnapshot, running: list[tuple[str, _Timeout]]) -> list[str]:
+        """Return the names in *snapshot* that may belong to a timeout that has ended after ``note_delay``."""
+        subjects = {each.subject for _, each in running}
+        functions = {function for subject, function in self._delayed.items() if subject not in subjects}
+        return [name for name, (_, function, _) in snapshot.timeouts.items() if function in functions]
 
     def deadlines(self, coroutines: Iterable[Any]) -> list[float]:
         """Return when each running timeout ends on the event loop's clock."""
