@@ -143,14 +143,17 @@ def test_a_timeout_that_expires_between_steps_is_noticed(tasks, strict):
 
 
 @pytest.mark.long
-def test_a_replay_that_fails_after_losing_nested_timeouts_is_reported(monkeypatch):
+def test_a_replay_that_fails_after_losing_nested_timeouts_is_reported():
     """One timeout expires by itself while the replay waits for a native sleep, so the others are not recognized."""
-    tree = native_programs.Program.of(37940448).tree
-    monkeypatch.setattr(
-        native_programs.Program, "of", lambda seed: native_programs.Program(tree, "asyncio", seed == 1, [])
-    )
+    first = ("wait on", "1", 0.25, [("retried", "2", 0.4, [])])
+    write = ("timeout", "4", 0.25, [("transact", "5", 0.4, [])])
+    last = ("wait", "6", 0.8, [("nap", "7", 0.4, []), ("rejected", "8", 1.2, [])])
+    tree = ("wait", "0", 6, [first, ("seq", "3", 0.8, [write, last])])
 
-    assert native_programs.check([0, 1]) == {0: "warned", 1: "stopped"}
+    def program_of(seed):
+        return native_programs.Program(tree, "asyncio", seed == 1, [])
+
+    assert native_programs.check([0, 1], program_of=program_of) == {0: "warned", 1: "stopped"}
 
 
 @pytest.mark.parametrize("strict", [False, True])
