@@ -6,7 +6,7 @@ import json
 import re
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 import pytest
@@ -21,8 +21,10 @@ from tests.cli.commands.task_harness import MARKUP, add, get, invoke, numbers, r
 from tests.core.access.harness import open_secured
 from tests.server.harness import in_thread, open_servers
 from tests.server.http.chromium import CHROMIUM, Chromium
+from tests.support.agents import make_agents, stop_on_exit
 from tests.support.jobs import apply
 from tests.support.waiting import DEADLINE_S, wait_until
+from tests.system.cluster.upgrades import replace, start
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
@@ -205,3 +207,24 @@ def test_worker_stays_listed_on_every_member_after_a_failover(huton_processes):
             huton_processes.kill(killed)
             huton_processes.start(killed)
             wait_until(partial(listed_on, asked))
+
+
+@pytest.mark.long
+def test_announcement_resumes_on_a_member_that_has_lost_its_history(tmp_path):
+    """Otherwise a new worker overlooks the old ones after a rolling upgrade, and a task exceeds its limit."""
+    worker = Announcement("w", 1, 1, "default")
+    old, new = [worker.channel("tasks")], [worker.limiters_channel("tasks"), worker.channel("tasks")]
+
+    with stop_on_exit(agents := make_agents(["a"], tmp_path)), ExitStack() as stack:
+        start(agents)
+        node = stack.enter_context(huton.sync.connect(agents[0].peer, request_timeout=DEADLINE_S))
+        *announcements, other = [stack.enter_context(node.subscribe(*each)) for each in (old, new, [*old, "news"])]
+        for number in range(80):  # The history of a restarted member begins at its last checkpoint.
+            node.bucket("tasks").set(str(number), bytes(500_000))
+        replace(agents[0], agents[0].command)
+
+        with pytest.raises(huton.MessagesLost):
+            other.next(timeout=DEADLINE_S)
+        for each in announcements:
+            with pytest.raises(TimeoutError):
+                each.next(timeout=1)

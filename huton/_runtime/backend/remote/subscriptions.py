@@ -20,6 +20,7 @@ from huton._runtime.backend.waiting.message_cursor import NAMES_MAX, MessageBack
 from huton._runtime.backend.waiting.watch_cursor import KEEP_ALIVE_NS
 from huton._runtime.eventloop.thread_guard import Closed
 from huton._runtime.rpc.client_protocol import ROLLED_BACK_MESSAGE
+from huton._runtime.worker_channels import is_worker_channel
 from huton.core.kv.field_types import LockName, Revision
 from huton.core.replica.channels import Publication
 from huton.errors import MessagesLost, NoLeader
@@ -84,7 +85,9 @@ class ServedSubscription:
         messages: list[Publication] = []
         async with self._lock:
             if not self._is_open:
-                await cursor.open(poll.position)
+                # ``MessagesLost`` would hide a worker for some seconds, and its channels carry no messages.
+                is_worker = not poll.patterns and all(map(is_worker_channel, poll.channels))
+                await cursor.open(None if is_worker else poll.position)
                 self._is_open = True
             if self._is_closed:
                 cursor.close()
