@@ -17,7 +17,7 @@ NAME_BYTES_MAX: Final = 100
 """With this much of a worker's name, the longest names of a bucket and a queue still fit into that of a channel."""
 
 _FIELDS: Final = re.compile(r"([0-9]{1,17}) ([0-9]{1,18}) ([^ ]*) (.+)")
-_ANY_CHANNEL: Final = re.compile(rb"/huton-worker (?:gates [0-9]+\Z|[0-9]+ [0-9]+ )")
+_ANY_CHANNEL: Final = re.compile(rb"/huton-worker (?:gates [0-9]{16}\Z|[0-9]{16} [0-9]+ )")
 
 
 def is_worker_channel(channel: bytes) -> bool:

@@ -212,19 +212,21 @@ def test_worker_stays_listed_on_every_member_after_a_failover(huton_processes):
 @pytest.mark.long
 def test_announcement_resumes_on_a_member_that_has_lost_its_history(tmp_path):
     """Otherwise a new worker overlooks the old ones after a rolling upgrade, and a task exceeds its limit."""
-    worker = Announcement("w", 1, 1, "default")
+    worker = Announcement("w", time.time(), 1, "default")
     old, new = [worker.channel("tasks")], [worker.limiters_channel("tasks"), worker.channel("tasks")]
 
     with stop_on_exit(agents := make_agents(["a"], tmp_path)), ExitStack() as stack:
         start(agents)
         node = stack.enter_context(huton.sync.connect(agents[0].peer, request_timeout=DEADLINE_S))
-        *announcements, other = [stack.enter_context(node.subscribe(*each)) for each in (old, new, [*old, "news"])]
+        announcements = [stack.enter_context(node.subscribe(*each)) for each in (old, new)]
+        others = [stack.enter_context(node.subscribe(*each)) for each in ([*old, "news"], ["a/huton-worker 1 2 b"])]
         for number in range(80):  # The history of a restarted member begins at its last checkpoint.
             node.bucket("tasks").set(str(number), bytes(500_000))
         replace(agents[0], agents[0].command)
 
-        with pytest.raises(huton.MessagesLost):
-            other.next(timeout=DEADLINE_S)
+        for each in others:
+            with pytest.raises(huton.MessagesLost):
+                each.next(timeout=DEADLINE_S)
         for each in announcements:
             with pytest.raises(TimeoutError):
                 each.next(timeout=1)
