@@ -116,12 +116,19 @@ class LimitPromises:
         elif isinstance(change, Release):
             self._started.pop(change.holder, None)
         elif isinstance(change, Start):
+            if self._is_ignored(change):
+                return
             yield from self._check_start(change.holder, now)
         elif not isinstance(change, Cool):
             self._rules.setdefault(change.limit, change.rules)
             self._places[change.holder] = change.limit, change.key
         if isinstance(change, Start | Hold):
             self._started[change.holder] = None
+
+    def _is_ignored(self, start: Start) -> bool:
+        """Return whether *start* comes late, for a job that is blocked again. A limit without slots accepts that."""
+        rules, holder = self._rules[self._places[start.holder][0]], self._holders.get(start.holder)
+        return holder is not None and bool(holder.wait_queue) and not (rules.per_key or rules.total or rules.starts)
 
     def _check_start(self, holder: str, now: int) -> Iterator[str]:
         limit, key = self._places[holder]
