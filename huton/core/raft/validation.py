@@ -42,7 +42,8 @@ CLUSTER_TIME_MAX: Final = 3 << 61
 CLUSTER_TIME_STEP_MAX: Final = 3 << 56
 """The furthest that a received cluster time (the replicated clock) may be ahead of the member's own: 6.8 years.
 
-A member that has no cluster time yet accepts any value up to ``CLUSTER_TIME_MAX`` (219 years).
+A member that has no cluster time yet accepts any value up to ``CLUSTER_TIME_MAX`` (219 years), unless an entry is
+this far ahead of its own message.
 """
 
 ValidationProblem = tuple[str, int]
@@ -61,12 +62,7 @@ def validate_message(state: RaftState, message: Message) -> ValidationProblem | 
     if type(message) is PreVoteReply and message.removed_at > state.log.last_index + ENTRIES_MISSED_MAX:
         return "a removal notice with an implausibly high index", message.removed_at
     if type(message) is AppendEntries:
-        cluster_time = max(message.stamp, message.entries[-1].stamp) if message.entries else message.stamp
-        return (
-            None
-            if cluster_time <= state.cluster_time + CLUSTER_TIME_STEP_MAX
-            else _validate_cluster_time(state, cluster_time)
-        )
+        return _validate_times(state, message)
     if type(message) is AppendEntriesReply and state.role is LEADER and message.term == state.current_term:
         # A leader never truncates its log during its term. But a rejection may answer a delayed AppendEntries from an
         # earlier term, in which this leader's log was longer.
@@ -85,6 +81,15 @@ def validate_snapshot(state: RaftState, event: SnapshotReceived) -> ValidationPr
     if event.snapshot.term > event.term:
         return "a snapshot with a higher term than its sender's", event.snapshot.term
     return _validate_cluster_time(state, event.snapshot.stamp)
+
+
+def _validate_times(state: RaftState, message: AppendEntries) -> ValidationProblem | None:
+    cluster_time = max(message.stamp, message.entries[-1].stamp) if message.entries else message.stamp
+    if cluster_time <= state.cluster_time + CLUSTER_TIME_STEP_MAX:
+        return None
+    if cluster_time - message.stamp > CLUSTER_TIME_STEP_MAX:  # Even a member without a cluster time can notice this.
+        return "an entry that is years ahead of its sender's cluster time", cluster_time
+    return _validate_cluster_time(state, cluster_time)
 
 
 def _validate_cluster_time(state: RaftState, cluster_time: int) -> ValidationProblem | None:

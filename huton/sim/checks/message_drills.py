@@ -98,6 +98,7 @@ class MessageDrills(Check):
         """Check that each limit on a plausible number is exact, because all members must agree on it."""
         time = max(state.cluster_time, state.log.last_cluster_time)
         time_max = time + validation.CLUSTER_TIME_STEP_MAX if time else validation.CLUSTER_TIME_MAX
+        entry_max = time + validation.CLUSTER_TIME_STEP_MAX
         term, index = state.current_term, state.log.last_index
         append = partial(
             AppendEntries, term=term, prev_log_index=index, prev_log_term=term, leader_commit=index, round=0
@@ -109,7 +110,8 @@ class MessageDrills(Check):
                     term=term, granted=False, removed_at=Index(index + validation.ENTRIES_MISSED_MAX + excess)
                 ),
                 append(entries=(), stamp=time_max + excess),
-                append(entries=(Entry(term, EntryKind.NOOP, time_max + excess, b""),), stamp=time),
+                append(entries=(Entry(term, EntryKind.NOOP, time_max + excess, b""),), stamp=time_max),
+                append(entries=(Entry(term, EntryKind.NOOP, entry_max + excess, b""),), stamp=time),
             ]
             for message in messages if term < validation.COUNTER_STEP_MAX else []:
                 if (validation.validate_message(state, message) is not None) != bool(excess):
