@@ -237,7 +237,8 @@ class CommandParser:
     def _parse_bulk_length(self, line: bytes) -> int | None:
         digits = line[1:]
         if line[:1] != b"$":
-            self.failure = f"expected '$', got {line[:1].decode('latin-1')!a}"
+            first = line[:1] or b"\r"  # An empty line begins with its terminator.
+            self.failure = f"expected '$', got {first.decode('latin-1')!a}"
         elif not digits.isdigit():
             self.failure = "invalid bulk length"
         else:

@@ -114,6 +114,7 @@ def test_corrupt_byte_never_crashes_the_parser(command: Command, data: st.DataOb
         (b"*%d\r\n" % (ARGUMENTS_MAX + 1), "invalid multibulk length: a command can have at most 500016 arguments"),
         (b"*00000000000000000001", "invalid multibulk length"),
         (b"*1\r\n:1\r\n", "expected '$', got ':'"),
+        (b"*1\r\n\r\n", "expected '$', got '\\r'"),
         (b"*1\r\n$-1\r\n", "invalid bulk length"),
         (b"*1\r\n$+1\r\n", "invalid bulk length"),
         (b"*1\r\n$ 1\r\n", "invalid bulk length"),
