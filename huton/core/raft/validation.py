@@ -42,8 +42,8 @@ CLUSTER_TIME_MAX: Final = 3 << 61
 CLUSTER_TIME_STEP_MAX: Final = 3 << 56
 """The furthest that a received cluster time (the replicated clock) may be ahead of the member's own: 6.8 years.
 
-A member that has no cluster time yet accepts any value up to ``CLUSTER_TIME_MAX`` (219 years), unless an entry is
-this far ahead of its own message.
+A member that has no cluster time yet accepts any value up to ``CLUSTER_TIME_MAX`` (219 years). It still rejects an
+entry that is more than 6.8 years ahead of the cluster time in the same message.
 """
 
 ValidationProblem = tuple[str, int]
