@@ -70,6 +70,29 @@ def play(seed, steps):
     return harness, rng
 
 
+def follow(harness, promises, *changes):
+    change(harness, *changes)
+    return promises.follow(ChangeLimits(Q, changes), harness.state, harness.state.cluster_time, DATA_VERSION)
+
+
+def test_the_promises_allow_an_early_position_whose_job_the_same_command_replaces():
+    harness, rules = CallHarness(), Rules(total=1)
+    promises = LimitPromises(harness.state)
+    assert follow(harness, promises, put("a", rules, delay=1)) == []
+    harness.state.cluster_time += SECOND
+
+    assert follow(harness, promises, put("b", rules), put("c", rules, delay=1), put("a", rules, delay=SECOND)) == []
+
+
+def test_the_promises_allow_a_late_start_under_a_closed_limit_without_slots():
+    harness = CallHarness()
+    promises = LimitPromises(harness.state)
+    assert follow(harness, promises, Declare("api", Rules(), SECOND), put("a", Rules())) == []
+    (holder,) = ask(harness, HoldersQuery(Q, ("a",)))
+
+    assert follow(harness, promises, Start("a", holder.job)) == []
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_random_commands_keep_the_promises_and_survive_a_restore_and_a_repair(seed):

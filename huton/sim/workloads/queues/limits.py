@@ -157,7 +157,9 @@ class LimitPromises:
                 if holder.position != old.position and name not in released:
                     yield f"{name} has lost its position"
             elif holder.position is not None and delayed and _due_time(holder, state) > min(delayed) + MS:
-                yield f"{name} has a position ahead of an overdue job"
+                may_be_replaced = holder.position <= MS and name in changed  # ``_due_time`` then reads a newer job.
+                if not may_be_replaced:
+                    yield f"{name} has a position ahead of an overdue job"
             for other in () if name in changed and (holder.has_started or changed.count(name) > 1) else waiting:
                 has_gained = other.wait_queue in holder.slots and (old is None or other.wait_queue not in old.slots)
                 if has_gained and _rank(other, other.wait_queue) < _rank(holder, other.wait_queue):
