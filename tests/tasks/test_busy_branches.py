@@ -55,6 +55,32 @@ def test_a_native_sleep_does_not_stop_a_run_whose_code_is_unchanged(case, worker
     assert native_programs.check([0], in_memory=True, program_of=lambda _: program) == {0: "same"}
 
 
+@pytest.mark.parametrize(
+    ("seconds", "has_step"),
+    [(5, False), (5, True), (0.5, False), (0.5, True), (0.1, False), (0.1, True)],
+)
+@in_memory
+def test_another_timeout_around_a_native_sleep_does_not_hide_the_removal_of_an_expired_one(tasks, seconds, has_step):
+    limit = 1
+
+    async def flow(context):
+        answer = asyncio.ensure_future(context.event("answer"))
+        early = asyncio.ensure_future(context.step("early", time.sleep, 2) if has_step else asyncio.sleep(0))
+        await asyncio.wait([asyncio.ensure_future(asyncio.sleep(0.3))], timeout=seconds)
+        await asyncio.sleep(0.3)
+        (done, _), _ = await asyncio.gather(asyncio.wait([answer], timeout=limit), context.step("slow", time.sleep, 2))
+        await asyncio.gather(early, answer)
+        return bool(done)
+
+    run = declare(tasks, "asyncio", flow).enqueue()
+    work(tasks, "asyncio")
+    limit = None
+    run.send("answer")
+    work(tasks, "asyncio")
+
+    assert "has expired, but huton cannot find it in the changed code" in run.info().errors[-1]
+
+
 @pytest.mark.parametrize("style", ["asyncio", "awork"])
 @in_memory
 def test_a_block_that_has_interrupted_a_native_sleep_resumes_once_that_is_a_step(tasks, style):

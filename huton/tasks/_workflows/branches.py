@@ -398,7 +398,8 @@ class Branches:
         delay = BUSY_S if has_work else (self._replay_log.get("suspend_delay") or 0) if doubtful else 0
         self._resting_since = min(self._resting_since, time.monotonic())
         if time.monotonic() < self._resting_since + delay:
-            self._timeouts.note_delay(coroutines)
+            if self._has_waiting_step():
+                self._timeouts.note_delay(coroutines)
             await self._runtime.wait(self._changed, BUSY_POLL_S)
             return
         if delay == BUSY_S:
@@ -485,6 +486,11 @@ class Branches:
 
     def _has_work(self, coroutines: list[Any]) -> bool:
         return bool(self._scheduled.calls) or any(map(is_busy, coroutines))
+
+    def _has_waiting_step(self) -> bool:
+        """Return whether a step is waiting for its turn. A cancelled one is not among ``_parked_steps``."""
+        saved = (event for order, _, event in self._turns if order.phase == STEP)
+        return bool(self._parked_steps) or any(event in self._parked for event in saved)
 
     def _resume(self) -> bool:
         """Resume the first caller whose turn has come, or all that have new steps. Return whether there was one."""

@@ -81,6 +81,10 @@ class _Timeout:
     move: Callable[[float], object] = lambda _: None
     branch: str | None = None
 
+    def has_expired(self) -> bool:
+        """Return whether it has expired. After its deadline, an ``asyncio.wait`` that ended in time looks the same."""
+        return self.has_ended() and self.deadline() < loop_time() + CLOCK_RESOLUTION_S
+
 
 @attrs.define
 class _Timer:
@@ -132,7 +136,8 @@ class Timeouts:
         self._clock = -inf  # The time of the latest outcome.
         self._offset = 0.0  # That time minus the event loop's, when the workflow saw the outcome.
         self._watched: tuple[dict[str, _Timeout], Order, TimeoutSnapshot] | None = None
-        self._delayed: Final[dict[object, str]] = {}  # See ``note_delay``: the function of each, by its subject.
+        self._delayed: dict[object, tuple[str, _Timeout]] = {}  # See ``note_delay``. By subject, with the function.
+        self._expired_early: Final = Counter[str]()  # By function: delayed timeouts that no point has accounted for.
         self._noted: Final[list[str]] = []
         self.update()
 
@@ -154,10 +159,11 @@ class Timeouts:
         return bool(self._timers)
 
     def note_delay(self, coroutines: Iterable[Any]) -> None:
-        """Remember the timeouts that keep running while the replay waits for a busy branch. They may end too early."""
+        """Remember the timeouts that keep running while a busy branch delays a step. They may expire early."""
         if any(point.phase == STEP for point in self._points):
+            self._count_early_expiries()
             running = self._find(coroutines)
-            self._delayed.update((each.subject, name) for name, each in running if self._name_of(each) is None)
+            self._delayed = {each.subject: (name, each) for name, each in running if self._name_of(each) is None}
 
     def begin_wait(self, recorded: RecordedOutcome) -> None:
         self.open_waits[recorded.key] = recorded
@@ -210,7 +216,9 @@ class Timeouts:
             self._missed[order] = snapshot.landmarks
             return
         matches = snapshot.match([function for function, _ in running], [each.branch for _, each in running])
-        early = self._ended_early(snapshot, running) if order.phase == STEP else []
+        self._count_early_expiries()
+        functions = {name: function for name, (_, function, _) in snapshot.timeouts.items() if order.phase == STEP}
+        early = [name for name, function in functions.items() if self._expired_early[function]]
         for position, name in snapshot.reorder(matches, list(self.open_waits), _durations(running)).items():
             if name in stored and self._name_of(timeout := running[position][1]) is None:
                 if name in early and timeout.branch != snapshot.branches.get(name, [None])[0]:
@@ -222,9 +230,13 @@ class Timeouts:
                 self._attempt.matched_timeouts.add(name)
                 self._delayed.pop(timeout.subject, None)
                 del stored[name]
+        for name in early:
+            if name in stored and self._expired_early[functions[name]]:
+                self._expired_early[functions[name]] -= 1
+                del stored[name]
         if not snapshot.waits and order.phase == STEP:
             return  # It may have expired by itself while a branch was busy. ``PathCheck`` notices another path.
-        for name in (each for each in stored if each not in early):
+        for name in stored:
             effect = self._replay_log.get(f"expiry/{name}")
             if effect is None and running:
                 message = "%s cannot find %s in the changed code, so it may start again: use context.timeout"
@@ -235,11 +247,11 @@ class Timeouts:
             ):
                 self._attempt.refuse(mismatch(f"{name} has expired, but huton cannot find it in the changed code"))
 
-    def _ended_early(self, snapshot: TimeoutSnapshot, running: list[tuple[str, _Timeout]]) -> list[str]:
-        """Return the names in *snapshot* that may belong to a timeout that has ended after ``note_delay``."""
-        subjects = {each.subject for _, each in running}
-        functions = {function for subject, function in self._delayed.items() if subject not in subjects}
-        return [name for name, (_, function, _) in snapshot.timeouts.items() if function in functions]
+    def _count_early_expiries(self) -> None:
+        """Count the delayed timeouts that have expired. Call it often, because of ``_Timeout.has_expired``."""
+        for function, timeout in [each for each in self._delayed.values() if each[1].has_ended()]:
+            del self._delayed[timeout.subject]
+            self._expired_early[function] += timeout.has_expired()
 
     def deadlines(self, coroutines: Iterable[Any]) -> list[float]:
         """Return when each running timeout ends on the event loop's clock."""
@@ -283,9 +295,11 @@ class Timeouts:
         self._watched = timeouts, order, snapshot
 
     def note(self) -> None:
-        """End ``show``, and call ``note_expiries``."""
+        """End ``show``, and look for timeouts that have expired by themselves."""
         if self._shown:
             self._hide()
+        if self._delayed:
+            self._count_early_expiries()
         self.note_expiries()
 
     def note_expiries(self) -> None:
@@ -294,8 +308,7 @@ class Timeouts:
             return
         (timeouts, order, snapshot), self._watched = self._watched, None
         for name, timeout in timeouts.items():
-            has_expired = timeout.has_ended() and timeout.deadline() < loop_time() + CLOCK_RESOLUTION_S
-            if has_expired and self._has_room(at_wait=bool(snapshot.waits)):
+            if timeout.has_expired() and self._has_room(at_wait=bool(snapshot.waits)):
                 step = Step(kind="event", name=name, at=time.time(), error=list(EVENT_TIMEOUT), order=order.stored())
                 self._attempt.failures.append(step)
                 self._write_snapshot(order, snapshot)
