@@ -400,7 +400,9 @@ class Application:
         if not self._workers:
             self.deploy()
         runs = [run for run in model.runs if run.id]
-        self._call(lambda: [self._await_end(each) for each in self._waiting])
+        # Each waiting task can take 10 s to find a deadlock, and the run that it awaits is behind all others.
+        timeout = 2 * MAINTENANCE_S + 15 * len(runs + self._waiting)
+        self._call(lambda: [self._await_end(each, timeout) for each in self._waiting])
         deadline = self._cluster.now + 2 * MAINTENANCE_S + 15 * len(runs)
         while any(run.is_open or run.is_active for run in runs) and self._cluster.now < deadline and not model.broken:
             model.tick()
@@ -410,10 +412,10 @@ class Application:
         for run in () if model.broken else runs:
             model.promise("no run is lost", not run.is_open, run)
 
-    def _await_end(self, handle):
+    def _await_end(self, handle, timeout):
         try:
             with suppress(TaskFailed, UnknownRun):
-                handle.result(2 * MAINTENANCE_S)
+                handle.result(timeout)
         except TimeoutError as error:
             self.model.broken.setdefault("a waiting task ends", str(error))
 

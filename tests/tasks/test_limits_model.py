@@ -120,6 +120,13 @@ PINNED = {
         ]
         for pool, bounds, keys in [("the total", {"total": 2}, "xy"), ("a key", {"limit": 2}, "xx")]
     },
+    "a waiting task ends after several deadlocks and a backlog": [
+        do("deploy", named=True, total=3),
+        do("enqueue", keys="xyxyx", kind="polls"),
+        do("enqueue_waiting", keys="xxxx"),
+        do("enqueue", keys="xyxyx", kind="hangs"),
+        do("deploy", limit=2),
+    ],
     "tasks share a named limit": [
         do("deploy", named=True, limit=2, total=3, by=True, workers=2),
         do("enqueue", keys="xxy", kind="slow"),
