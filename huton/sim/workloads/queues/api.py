@@ -193,11 +193,12 @@ class ApiUser(QueueUser):
         lease.end(ending_after(lease, error))
 
     async def _write_fenced(self, job: SimJob) -> None:
-        bucket, value = Bucket(self._backend, FENCED_BUCKET), self._value()
+        bucket, value, start = Bucket(self._backend, FENCED_BUCKET), self._value(), len(self._process.sent)
         await bucket.set(b"job", value, holding=job.token)
-        sent = [command for command in self._process.sent if value in command][-1]
-        conditions = getattr(decode_command(sent), "conditions", ())
-        self._expect("a fenced write", conditions, (LeaseHeld(job.token.name, job.id, job.token.fence),))
+        # Another worker of this process can write the same value meanwhile, or one that contains it.
+        sent = [getattr(decode_command(each), "conditions", ()) for each in self._process.sent[start:] if value in each]
+        expected = (LeaseHeld(job.token.name, job.id, job.token.fence),)
+        self._expect("a fenced write", expected if expected in sent else sent, expected)
 
     async def _finish_in_transaction(self, job: SimJob) -> None:
         async with Transaction(self._backend, finishing=job) as transaction:
