@@ -252,7 +252,9 @@ def play(random, world):
                 world.log.append(f"send {(event := events.pop(random.randrange(len(events))))}")
                 run.send(event, "sent")
         verdict = world.predict(tasks, run)
-        assert verdict == "same" if is_pristine else verdict != "broken"
+        # A block that has expired ends at an added step, so the replay skips the native timeouts after that step.
+        expected = ("same", "unused records") if counts["unused records", False] else ("same",)
+        assert verdict in expected if is_pristine else verdict != "broken"
         world.log.append(edit := random.choice(EDITS))
         deployed = world.deploy(edited := author.edit(program, edit))[0]
         verdict, has_stopped = world.predict(deployed, run), world.work(deployed, run)

@@ -270,7 +270,7 @@ def test_reordered_branches_keep_their_deadlines(tasks, style, limit):
 
 
 @slow
-@pytest.mark.parametrize("seed", range(8, 20))
+@pytest.mark.parametrize("seed", [*range(8, 20), 5590342])
 def test_random_edits_keep_the_promise(seed):
     assert random_deployments.check_seed(seed).total() == random_deployments.ROUNDS
 
