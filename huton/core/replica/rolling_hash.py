@@ -16,10 +16,9 @@ from huton.core.kv.machine import BATCH_TOTAL_PREFIXES
 from huton.core.raft.types import Configuration
 from huton.core.statemachine import RESERVED_PREFIX, StateReader
 from huton.core.storage.overlay import Overlay
-from huton.core.wire.comparison import COMPARISON_SINCE
+from huton.core.wire.comparison import COMPARISON_SINCE, HASH_MASK
 
 HASH_KEY: Final = RESERVED_PREFIX + b"h"
-HASH_MASK: Final = (1 << 60) - 1
 
 SAMPLES_MAX: Final = 16
 """A member that lags by more intervals than this is compared once it has caught up."""

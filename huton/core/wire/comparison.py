@@ -9,6 +9,9 @@ import attrs
 COMPARISON_SINCE: Final = 10
 """The first data version at which members hash their changes and accept a ``StateReport``."""
 
+HASH_MASK: Final = (1 << 60) - 1
+"""The highest rolling hash. A report with a higher one is corrupt, and would start a dispute between equal states."""
+
 
 @attrs.frozen(kw_only=True)
 class ScanResult:

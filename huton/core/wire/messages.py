@@ -24,7 +24,7 @@ from huton.core.raft.types import CONFIGURATION, Entry
 from huton.core.raft.validation import COUNT_BITS, NUMBER_BITS
 from huton.core.wire.autopilot import PhaseApproved, PhaseReport
 from huton.core.wire.codec import Codec
-from huton.core.wire.comparison import StateReport
+from huton.core.wire.comparison import HASH_MASK, StateReport
 from huton.core.wire.forwarding import (
     ForwardReads,
     ForwardWrites,
@@ -183,7 +183,7 @@ def _state_report_in_range(message: StateReport) -> bool:
         counts, values = counts | index, values | value
     if message.scan is not None:
         counts |= message.scan.index | message.scan.records
-    return _fit_count_bits(counts) and _fit_number_bits(values)
+    return _fit_count_bits(counts) and 0 <= values <= HASH_MASK
 
 
 _CODEC: Final = Codec[PeerMessage](

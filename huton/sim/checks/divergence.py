@@ -8,9 +8,8 @@ from huton.core.raft.events import Timeout
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import RecoveredState, Snapshot
 from huton.core.replica import Event, Receive, StatesDiffer
-from huton.core.replica.rolling_hash import HASH_MASK
 from huton.core.statemachine import StateReader
-from huton.core.wire.comparison import StateReport
+from huton.core.wire.comparison import HASH_MASK, StateReport
 from huton.core.wire.forwarding import PeerMessage
 from huton.sim.base_check import Check
 from huton.sim.reference_quorum import is_quorum

@@ -18,6 +18,7 @@ from huton.core.raft.types import DATA_VERSION, Configuration, Entry, EntryKind,
 from huton.core.replica import Send
 from huton.core.statemachine import StateReader
 from huton.core.wire.bootstrap import BootstrapDecided, BootstrapNotice, decode_bootstrap, encode_bootstrap
+from huton.core.wire.comparison import HASH_MASK, StateReport
 from huton.core.wire.forwarding import PeerMessage, WriteAnswers
 from huton.core.wire.frames import FrameKind, FrameReader, encode_frame
 from huton.core.wire.messages import (
@@ -73,6 +74,8 @@ class MessageDrills(Check):
             self._expect_refusal(decode_message, payload[:1] + msgspec.msgpack.encode(damaged))
         if count == 1:
             self._drill_frame(payload)
+        if type(message) is StateReport:
+            self._expect_refusal(decode_message, encode_message(attrs.evolve(message, hashes=((1, HASH_MASK + 1),))))
         if type(message) is WriteAnswers and message.applied is not None:
             for protocol, version in product(
                 (APPLIED_SINCE - 1, APPLIED_SINCE), (RELAYED_APPLIED_SINCE - 1, RELAYED_APPLIED_SINCE)

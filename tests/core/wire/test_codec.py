@@ -62,7 +62,7 @@ from huton.core.wire.bootstrap import (
     decode_bootstrap,
     encode_bootstrap,
 )
-from huton.core.wire.comparison import ScanResult, StateReport
+from huton.core.wire.comparison import HASH_MASK, ScanResult, StateReport
 from huton.core.wire.forwarding import (
     ForwardReads,
     ForwardWrites,
@@ -219,7 +219,7 @@ CLASSES: dict[type[Any], st.SearchStrategy[Any]] = {
         StateReport,
         applied=counted,
         since=counted,
-        hashes=st.lists(st.tuples(counted, numbers), max_size=3).map(tuple),
+        hashes=st.lists(st.tuples(counted, st.integers(0, HASH_MASK)), max_size=3).map(tuple),
         scan=st.none() | st.builds(ScanResult, index=counted, records=counted, digest=st.binary()),
         is_scanning=st.booleans(),
         wants_scan=st.booleans(),
