@@ -101,8 +101,10 @@ def hung_processes():
 
 
 def is_alive(pid):
+    """The main thread can be a zombie while others still exit. The parent learns of the exit only after the last."""
     with suppress(OSError):
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
+        status = Path(f"/proc/{pid}/status").read_text()
+        return "State:\tZ" not in status or int(status.split("Threads:")[1].split()[0]) > 1
     return False
 
 
