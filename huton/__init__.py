@@ -10,7 +10,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from huton import _moved
+from huton import _moved  # noqa: F401  # It installs the finder that stored pickles need
 
 if TYPE_CHECKING:
     from huton import aio as aio
@@ -109,13 +109,11 @@ if TYPE_CHECKING:
     from huton.errors import MessagesLost as MessagesLost
     from huton.errors import NameTaken as NameTaken
     from huton.errors import NoLeader as NoLeader
-    from huton.errors import NoRoom as NoRoom
     from huton.errors import NoSpace as NoSpace
     from huton.errors import NotAnInteger as NotAnInteger
     from huton.errors import NotCertified as NotCertified
     from huton.errors import NotShared as NotShared
     from huton.errors import NotUpgraded as NotUpgraded
-    from huton.errors import OrderRefused as OrderRefused
     from huton.errors import OutcomeUnknown as OutcomeUnknown
     from huton.errors import OutdatedCopy as OutdatedCopy
     from huton.errors import Overloaded as Overloaded
@@ -124,7 +122,6 @@ if TYPE_CHECKING:
     from huton.errors import ReadOnly as ReadOnly
     from huton.errors import RemoteError as RemoteError
     from huton.errors import RequestError as RequestError
-    from huton.errors import RunsElsewhere as RunsElsewhere
     from huton.errors import SafetyViolation as SafetyViolation
     from huton.errors import SessionExpired as SessionExpired
     from huton.errors import StorageError as StorageError
@@ -199,7 +196,6 @@ _HOMES = {
     "Mirror": "huton._api.mirror",
     "NameTaken": "huton.errors",
     "NoLeader": "huton.errors",
-    "NoRoom": "huton.errors",
     "NoSpace": "huton.errors",
     "Node": "huton._api.node",
     "NodeProtocol": "huton._api.protocols",
@@ -208,7 +204,6 @@ _HOMES = {
     "NotCertified": "huton.errors",
     "NotShared": "huton.errors",
     "NotUpgraded": "huton.errors",
-    "OrderRefused": "huton.errors",
     "OutcomeUnknown": "huton.errors",
     "OutdatedCopy": "huton.errors",
     "Overloaded": "huton.errors",
@@ -222,7 +217,6 @@ _HOMES = {
     "ReadOnly": "huton.errors",
     "RemoteError": "huton.errors",
     "RequestError": "huton.errors",
-    "RunsElsewhere": "huton.errors",
     "SafetyViolation": "huton.errors",
     "SessionExpired": "huton.errors",
     "SetView": "huton._api.collections.views_and_transactions",
@@ -273,7 +267,7 @@ import_module("huton._util.system.exit_handlers")  # It registers its handler be
 if not TYPE_CHECKING:  # Hidden from type checkers, so that they reject names that are not imported above.
 
     def __getattr__(name: str) -> object:
-        if name in _FACADES or f"huton.{name}" in _moved.MOVED:
+        if name in _FACADES:
             return import_module(f"huton.{name}")
         if name == "__version__":
             from importlib import metadata

@@ -71,13 +71,11 @@ __all__ = [
     "MessagesLost",
     "NameTaken",
     "NoLeader",
-    "NoRoom",
     "NoSpace",
     "NotAnInteger",
     "NotCertified",
     "NotShared",
     "NotUpgraded",
-    "OrderRefused",
     "OutcomeUnknown",
     "OutdatedCopy",
     "Overloaded",
@@ -86,7 +84,6 @@ __all__ = [
     "ReadOnly",
     "RemoteError",
     "RequestError",
-    "RunsElsewhere",
     "SafetyViolation",
     "SessionExpired",
     "StorageError",
@@ -359,7 +356,7 @@ class SafetyViolation(HutonError):
     """A guarantee in Figure 3 of the Raft paper was violated. The node must stop."""
 
 
-# The names of these classes before version 0.6.
+# The names of these classes in RPC replies, in the errors of stored runs, and in stored pickles.
 OrderRefused = AdminRequestRefused
 RunsElsewhere = DuplicateMember
 NoRoom = NoSpace

@@ -252,12 +252,12 @@ Durations are seconds or a `timedelta`.
 
 | Option | Default | Meaning |
 |---|---|---|
-| `retention` (`result_ttl`) | 7 days | How long a result is kept, or `None` for no limit |
+| `retention` | 7 days | How long a result is kept, or `None` for no limit |
 | `lease` | 30 | When the task of a dead worker goes to another one. Workers renew the lease, so tasks can run longer |
 | `tries` | 3 | The number of errors after which a task has failed, up to 100 |
-| `retry_if` (`retry_on`) | `[]` | Which exceptions to retry: classes, a predicate, or dotted paths |
+| `retry_if` | `[]` | Which exceptions to retry: classes, a predicate, or dotted paths |
 | `backoff` | `(1, 600)` | The delay before the first retry, and the limit up to which it doubles |
-| `timeout` (`time_limit`) | `None` | How long one try may take, before it ends with `huton.tasks.TaskTimeout` |
+| `timeout` | `None` | How long one try may take, before it ends with `huton.tasks.TaskTimeout` |
 | `time_limits` | `{}` | Limits for single tasks, such as `{"mysite.tasks.report": 3600}` |
 | `own_loop` | `[]` | The paths of async tasks that block, and need their own event loop |
 | `periodic` | `{}` | The [periodic tasks](../../guide/django.md#periodic-tasks) |
@@ -304,9 +304,9 @@ All runtimes raise the same errors. Indentation shows inheritance.
 
 ::: huton AddressUnavailable AdminRequestRefused BackupUnavailable Closed CommandFailed CompareFailed ConfigError
 Conflict CorruptRecord DirectoryLocked DuplicateMember FormatTooNew FrameError HutonError InvalidRequest LeaseLost
-LockLost LockTaken MemberRemoved MessagesLost NameTaken NoLeader NoRoom NoSpace NotAnInteger NotCertified NotShared
-NotUpgraded OrderRefused OutcomeUnknown OutdatedCopy Overloaded OversizedValue PermissionDenied ReadOnly RemoteError
-RequestError RunsElsewhere
+LockLost LockTaken MemberRemoved MessagesLost NameTaken NoLeader NoSpace NotAnInteger NotCertified NotShared
+NotUpgraded OutcomeUnknown OutdatedCopy Overloaded OversizedValue PermissionDenied ReadOnly RemoteError
+RequestError
 SafetyViolation SessionExpired StorageError StorageFull ValueTooLarge ViewExpired WrongCluster WrongIdentity
 WrongProcess WrongThread WrongType
 """,

@@ -54,8 +54,8 @@ Items = Mapping[str, V] | Mapping[bytes, V] | Mapping[Key, V]
 Ttl = Seconds | Literal["keep"]
 """A key's time to live; "keep" preserves its current expiry."""
 
-ExpireWhen = Literal["no-ttl", "has-ttl", "longer", "shorter", "has-ttl-shorter"] | ExpireCondition
-"""The values of the ``when`` argument of ``Bucket.expire``. Each condition has a preferred and an older name."""
+ExpireWhen = Literal["no-ttl", "has-ttl", "longer", "shorter", "has-ttl-shorter"]
+"""The values of the ``when`` argument of ``Bucket.expire``."""
 
 EXPIRE_CONDITIONS: Final[Mapping[str, ExpireCondition]] = {
     "no-ttl": "endless",
@@ -64,7 +64,7 @@ EXPIRE_CONDITIONS: Final[Mapping[str, ExpireCondition]] = {
     "shorter": "later",
     "has-ttl-shorter": "limited-later",
 }
-"""Maps the preferred name of each ``when`` condition of ``Bucket.expire`` to its older name, used in the Raft log."""
+"""Maps each ``when`` condition of ``Bucket.expire`` to its name in the Raft log."""
 
 TIMEOUT_S_MAX: Final = TTL_NS_MAX // 10**9
 """The longest timeout: 146 years. A longer timeout, including infinity, is reduced to this value."""
@@ -84,17 +84,14 @@ def parse_write_ttl(ttl: Ttl | None) -> tuple[int | None, bool]:
 def parse_expire_when(when: ExpireWhen | None) -> ExpireCondition | None:
     """Convert *when*, the condition argument of ``Bucket.expire``, to the spelling that the Raft log stores.
 
-    Each condition has a current and an older spelling, and the log uses the older one: "no-ttl" becomes "endless".
-
     Raises:
         InvalidRequest: *when* is not a known condition.
     """
     argument: object = to_builtin(when)
     if argument is None:
         return None
-    for preferred, stored in EXPIRE_CONDITIONS.items():
-        if type(argument) is str and argument in (preferred, stored):
-            return stored
+    if type(argument) is str and argument in EXPIRE_CONDITIONS:
+        return EXPIRE_CONDITIONS[argument]
     expected = ", ".join([repr(name) for name in EXPIRE_CONDITIONS])
     raise InvalidRequest(f"when is {describe_value(argument)}: expected {expected} or None")
 

@@ -7,7 +7,7 @@ import attrs
 from huton._util.public import public
 
 
-@public("huton.api.pickling")  # Version 0.3 loads the class from there.
+@public("huton.api.pickling")  # Stored pickles have this name.
 @attrs.frozen
 class NodeHandle:
     """Everything that another process needs in order to reach a node's cluster, except the credentials.

@@ -133,7 +133,7 @@ class TypedCodec:
         return exact.encode_comparable(value) if self._is_plain else self.encode_plain(value)
 
     def encode_plain(self, value: object) -> bytes:
-        """Encode without a patch, as version 0.4 does."""
+        """Encode without a patch."""
         self._check_class(value)
         self._decode(data := self._encode(value))
         return data

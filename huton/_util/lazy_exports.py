@@ -10,19 +10,14 @@ import sys
 from collections.abc import Callable
 from importlib import import_module
 
-from huton._moved import MOVED
-
 
 def lazy_exports(package: str, *modules: str) -> Callable[[str], object]:
     """Return a ``__getattr__`` function that resolves the names in the ``__all__`` of *package*.
 
     The function imports the package's *modules* in order until one has the name, so list the cheapest modules first.
-    It also resolves the old names of the package's modules that have moved.
     """
 
     def resolve(name: str) -> object:
-        if f"{package}.{name}" in MOVED:
-            return import_module(f"{package}.{name}")
         if name in sys.modules[package].__all__:
             for module_name in modules:
                 module = import_module(f"{package}.{module_name}")

@@ -1,4 +1,4 @@
-"""Preferred names and their older equivalents."""
+"""Public names that the log and the RPC spell differently."""
 
 from __future__ import annotations
 
@@ -18,14 +18,15 @@ from tests.runtime.backend.fake_backend import FakeBackend, run_now
 pytestmark = pytest.mark.real_time
 
 
-def test_preferred_names_equal_older_names_and_leave_the_wire_format_unchanged(tmp_path: Path) -> None:
+def test_public_names_leave_the_wire_format_unchanged(tmp_path: Path) -> None:
     """Replies and log entries must keep the older names, which released versions expect."""
     for preferred, older in (
         (huton.AdminRequestRefused, "OrderRefused"),
         (huton.DuplicateMember, "RunsElsewhere"),
         (huton.NoSpace, "NoRoom"),
     ):
-        assert preferred is getattr(huton, older)
+        assert preferred is getattr(huton.errors, older)
+        assert not hasattr(huton, older)
         assert preferred.__name__ != older
         assert error_reply(1, preferred("message"), 0).error == older
         assert type(error_from_name(older, "message")) is preferred
@@ -39,9 +40,10 @@ def test_preferred_names_equal_older_names_and_leave_the_wire_format_unchanged(t
         ("shorter", "later"),
         ("has-ttl-shorter", "limited-later"),
     ):
-        for spelling in (when, stored):
-            run_now(Bucket(ReplicaBackend(backend), b"b").expire("k", 5, when=spelling))
-            assert decode_command(backend.submitted[-1]).when == stored
+        run_now(Bucket(ReplicaBackend(backend), b"b").expire("k", 5, when=when))
+        assert decode_command(backend.submitted[-1]).when == stored
+        with pytest.raises(huton.InvalidRequest, match=f"expected .*'{when}'"):
+            run_now(Bucket(ReplicaBackend(backend), b"b").expire("k", 5, when=stored))
     bucket = Bucket(ReplicaBackend(backend), b"b")
     run_now(bucket.set("k", b"", ttl=50))
     assert [run_now(bucket.expire("k", 70, when=when)) for when in ("shorter", "longer")] == [False, True]

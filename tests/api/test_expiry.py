@@ -79,8 +79,8 @@ async def test_ttl_can_be_changed(tmp_path: Path) -> None:
         assert (await bucket.ttl("k"), await bucket.expire("k", 5), await bucket.persist("k")) == (None, False, False)
         revision = await bucket.set("k", b"1", ttl=5000)
 
-        assert not await bucket.expire("k", 7000, when="later")
-        assert await bucket.expire("k", 7000, when="sooner", expected_revision=revision)
+        assert not await bucket.expire("k", 7000, when="shorter")
+        assert await bucket.expire("k", 7000, when="longer", expected_revision=revision)
         assert 6000 < (await bucket.ttl("k") or 0) <= 7000
         await bucket.compare_and_set("k", b"2", expected_revision=revision, ttl="keep")
         assert await bucket.increment("k", ttl=5) == 3

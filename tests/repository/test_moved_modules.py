@@ -1,4 +1,4 @@
-"""The module names of earlier releases are aliases of the new modules."""
+"""The module names that stored pickles, values and runs contain are aliases of the current modules."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_no_old_name_hides_a_module() -> None:
     assert [path for path in paths if path.with_suffix(".py").exists() or (path / "__init__.py").exists()] == []
 
 
-@pytest.mark.parametrize("name", ["huton.raft.missing", "huton.storage.missing", "huton.node.backups.missing"])
+@pytest.mark.parametrize("name", ["huton.kv.missing", "huton.api.collections.missing", "huton.raft"])
 def test_an_unknown_module_of_an_old_package_is_not_found(name: str) -> None:
     assert find_spec(name) is None
     with pytest.raises(ModuleNotFoundError, match=f"No module named '{name}'") as caught:
@@ -52,33 +52,15 @@ def test_an_unknown_module_of_an_old_package_is_not_found(name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.real_time
-@pytest.mark.parametrize(
-    "program",
-    [
-        "import huton.raft.types; assert huton.raft.types.Member is huton.core.raft.types.Member",
-        "from huton import raft; assert raft.Raft and 'types' in dir(raft)",
-        "from huton.storage import lmdb, memory; assert lmdb.LmdbStorage and memory.MemoryStorage",
-        "import huton.replica; assert huton.storage.interface.Birth",
-        "import huton.tasks; assert huton.tasks.attempt.CurrentRun and not hasattr(huton.tasks, 'missing')",
-        "import huton.testing; assert huton.testing.cooperative_thread.StuckProgram",
-        "from huton.statemachine import *; assert StateMachine",
-        "from huton.wire import *; assert PeerMessage and encode_message and decode_message",
-        "from huton.bootstrap import *; assert BootstrapProtocol",
-        "from importlib.util import find_spec; assert find_spec('huton.raft.effects')",
-        "import runpy; runpy.run_module('huton.server.shared_process', run_name='__main__')",
-    ],
-)
-def test_each_form_of_import_works_in_a_new_process(program: str) -> None:
-    run("-c", program)
-
-
-@pytest.mark.slow
-@pytest.mark.real_time
 def test_a_leftover_folder_does_not_hide_an_old_package(tmp_path: Path) -> None:
     """Neither git nor every installer removes the ``__pycache__`` of a package that has moved."""
-    (tmp_path / "replica/__pycache__").mkdir(parents=True)
+    (tmp_path / "runs/__pycache__").mkdir(parents=True)
 
-    run("-c", "import huton, sys; huton.__path__.append(sys.argv[1]); from huton.replica import Replica", str(tmp_path))
+    run(
+        "-c",
+        "import huton, sys; huton.__path__.append(sys.argv[1]); from huton.runs.records import Call",
+        str(tmp_path),
+    )
 
 
 def test_a_stored_value_can_name_a_class_by_its_old_module(monkeypatch: pytest.MonkeyPatch) -> None:

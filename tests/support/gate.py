@@ -50,7 +50,6 @@ DEFERRED = (
     *_files("system/deployment", "haproxy kubernetes sharding"),
     "repository/test_docs.py::test_the_examples_of_a_page",
     "repository/test_conventions.py::test_there_are_no_import_cycles",
-    "repository/test_moved_modules.py::test_each_form_of_import_works_in_a_new_process",
 
     # Options, output and limits of the interfaces, and their use of memory and time.
     *_files("api", "arguments"),

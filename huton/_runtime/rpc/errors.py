@@ -11,7 +11,7 @@ from huton.core.wire.rpc import ClientChallenge, ClientProof, ClientReply, compu
 from huton.errors import CommandFailed, HutonError, OversizedValue, RequestError, command_failed, stable_name
 
 _ERRORS_BY_NAME: Final[Mapping[str, type[HutonError]]] = {
-    **{name: getattr(errors, name) for name in errors.__all__ if isinstance(getattr(errors, name), type)},
+    **{name: kind for name, kind in vars(errors).items() if isinstance(kind, type) and issubclass(kind, HutonError)},
     "Overtaken": Overtaken,
     "SessionOver": SessionOver,
 }

@@ -30,7 +30,6 @@ from huton.core.raft.types import (
 from huton.core.statemachine import StateReader
 
 __all__ = [
-    "Birth",
     "ClockRecord",
     "ClusterInfo",
     "FreeSpace",
@@ -72,10 +71,6 @@ class ClusterInfo:
 
     cluster_id: bytes
     configuration: Configuration
-
-
-Birth = ClusterInfo
-"""The name of ``ClusterInfo`` before version 0.3."""
 
 
 class PinnedState(StateReader, Protocol):

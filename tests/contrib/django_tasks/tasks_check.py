@@ -354,7 +354,7 @@ def test_a_task_that_version_0_3_has_finished_leaves_the_index(shop):
 
 @pytest.mark.parametrize("pool", ["threads", "async"])
 def test_a_task_fails_at_its_time_limit(shop, pool):
-    with with_options(time_limit=0.1, time_limits={f"{SHOP}.tasks.nap": None}):
+    with with_options(timeout=0.1, time_limits={f"{SHOP}.tasks.nap": None}):
         results = [shop.overrun.enqueue(), shop.wait_in_coroutine.enqueue("never"), shop.nap.enqueue(0.2)]
         burst("--pool", pool)
 
@@ -455,7 +455,7 @@ def test_on_commit_enqueues_only_after_a_commit(shop):
     ("entry", "expected"),
     [
         ({}, ""),
-        ({"LOCATION": "h1:7420", "OPTIONS": {"token": "t", "retry_on": ["socket.gaierror"], "result_ttl": None}}, ""),
+        ({"LOCATION": "h1:7420", "OPTIONS": {"token": "t", "retry_if": ["socket.gaierror"], "retention": None}}, ""),
         ({"LOCATION": ""}, "E001 LOCATION"),
         (
             {"OPTIONS": {"leese": 5}},
@@ -463,18 +463,18 @@ def test_on_commit_enqueues_only_after_a_commit(shop):
         ),
         ({"OPTIONS": {"lease": math.nan}}, "E001 OPTIONS: lease"),
         ({"OPTIONS": {"tries": 0}}, "E001 OPTIONS: tries"),
-        ({"OPTIONS": {"result_ttl": "1d"}}, "E001 OPTIONS: result_ttl"),
+        ({"OPTIONS": {"retention": "1d"}}, "E001 OPTIONS: retention"),
         ({"OPTIONS": {"backoff": (9, 1)}}, "E001 OPTIONS: backoff"),
-        ({"OPTIONS": {"retry_on": int}}, "E001 OPTIONS: retry_on"),
+        ({"OPTIONS": {"retry_if": int}}, "E001 OPTIONS: retry_if"),
         ({"OPTIONS": {"retry_if": [callable]}}, "E001 OPTIONS: retry_if"),
         ({"OPTIONS": {"retry_if": asyncio.sleep}}, "E001 OPTIONS: retry_if"),
         ({"OPTIONS": {"retry_if": lambda: True}}, "E001 OPTIONS: retry_if: the predicate must take one argument"),
         ({"OPTIONS": {"retry_if": isinstance}}, "E001 OPTIONS: retry_if: the predicate must take one argument"),
         ({"OPTIONS": {"retry_if": max}}, ""),  # It has no signature.
         ({"OPTIONS": {"timeouts": {}}}, "E001 OPTIONS: 'timeouts' is not an option; did you mean 'time_limits'"),
-        ({"OPTIONS": {"timeout": 1, "time_limit": 2}}, "E001 OPTIONS: time_limit is another name for timeout"),
-        ({"OPTIONS": {"retry_on": ["os.Missing"]}}, "E001 OPTIONS: retry_on: cannot import"),
-        ({"OPTIONS": {"time_limit": 0}}, "E001 OPTIONS: time_limit"),
+        ({"OPTIONS": {"result_ttl": 2}}, "E001 OPTIONS: 'result_ttl' is not an option"),
+        ({"OPTIONS": {"retry_if": ["os.Missing"]}}, "E001 OPTIONS: retry_if: cannot import"),
+        ({"OPTIONS": {"timeout": 0}}, "E001 OPTIONS: timeout"),
         ({"OPTIONS": {"time_limits": {"os.missing": 1}}}, "E001 OPTIONS: time_limits: cannot import"),
         ({"OPTIONS": {"periodic": ["a"]}}, "E001 OPTIONS: periodic: expected a dict"),
         (
@@ -498,16 +498,15 @@ def test_the_checks_explain_wrong_settings(shop, entry, expected):
 
 def test_durations_may_be_timedeltas():
     minute = timedelta(minutes=1)
-    given = {"lease": minute, "result_ttl": 2 * minute, "backoff": (minute, 3 * minute)}
+    given = {"lease": minute, "retention": 2 * minute, "backoff": (minute, 3 * minute)}
 
     options = parse_task_options({"LOCATION": "unused", "OPTIONS": given})
 
     assert (options.lease, options.retention, options.backoff) == (60, 120, (60, 180))
 
 
-@pytest.mark.parametrize("names", [("timeout", "retention"), ("time_limit", "result_ttl")])
-def test_options_have_the_names_of_huton_tasks_and_their_old_ones(names):
-    options = parse_task_options({"LOCATION": "unused", "OPTIONS": dict(zip(names, (5, None), strict=True))})
+def test_options_have_the_names_of_huton_tasks():
+    options = parse_task_options({"LOCATION": "unused", "OPTIONS": {"timeout": 5, "retention": None}})
 
     assert (options.timeout, options.retention) == (5, None)
 

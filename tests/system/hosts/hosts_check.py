@@ -180,8 +180,8 @@ def test_gevent_gets_advice(site, options):
 
 OLD_NAMES = """
 import pathlib, pickle
-import huton.raft.effects, huton.raft.events, huton.raft.types, huton.replica, huton.statemachine
-import huton.storage.interface, huton.storage.memory
+import huton.core.raft.effects, huton.core.raft.events, huton.core.raft.types, huton.core.replica, huton.core.statemachine
+import huton.core.storage.interface, huton.core.storage.memory
 
 for file in pathlib.Path().glob("*.pickle"):
     print(type(pickle.loads(pickle.dumps(pickle.loads(file.read_bytes())))))

@@ -30,8 +30,6 @@ DEFAULTS: Final[Mapping[str, object]] = {
     "unknown_task_wait": 86_400,
 }
 
-OLD_NAMES: Final = {"retention": "result_ttl", "retry_if": "retry_on", "timeout": "time_limit"}
-"""The names that these options had before version 0.6. Both are accepted."""
 
 TASK_TRIES_MAX: Final = 100
 """The highest value of the option ``tries``. A result lists the error of every try."""
@@ -117,19 +115,18 @@ def parse_task_options(params: Mapping[str, object]) -> TaskOptions:
     given = {**DEFAULTS, **options_of(params)}
     if "timeouts" in given:  # The closest spelling, ``timeout``, takes no dict.
         raise ImproperlyConfigured("OPTIONS: 'timeouts' is not an option; did you mean 'time_limits'?")
-    retention, retry_if, timeout = (_name_used(params, name) for name in ("retention", "retry_if", "timeout"))
-    tries = given["tries"]
+    tries, retention = given["tries"], given["retention"]
     if type(tries) is not int or not 1 <= tries <= TASK_TRIES_MAX:
         raise ImproperlyConfigured(f"OPTIONS: tries: expected a whole number from 1 to {TASK_TRIES_MAX}, got {tries!r}")
     options = TaskOptions(
-        nodes=parse_nodes(params.get("LOCATION", ""), params, (*DEFAULTS, *OLD_NAMES.values())),
+        nodes=parse_nodes(params.get("LOCATION", ""), params, tuple(DEFAULTS)),
         bucket=parse_bucket(given["bucket"]),
-        retention=None if given[retention] is None else _parse_seconds(retention, given[retention], 1, CENTURY_S),
+        retention=None if retention is None else _parse_seconds("retention", retention, 1, CENTURY_S),
         lease=_parse_seconds("lease", given["lease"], 1, DAY_S),
         tries=tries,
-        retry_if=_parse_retry_if(retry_if, given[retry_if]),
+        retry_if=_parse_retry_if(given["retry_if"]),
         backoff=_parse_backoff(given["backoff"]),
-        timeout=_parse_limit(timeout, given[timeout]),
+        timeout=_parse_limit("timeout", given["timeout"]),
         time_limits={
             path: _parse_limit(f"time_limits: {path}", limit)
             for path, limit in _parse_dict("time_limits", given["time_limits"]).items()
@@ -147,14 +144,6 @@ def parse_task_options(params: Mapping[str, object]) -> TaskOptions:
     except ValueError as error:
         raise ImproperlyConfigured(f"QUEUES: {error}") from None
     return options
-
-
-def _name_used(params: Mapping[str, object], name: str) -> str:
-    """Return the old name of the option *name* if *params* uses that, and otherwise *name*."""
-    given, old = options_of(params), OLD_NAMES[name]
-    if name in given and old in given:
-        raise ImproperlyConfigured(f"OPTIONS: {old} is another name for {name}: remove one of them")
-    return old if old in given else name
 
 
 def _parse_seconds(name: str, value: object, lowest: float, highest: int) -> float:
@@ -210,23 +199,23 @@ def _parse_backoff(value: object) -> tuple[float, float]:
     raise ImproperlyConfigured(f"OPTIONS: backoff: expected the first and the longest delay, got {value!r}")
 
 
-def _parse_retry_if(name: str, value: object) -> Callable[[BaseException], object]:
+def _parse_retry_if(value: object) -> Callable[[BaseException], object]:
     items = value if isinstance(value, list | tuple) else [value]
     classes = []
     for item in items:
         try:
             found = import_string(item) if isinstance(item, str) else item
         except ImportError as error:
-            raise ImproperlyConfigured(f"OPTIONS: {name}: cannot import {item!r}: {error}") from None
+            raise ImproperlyConfigured(f"OPTIONS: retry_if: cannot import {item!r}: {error}") from None
         if isinstance(found, type) and issubclass(found, BaseException):
             classes.append(found)
         elif item is value and _is_predicate(found):
             if not _takes_one_argument(found):
-                raise ImproperlyConfigured(f"OPTIONS: {name}: the predicate must take one argument, the exception")
+                raise ImproperlyConfigured("OPTIONS: retry_if: the predicate must take one argument, the exception")
             return found
         else:
             expected = "exception classes or one plain predicate, or their dotted paths"
-            raise ImproperlyConfigured(f"OPTIONS: {name}: expected {expected}, got {item!r}")
+            raise ImproperlyConfigured(f"OPTIONS: retry_if: expected {expected}, got {item!r}")
     return lambda raised: isinstance(raised, tuple(classes))
 
 

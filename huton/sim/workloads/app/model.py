@@ -169,15 +169,15 @@ class BucketState:
             return False
         has_ttl, expiry = old.expiry != NEVER, self.expiry_after(ttl)
         match when:
-            case "no-ttl" | "endless":
+            case "no-ttl":
                 allowed = not has_ttl
-            case "has-ttl" | "limited":
+            case "has-ttl":
                 allowed = has_ttl
-            case "longer" | "sooner":
+            case "longer":
                 allowed = expiry > old.expiry
-            case "shorter" | "later":
+            case "shorter":
                 allowed = expiry < old.expiry
-            case "has-ttl-shorter" | "limited-later":
+            case "has-ttl-shorter":
                 allowed = has_ttl and expiry < old.expiry
             case _:
                 allowed = True

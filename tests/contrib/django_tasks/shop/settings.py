@@ -23,7 +23,7 @@ TASKS = {
         **HUTON,
         "QUEUES": ["default", "mail"],
         "OPTIONS": {
-            "retry_on": [ConnectionError],
+            "retry_if": [ConnectionError],
             "backoff": (0, 0),
             "time_limits": {f"{__package__}.tasks.overrun": 0.2},
         },
@@ -36,9 +36,9 @@ TASKS = {
             "tries": TRIES,
             "lease": LEASE_S,
             "backoff": (0, 0),
-            "retry_on": [TaskTimeout],
+            "retry_if": [TaskTimeout],
             "time_limits": {f"tests.tasks.pool_jobs.{name}": seconds for name, seconds in TIME_LIMITS.items()},
         },
     },
-    "forgetful": {**HUTON, "QUEUES": [], "OPTIONS": {"bucket": "forgetful", "result_ttl": 1}},
+    "forgetful": {**HUTON, "QUEUES": [], "OPTIONS": {"bucket": "forgetful", "retention": 1}},
 }
