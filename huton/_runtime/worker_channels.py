@@ -1,7 +1,7 @@
 """How a worker shows that it is alive: it subscribes to one channel for each of its queues, whose name describes it.
 
 These channels carry no messages. Subscriptions are not replicated and end with their connection, so they cost no
-write, and need no expiry. A reader asks all members for their channels. Workers of version 0.4 announce nothing.
+write, and need no expiry. A reader asks all members for their channels.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Announcement:
         return f"{bucket}/huton-worker {round(self.started_at * 1e6)} {self.concurrency} {name} {self.queue}"
 
     def limiters_channel(self, bucket: str) -> str:
-        """Return the further channel of a worker that knows the limits of queues. Version 0.5 does not."""
+        """Return a further channel, without which huton 0.8 would not use the limits of queues."""
         return f"{bucket}/huton-worker gates {round(self.started_at * 1e6)}"
 
     @classmethod

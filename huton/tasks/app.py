@@ -117,8 +117,7 @@ class Tasks:
         """Return a limit for several tasks of one queue. Pass it as their option *limit*; see ``TaskOptions``.
 
         A run needs a slot of its key, then one of the total, and then the rate. The last two go by priority. A child
-        that needs the total or the key of an ancestor is refused. Until all members and workers run huton 0.6,
-        ``enqueue`` raises ``NotUpgraded``.
+        that needs the total or the key of an ancestor is refused.
 
         Args:
             name: identifies the limit in stored runs. A task's own limit has the name of the task.

@@ -1,4 +1,4 @@
-"""Named limits, changed declarations and the upgrade from the legacy limiter, on virtual time."""
+"""Named limits and changed declarations, on virtual time."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ import trio
 import huton
 import huton.aio
 import huton.sync
-from huton._runtime.worker_channels import Announcement
 from huton.tasks import TaskFailed, Tasks, UnknownRun
 from huton.tasks._worker import migration
 from tests.support.waiting import DEADLINE_S
@@ -46,11 +45,6 @@ class Probe:
 def wait_for(runs):
     for run in runs:
         run.result(timeout=100)
-
-
-def old_worker(tasks):
-    """Return a context manager that announces a worker as version 0.5 does."""
-    return tasks.node.subscribe(Announcement("old", 1, 1, "default").channel("tasks"))
 
 
 @simulated
@@ -169,10 +163,11 @@ def test_a_worker_restores_its_numbers_once_no_other_defends_the_stored_ones(tas
 
 @pytest.mark.parametrize("is_interrupted", [False, True])
 @simulated
-def test_the_legacy_limiter_serves_until_the_last_old_worker_has_gone(tasks, is_interrupted):
+def test_a_new_limit_keeps_the_order_of_stored_runs(tasks, is_interrupted):
     probe, migrate_run, failures = Probe(), migration.Declarations._migrate_run, [False, False, False, is_interrupted]
+    _, unlimited = probe.deploy(tasks)
+    runs = [unlimited.enqueue("a", number, 3) for number in range(7)]
     version, work = probe.deploy(tasks, limit=1)
-    named = version.task(lambda: None, name="named", limit=version.limit("api", total=1))
 
     def fail_once(*arguments):
         if failures and failures.pop(0):
@@ -183,38 +178,11 @@ def test_the_legacy_limiter_serves_until_the_last_old_worker_has_gone(tasks, is_
         mock.patch.object(migration, "PAGE_RUNS", 2),
         mock.patch.object(migration.Declarations, "_migrate_run", fail_once),
     ):
-        with old_worker(tasks):
-            runs = [work.enqueue("a", number, 3) for number in range(7)]
-            with pytest.raises(huton.NotUpgraded, match="workers"):
-                named.enqueue()
-            start_worker(version, concurrency=3)
-            time.sleep(1)
-            assert tasks.node.bucket("tasks").scan("ticket/")
-        time.sleep(6)
-        assert is_interrupted or not tasks.node.bucket("tasks").scan("ticket/")
-        wait_for([*runs, work.enqueue("a", 7), named.enqueue()])
+        start_worker(version, concurrency=3)
+        time.sleep(7)
+        wait_for([*runs, work.enqueue("a", 7)])
 
     assert (probe.most["a"], probe.order, leftovers(tasks), failures) == (1, list(range(8)), [], [])
-
-
-@pytest.mark.parametrize("backlog", [0, 2])
-@simulated
-def test_a_slow_rate_keeps_its_spacing_through_the_upgrade(tasks, backlog):
-    probe = Probe()
-    version, work = probe.deploy(tasks, rate=(1, 200), limit_by="tenant")
-    with old_worker(tasks):
-        for number in range(1 + backlog):
-            work.enqueue("a", number)
-        version.work(burst=True)
-    time.sleep(30)
-    version.work(burst=True)
-    work.enqueue("a", 1 + backlog)
-    work.enqueue("b", 9)
-
-    for seconds, order in [(0, [0, 9]), (160, [0, 9]), (12, [0, 9, 1])]:
-        time.sleep(seconds)
-        version.work(burst=True)
-        assert probe.order == order
 
 
 @simulated

@@ -1,12 +1,10 @@
 """How runs use the limits of their queue (``huton.core.kv.queues.limiter``). A run's holder is named by the run's id.
 
     key                 value
-    declared/TASK       the ``Declaration`` that governs the task's runs. Without it, workers use the legacy limiter
-    old-rate/TASK       empty; it expires when the starts under the legacy limiter no longer count towards the rate
+    declared/TASK       the ``Declaration`` that governs the task's runs. They wait until it is stored
     stray/ID            a queue, whose holder ID/stray keeps the slots for the run's abandoned thread
 
-``huton.tasks._worker.migration`` maintains the declarations. ``huton._runtime.runs.legacy_limits`` has the legacy
-limiter.
+``huton.tasks._worker.migration`` maintains the declarations.
 """
 
 from __future__ import annotations
@@ -19,7 +17,6 @@ import msgspec
 from huton._runtime.runs.records import State, derive_id, evolve
 from huton.core.kv.queues.limit_changes import (
     NOT_ADMITTED,
-    Cool,
     Declare,
     Hold,
     JobSettings,
@@ -35,7 +32,6 @@ __all__ = [
     "ABANDONED_SUFFIX",
     "NOT_ADMITTED",
     "NO_RUN_KEY",
-    "Cool",
     "Declaration",
     "Declare",
     "HolderInfo",
@@ -49,7 +45,6 @@ __all__ = [
     "as_waiting",
     "declaration_key",
     "encode_key",
-    "old_rate_key",
     "to_ns",
 ]
 
@@ -64,8 +59,6 @@ KEY_CHARACTERS_MAX: Final = 300
 
 class Limiter(NamedTuple):
     """The limit and key that apply to a run.
-
-    Version 0.5 drops this from a ``State``, but the holder stays, and a worker finds it again.
 
     Attributes:
         queue: the full name of the queue that has the limit.
@@ -120,7 +113,7 @@ class Migration(msgspec.Struct):
 
     Attributes:
         clock_offset: cluster time minus POSIX time, in nanoseconds.
-        line_start: the position of the legacy limiter's ticket 0.
+        line_start: the position of ticket 0 of the slot records.
         closed: the queue and the name of each limit that is closed meanwhile.
     """
 
@@ -156,10 +149,6 @@ class Declaration(msgspec.Struct):
 
 def declaration_key(task: str) -> str:
     return f"declared/{task}"
-
-
-def old_rate_key(task: str) -> str:
-    return f"old-rate/{task}"
 
 
 def abandoned_key(run_id: str) -> str:

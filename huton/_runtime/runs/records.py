@@ -12,9 +12,8 @@
     schedule/NAME           a schedule's latest run, queues and finished slots; see ``huton.tasks._worker.schedules``
 
 A run gets a new job after each wait. The job's value is ``ID/TURN``, or ``ID`` for a run of Django's backend.
-If the run has yet to ask for a slot of its limit (``huton._runtime.runs.legacy_limits``), it is ``@ID/TURN``. Version
-0.4 takes that for an unknown schedule, and postpones it. Version 0.5 does the same with ``@@ID/TURN``, which passes a
-limit of the queue (``huton._runtime.runs.limiters``).
+It is ``@@ID/TURN`` if the run passes a limit of the queue (``huton._runtime.runs.limiters``). A stored job may also
+have ``@ID/TURN``, for a run that was meant for the slot records (``huton._runtime.runs.slot_records``).
 """
 
 from __future__ import annotations
@@ -118,7 +117,7 @@ OPTIONAL_FIELDS: Final = (
     "duration",
     "waiting_for",
 )
-"""These are stored only if they are not None. Version 0.4 ignores them, and drops them from a state that it changes."""
+"""These are stored only if they are not None."""
 
 # Any, throughout this module: JSON values.
 
@@ -227,7 +226,7 @@ class Entry(Protocol):
 class Exact:
     """A value that its JSON, *data*, does not restore without a *patch*.
 
-    Records keep the patch in their field ``exact``, which version 0.4 ignores.
+    Records keep the patch in their field ``exact``.
     """
 
     data: Any
@@ -321,7 +320,7 @@ class Call(_Record):
         module, name: where a task of Django is defined. Other tasks have only their registered name.
         origin: the module of a task that is registered under the name of its function.
         is_on_declared_queue: whether the caller of a task of Django has left the choice of the queue to the task.
-        limit: the fields of a ``huton._runtime.runs.legacy_limits.Limit``, for the legacy limiter.
+        limit: stored by versions 0.5 to 0.8. Its first item is the id of a limit in the slot records.
         limit_key: the ``Limiter.key`` that the caller has computed.
         slot: the time for which a schedule has enqueued the call.
         exact: the patches of the arguments, by position or name; see ``Exact``.
@@ -391,7 +390,7 @@ class State(_Record):
         handled: "KIND/STEP" for each failure to which a finished workflow has reacted.
         blocked_on: the queue and the id of the run for whose result the running function is waiting.
         is_wait_endless: with ``blocked_on``, whether no timeout can end that wait.
-        limit: a copy of the call's, so that other runs need no further read. Version 0.4 may have dropped it.
+        limit: a copy of the call's, until the run has left the slot records.
         gate: the fields of a ``huton._runtime.runs.limiters.Limiter``, in place of *limit*.
         on_failure: the tasks to enqueue if the run fails.
         parent: the id of the run that started this one, and the name of the step that did.

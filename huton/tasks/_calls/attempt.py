@@ -15,7 +15,6 @@ import attrs
 
 import huton
 from huton._runtime.backend.simulation_hook import report_try
-from huton._runtime.runs.legacy_limits import Limit
 from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import Call, State, Step, StepKind, busy_key, pause_key
 from huton._runtime.runs.store import RunStore
@@ -134,7 +133,6 @@ class Attempt:
     tries_left: int = 0
     run: CurrentRun | None = None
     retry_if: RetryIf | None = None
-    limit: Limit | None = None
     limiter: Limiter | None = None
     is_strict: bool = False
     is_over: bool = False
@@ -183,7 +181,7 @@ class Attempt:
 
     def successor(self, overrun: Overrun, spent_s: float) -> Attempt:
         """Return the attempt that continues this try by a replay. This one stays with the thread of *overrun*."""
-        kept = ("logger", "check", "name", "tries_left", "limit", "limiter", "was_delayed", "has_children", "activity")
+        kept = ("logger", "check", "name", "tries_left", "limiter", "was_delayed", "has_children", "activity")
         successor = Attempt(self.connection, self.id, self.token, **{name: getattr(self, name) for name in kept})
         successor.has_abandoned_step, successor.overrun, successor.spent_s = True, overrun, spent_s
         return successor

@@ -32,14 +32,8 @@ class DeadlockCheck:
 
     async def check(self, node: Any, state: State) -> None:  # Any: see ``Runtime.adapt``
         """Raise ``InvalidRequest`` if this call and the previous one find a deadlock. *state* is the awaited one."""
-        limit, limiter = self._attempt.limit, self._attempt.limiter
-        has_only_slot = limit is not None and limit.slots == 1 and not limit.is_for_rate
-        needs_it = (
-            limiter.shared_slots(Limiter.of(state)) == 1
-            if limiter
-            else has_only_slot and state.limit == list(limit or ())
-        )
-        if needs_it and state.is_in_wait_queue:
+        limiter = self._attempt.limiter
+        if limiter and limiter.shared_slots(Limiter.of(state)) == 1 and state.is_in_wait_queue:
             message = f"{self._attempt} waits for {state.name}[{self._id}], which has the same limit and needs its slot"
             raise self._attempt.final(huton.InvalidRequest(message))
         if not self._is_announced:

@@ -50,7 +50,7 @@ class Overrun:
         return not self.call.done() and time.monotonic() >= self.deadline
 
 
-@public("huton.tasks.overruns")  # A parent process of version 0.6 has the class there.
+@public("huton.tasks.overruns")  # The parent process may still run 0.8, which sends this name.
 @attrs.frozen
 class KilledStep:
     """What another process needs to take over an ``Overrun``. The try has used *spent_s* of its time limit."""

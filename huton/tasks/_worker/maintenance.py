@@ -15,7 +15,6 @@ import attrs
 import huton
 import huton.sync
 from huton._runtime.runs import trees
-from huton._runtime.runs.legacy_limits import slot_key, ticket_key
 from huton._runtime.runs.limiters import Limiter
 from huton._runtime.runs.records import (
     UNFINISHED,
@@ -28,6 +27,7 @@ from huton._runtime.runs.records import (
     parse_job_value,
     pending_key,
 )
+from huton._runtime.runs.slot_records import slot_key, ticket_key
 from huton._runtime.runs.store import RunStore
 from huton.tasks._calls.connection import TEMPORARY_ERRORS
 from huton.tasks._calls.runtimes import BLOCKING, complete
@@ -165,7 +165,7 @@ class _Keeper:
                     complete(trees.propagate(self._connection.access(BLOCKING), entry.key[-32:].decode()))
 
     def _reclaim_slots(self) -> None:
-        """In the legacy limiter, pass on the slots that version 0.4, a migration or a dead worker has left."""
+        """In the slot records, pass on the slots that a migration or a dead worker has left."""
         waiting = self._next_page("tickets", ticket_key(""), PAGE_RUNS)
         complete(trees.in_batches(self._connection.access(BLOCKING), RunStore.resume_wait_queue, waiting))
         if not (ids := self._next_page("slots", slot_key(""), PAGE_SLOTS)):

@@ -340,7 +340,7 @@ class BaseContext:
                     attempt.refuse(refusal)
                     raise Suspended from None
                 return self._failure(runtime, kind, name, [error.error_type, error.traceback]), error
-            except huton.InvalidRequest as error:  # Version 0.5 ignores this kind of record.
+            except huton.InvalidRequest as error:
                 rejection = self._failure(runtime, "rejected", name, describe_error(error))
                 return attrs.evolve(rejection, value=describe_rejection(error), duration=None), error
             finally:

@@ -19,7 +19,6 @@ from huton._runtime.backend.remote.connection import RpcConnection
 from huton._runtime.rpc import blocking_client
 from huton.cli.agent_process import free_addresses
 from huton.tasks import Tasks
-from huton.tasks._calls import connection
 from huton.testing import open_cluster
 from tests.support.waiting import DEADLINE_S
 
@@ -179,10 +178,7 @@ def test_unsupported_calls_are_refused(run, backend, tmp_path):
 
 
 @on_both_loops
-@pytest.mark.parametrize("has_legacy_limiter", [False, True])
-def test_concurrent_enqueues_in_a_transaction_see_each_other(run, address, monkeypatch, has_legacy_limiter):
-    monkeypatch.setattr(connection, "may_use_limiters", lambda *_, **__: not has_legacy_limiter)
-
+def test_concurrent_enqueues_in_a_transaction_see_each_other(run, address):
     async def main(node, bucket):
         with huton.sync.connect(address) as own_node:
             tasks, calls = Tasks(own_node, bucket=f"tasks{len(await node.buckets())}"), []
@@ -198,9 +194,8 @@ def test_concurrent_enqueues_in_a_transaction_see_each_other(run, address, monke
                     await task.using(key="c", transaction=transaction).aenqueue("cancelled")
                 assert await tasks.aruns() == []
             assert len(await tasks.aruns()) == 2
-            if not has_legacy_limiter:
-                await tasks.awork(burst=True)
-                assert sorted(calls) == ["latest", "once"]
+            await tasks.awork(burst=True)
+            assert sorted(calls) == ["latest", "once"]
 
     run(main)
 

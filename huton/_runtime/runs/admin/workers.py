@@ -21,7 +21,7 @@ WAITED_S: Final = 10.0
 """A queue is not reported until a job has been ready for this long, so that a worker can restart."""
 
 OBSERVATION_S: Final = 1.0
-"""Workers of version 0.4 announce nothing, and may be between two jobs. So a queue must stay idle for this long."""
+"""A worker is not listed while it reconnects, and may be between two jobs. So a queue must stay idle this long."""
 
 QUEUES_MAX: Final = 100
 

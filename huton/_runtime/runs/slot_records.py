@@ -1,7 +1,6 @@
-"""The *legacy limiter*: the limits of version 0.5, made of client transactions.
+"""The *slot records*, in which versions 0.5 to 0.8 have stored the runs that have or await a slot of a limit.
 
-It is in use until all members and workers know ``huton._runtime.runs.limiters``, and can go with the support for data
-version 10.
+No run enters them any more. ``huton.tasks._worker.migration`` moves their runs to the limits of the queue.
 
     key                     value
     limit/LIMIT             JSON: the number of slots, of those in use and of waiting runs, the latest ticket, and the
@@ -16,22 +15,7 @@ Tickets come from a counter, because the clocks of callers differ. A limit that 
 from __future__ import annotations
 
 import json
-from typing import Any, Final, NamedTuple
-
-
-class Limit(NamedTuple):
-    """The limit of a run, as it is stored in its ``Call`` and its ``State``.
-
-    Attributes:
-        id: the same for all runs that share the slots.
-        label: describes the wait for a slot.
-        is_for_rate: whether the run needs its slot only until it starts, so that a backlog does not poll a rate.
-    """
-
-    id: str
-    slots: int
-    label: str
-    is_for_rate: bool
+from typing import Any, Final
 
 
 def slot_key(run_id: str) -> str:
@@ -58,17 +42,6 @@ class Slots:
     @property
     def has_free(self) -> bool:
         return self._used < self.size
-
-    def take(self, run_id: str) -> bool:
-        """Give the run a slot and return True, or else a place at the end of the wait queue."""
-        if self._waiting <= 0 and self._used < self.size:
-            self.grant(run_id)
-            return True
-        self._waiting += 1
-        self._ticket += 1
-        self._bucket.set(key := f"{self._key}/{self._ticket:016}", run_id.encode())
-        self._bucket.set(ticket_key(run_id), key.encode())
-        return False
 
     def grant(self, run_id: str) -> None:
         self._used += 1
