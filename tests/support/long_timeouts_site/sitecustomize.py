@@ -7,7 +7,6 @@ from importlib.machinery import PathFinder
 FUNCTIONS = {
     "huton.config": lambda module: [module.Config.__init__, module.DirectoryConfig.__init__],
     "huton._api.open": lambda module: [module.connect],
-    "huton._api.open": lambda module: [module.connect],
     "huton.aio": lambda module: [module.connect],
     "huton.sync": lambda module: [module.connect],
 }

@@ -180,7 +180,8 @@ def test_gevent_gets_advice(site, options):
 
 OLD_NAMES = """
 import pathlib, pickle
-import huton.core.raft.effects, huton.core.raft.events, huton.core.raft.types, huton.core.replica, huton.core.statemachine
+import huton.core.raft.effects, huton.core.raft.events, huton.core.raft.types
+import huton.core.replica, huton.core.statemachine
 import huton.core.storage.interface, huton.core.storage.memory
 
 for file in pathlib.Path().glob("*.pickle"):
