@@ -42,7 +42,7 @@ Item = tuple[bytes, bytes]
 """A stored key and its value."""
 
 SCAN_LIMITS: Final = (100, 10)
-"""Transactions and older nodes refuse a ``PageQuery``, so their pages are read with a scan of this many keys.
+"""A transaction refuses a ``PageQuery``, so its pages are read with a scan of this many keys.
 
 A remote node also refuses a scan whose result is too large. The next limit is then tried, and finally a single key.
 """
@@ -76,7 +76,7 @@ def page_query(
 async def read_page(backend: Backend, query: PageQuery) -> Page:
     """Read one page of keys linearizably.
 
-    An older node does not support *query* and refuses it. The page is then read with an ordinary scan, whose size comes
+    A transaction does not support *query* and refuses it. The page is then read with an ordinary scan, whose size comes
     from ``SCAN_LIMITS``.
     """
     with suppress(InvalidRequest):

@@ -162,7 +162,7 @@ class RetryPolicy:
 
         Transactions that conflict on a key wait in a queue for that key. Each queue is identified by a lock name.
         """
-        if attempt.deferred_for or attempt.changed is None or not self._turns.are_supported:
+        if attempt.deferred_for or attempt.changed is None:
             return attempt.deferred_for
         name = turn_lock_name(attempt.changed)
         if name not in self._names:

@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from huton._util.version import DATA_VERSION, HELD_VERSION_MIN
+from huton._util.version import DATA_VERSION, DATA_VERSION_MIN
 
 MAP_SIZE_BYTES_MIN: Final = 1 << 20
 """The smallest LMDB map size with which a data directory can be created."""
@@ -80,7 +80,8 @@ class Setting:
         """Raise ``ValueError`` unless the setting accepts *number*."""
         unit = " seconds" if self.kind is Kind.SECONDS else ""
         if self.maximum is not None and not self.minimum <= number <= self.maximum:
-            raise ValueError(f"expected {self.minimum} to {self.maximum}{unit}, got {number}")
+            bounds = self.minimum if self.minimum == self.maximum else f"{self.minimum} to {self.maximum}"
+            raise ValueError(f"expected {bounds}{unit}, got {number}")
         if self.kind is Kind.SECONDS and not (number > 0 and isfinite(number * 1e9)):  # A node counts in nanoseconds.
             raise ValueError(f"expected a positive, finite number of seconds, got {number}")
         if number < self.minimum:
@@ -248,7 +249,7 @@ SETTINGS: Final[Mapping[str, Setting]] = {
         Kind.COUNT,
         "Raise the data version to this one at once, and no further. By default, it rises seven days after an "
         "upgrade, or when a call needs it.",
-        minimum=HELD_VERSION_MIN,
+        minimum=DATA_VERSION_MIN,
         maximum=DATA_VERSION,
     ),
     # Sizes

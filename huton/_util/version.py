@@ -2,7 +2,7 @@
 
 from typing import Final
 
-VERSION: Final = "0.8.0"
+VERSION: Final = "0.9.0"
 """A test checks that this equals the version in ``pyproject.toml``."""
 
 DATA_VERSION: Final = 12
@@ -10,17 +10,15 @@ DATA_VERSION: Final = 12
 once all its members can read that version.
 """
 
-HELD_VERSION_MIN: Final = 10
-"""The oldest data version that an upgrade keeps. Older ones change the results of many ordinary calls."""
+DATA_VERSION_MIN: Final = 12
+"""The data version that every member and client must be able to read. Older data rises to it at once."""
+
+OLDEST_PEER_RELEASE: Final = "0.8.0"
+"""The oldest release whose members, clients and shared nodes work beside this one."""
 
 RELEASES: Final = {1: "0.1.0", 7: "0.2.0", 9: "0.3.0", 10: "0.4.0", 11: "0.6.0", 12: "0.7.0"}
 """The releases that raised ``DATA_VERSION``, by its new value."""
 
-WAITING_FIXES: Final = {
-    11: "timelines of backups, and safe writes after a rollback of all disks",
-    12: "Lua's struct, a BITFIELD that always aborts a WATCH, and limits that put urgent runs first in a busy queue",
-}
-"""What a cluster lacks while it is held below each data version."""
 
 HOLD_MS: Final = 7 * 86_400_000
 """How long existing data keeps its version after an upgrade."""

@@ -33,7 +33,7 @@ from huton._runtime.node.adoption import open_storage
 from huton._runtime.node.local_node import LocalNode
 from huton._runtime.node.stopped_member import StoppedMember
 from huton._runtime.node.system import accept_with_retry, stream_from_socket, system_env
-from huton._runtime.shared.directory import SharedDirectory, inspection_socket_location
+from huton._runtime.shared.directory import inspection_socket_location
 from huton._server.http.auth import AccessPolicy
 from huton._server.http.server import serve_stream
 from huton._server.process_tuning import exit_at_once, tune_interpreter
@@ -59,7 +59,7 @@ IDLE_TIMEOUT_S: Final = 10.0
 """How long the process keeps the directory without a request. The next request starts another process."""
 
 DRAIN_TIMEOUT_S: Final = 2.0
-"""How long requests may continue once a program wants the directory. A shared node of version 0.3 waits for 5 s."""
+"""How long requests may continue once a program wants the directory."""
 
 LOG_BYTES: Final = 1 << 18
 """About how much log the node leaves behind. The program's quota is not known here, and may be small."""
@@ -125,17 +125,13 @@ def _make_node(config: Config, env: Env, storage: Storage) -> LocalNode:
     address = members.pop(storage.identity.node_id, "")
     kind = StoppedMember if members else LocalNode
     node = kind(config, env, storage, parse_address(address) if address else NO_ADDRESS)
-    node.version_hold.pin(True)
+    node.version_hold.pin(0)
     return node
 
 
 def _must_return(path: Path, loan: int) -> bool:
     """Return whether a program wants the directory, or the directory is no longer at *path*."""
     try:
-        # A shared node of version 0.3 or earlier does not ask, but listens while it waits for the directory.
-        if connection := SharedDirectory(path).connect():
-            connection.close()
-            return True
         return is_wanted(path) or not is_loan_current(path, loan)
     except (OSError, StorageError):
         return True

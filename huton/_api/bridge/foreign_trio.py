@@ -96,14 +96,14 @@ class _ForwardingClient(RpcClient):
     async def _stay_connected(self, started: Callable[[], object]) -> NoReturn:
         raise AssertionError("the other client keeps the connection")
 
-    def notify_node(self, method: str, arguments: bytes, min_version: int) -> None:
+    def notify_node(self, method: str, arguments: bytes) -> None:
         def notify() -> None:
             with suppress(Closed):
-                self._client.notify_node(method, arguments, min_version)
+                self._client.notify_node(method, arguments)
 
         self._loop.call_soon(notify)
 
-    async def _call(self, start: Callable[[TaskWaiter, int], int], min_version: int) -> bytes:
+    async def _call(self, start: Callable[[TaskWaiter], int]) -> bytes:
         await trio.lowlevel.checkpoint_if_cancelled()
         self.guard.check_task()
         token, done = trio.lowlevel.current_trio_token(), trio.Event()
@@ -112,7 +112,7 @@ class _ForwardingClient(RpcClient):
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(done.set)
 
-        pending = LoopCall(partial(self._client._call, start, min_version), wake)
+        pending = LoopCall(partial(self._client._call, start), wake)
         try:
             self._loop.submit(pending)
             await done.wait()

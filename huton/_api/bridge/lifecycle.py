@@ -114,14 +114,14 @@ class NodeRunner:
         finally:
             self._closed.set()
 
-    def _query_in_loop(self, client: RpcClient, query: bytes, since: int | None, min_version: int) -> bytes | None:
+    def _query_in_loop(self, client: RpcClient, query: bytes, since: int | None) -> bytes | None:
         """Send a thread's query on the connection of the event loop, which carries any number of them at once.
 
         A pool of blocking connections would count against the member's limit on clients.
         """
         if self.loop.guard.in_loop_thread or not self.loop.guard.is_open:
             return None
-        return run_in_task(self.loop, partial(client.query, query, min_version, since=since), None, None)
+        return run_in_task(self.loop, partial(client.query, query, since=since), None, None)
 
 
 def enter_loop(config: Config | ClientConfig) -> TrioLoop:

@@ -29,6 +29,7 @@ from huton._runtime.rpc.client_config import ClientConfig, load_key_tls
 from huton._util.declined import Declined
 from huton._util.security.secret_files import read_secret
 from huton._util.system.forks import register_at_fork
+from huton._util.version import DATA_VERSION_MIN
 from huton.config import Config, DirectoryConfig, Tls, load_tls, make_directory_config, parse_addresses
 from huton.errors import ConfigError, WrongCluster
 
@@ -175,6 +176,8 @@ def _make_config(handle: NodeHandle) -> Config | ClientConfig:
     """
     if handle.directory is not None:
         settings = {**dict(handle.limits), "request_timeout": handle.request_timeout}
+        if settings.get("data_version") in range(DATA_VERSION_MIN):  # A stored pickle may have such a setting.
+            del settings["data_version"]
         return attrs.evolve(
             make_directory_config(handle.directory, settings), expect=None, cluster_id=handle.cluster_id
         )

@@ -26,13 +26,15 @@ from huton.core.kv.buckets import BucketUsage
 from huton.core.kv.commands import Delete, DeleteResult, Expire, Operation, TransactionCommand
 from huton.core.kv.conditions import AtRevision, Condition
 from huton.core.kv.keyspace import ELEMENT_OVERHEAD_BYTES
-from huton.core.kv.parts import PARTS_FIELD
 from huton.core.kv.queries import CallQuery, UsageQuery, ValueQuery
 from huton.core.kv.redis.calls import Call
 from huton.errors import InvalidRequest, NotUpgraded, OversizedValue, RequestError, ValueTooLarge, WrongType
 
+PARTS_FIELD: Final = b"huton:parts"
+"""The field that marks a hash as a value in parts."""
+
 PARTS_SINCE: Final = 10
-"""The first data version in which every member reports a value in parts as missing to a client of version 0.3."""
+"""The first data version with values in parts."""
 
 CACHED_BYTES_MAX: Final = 512 << 20
 

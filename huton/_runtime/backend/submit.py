@@ -15,7 +15,6 @@ from typing import Final, Protocol, TypeVar
 
 from huton._runtime.backend.fencing import FencingToken, fencing_condition, lock_lost_error
 from huton._util.pacing import pace
-from huton._util.version import HELD_VERSION_MIN
 from huton.core.kv.commands import (
     COMMAND_SINCE,
     KEYS_MAX,
@@ -192,7 +191,7 @@ async def require_version(backend: WriteBackend, version: int) -> None:
     """
     if backend.data_version < version:
         await backend.wait_for_cluster()
-    if HELD_VERSION_MIN <= backend.data_version < version:
+    if backend.data_version < version:
         await backend.request_version(version)
     if backend.data_version < version:
         raise NotUpgraded(
@@ -220,17 +219,6 @@ async def _submit_fenced(backend: WriteBackend, command: Command, expected: type
             f"unexpected result {type(operation_result).__name__} for the command {type(command).__name__}"
         )
     return operation_result
-
-
-async def supports_transactions(backend: WriteBackend) -> bool:
-    """Return whether all members support the data format version that introduced transactions.
-
-    Raises:
-        NoLeader: see ``WriteBackend.wait_for_cluster``.
-    """
-    if backend.data_version < COMMAND_SINCE[TransactionCommand]:
-        await backend.wait_for_cluster()
-    return backend.data_version >= COMMAND_SINCE[TransactionCommand]
 
 
 async def submit_transaction(backend: WriteBackend, transaction: TransactionCommand) -> TransactionResult:

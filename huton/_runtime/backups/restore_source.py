@@ -49,7 +49,6 @@ from huton.core.archive.shipper import ShippingRules
 from huton.core.archive.survey import Survey
 from huton.core.bootstrap.force_new_cluster import inherited_version
 from huton.core.kv.backup import empty_backup
-from huton.core.kv.timeline import TIMELINES_SINCE
 from huton.core.storage.interface import Storage
 from huton.errors import BackupUnavailable, ConfigError, CorruptRecord, FormatTooNew, StorageError
 
@@ -184,7 +183,7 @@ async def _continue_latest(config: Config, env: Env, store: Store) -> tuple[Init
     now_upgrade = earliest_upgrade((DATA_VERSION, now_ms))
     upgrade = earliest_upgrade(upgrade, idle_upgrade) or now_upgrade
     if plan is None:
-        data_version = max(config.data_version or DATA_VERSION, TIMELINES_SINCE)
+        data_version = config.data_version or DATA_VERSION
         log.warning("%s has no backup yet: starting without data", store.url)
         path = staging_directory(config).path / "empty.backup"
         await env.offload.run_sync(partial(path.write_bytes, empty_backup(env.clock.utc())))
@@ -235,7 +234,7 @@ def _version_of(survey: Survey | None, plan: RestorePlan | None) -> tuple[int, U
     if survey is None or plan is None or not plan.timeline:
         return BACKUP_DATA_VERSION, None
     timeline = survey.timelines[plan.timeline]
-    return min(timeline.data_version, DATA_VERSION), timeline.upgrade
+    return inherited_version(min(timeline.data_version, DATA_VERSION)), timeline.upgrade
 
 
 def _plan_start(survey: Survey) -> RestorePlan | None:

@@ -27,7 +27,6 @@ from huton.core.archive.audit import Audit
 from huton.core.archive.prefix import ClusterArchive
 from huton.core.archive.shipper import Shipper, ShippingRules
 from huton.core.kv.backup_schedule import read_schedule
-from huton.core.kv.timeline import TIMELINES_SINCE
 from huton.core.storage.interface import Storage
 from huton.errors import HutonError
 
@@ -73,8 +72,6 @@ class NodeBackups:
         self._timeline: OwnTimeline | None = None
         if config.backup_url or config.backup_log_interval is not None or is_latest or self._restores_on_start:
             self._timeline = OwnTimeline(backend, config, self._guard, origin, is_latest=is_latest)
-            if origin is not None or self._restores_on_start:
-                backend.core.version_hold.minimum = TIMELINES_SINCE
 
     def _on_backup(self) -> None:
         self._guard.note_manual_backup()

@@ -50,8 +50,6 @@ ATTEMPT_TIMEOUT_S: Final = 1.0
 RETRY_DELAY_S: Final = 0.05
 """The delay before a retry after a transient failure."""
 
-ADMIN_VERSION_MIN: Final = 2
-"""The first protocol version with admin requests. An older peer would treat them as malformed and disconnect."""
 
 SHUTDOWN_TRANSFER_TIMEOUT_S: Final = 0.5
 """The maximum time that a leader waits for a leadership transfer when it shuts down."""
@@ -119,7 +117,6 @@ class AdminRequests:
         me: this node's id.
         driver: the driver of this node's replica.
         send: tries to deliver a message to another member.
-        protocol_version: returns the protocol version that a member speaks.
         timeout_s: how long a request is retried before it fails.
         check_name: raises ``NotCertified`` if a node's name is not allowed for members.
     """
@@ -130,14 +127,12 @@ class AdminRequests:
         driver: ReplicaDriver,
         *,
         send: Callable[[NodeId, AdminMessage], None],
-        protocol_version: Callable[[NodeId], int],
         timeout_s: float,
         check_name: Callable[[NodeId], None],
     ) -> None:
         self._me = me
         self._driver = driver
         self._send = send
-        self._protocol_version = protocol_version
         self._timeout_s = timeout_s
         self._check_name = check_name
         self._last_id = 0
@@ -157,7 +152,6 @@ class AdminRequests:
 
         Raises:
             RequestError: the request was refused, or there is no leader.
-            NotUpgraded: the leader is too old to support admin requests.
             OutcomeUnknown: the request may have been executed.
         """
         reason, in_doubt = FailureReason.NOT_LEADER.value, False
@@ -165,10 +159,6 @@ class AdminRequests:
         with trio.move_on_after(self._timeout_s):
             while True:
                 leader = self._status().leader
-                if leader not in (None, self._me) and self._protocol_version(leader) < ADMIN_VERSION_MIN:
-                    raise NotUpgraded(
-                        f"the leader {member_name(leader)} runs a huton version that is too old for this operation"
-                    )
                 reply = None if leader is None else await self._attempt(leader, make_request)
                 if reply is not None:
                     reason = reply.reason

@@ -64,7 +64,6 @@ from huton.core.replica import (
 from huton.core.replica.outbox.outbox import Outbox
 from huton.core.storage.interface import Storage
 from huton.core.wire.forwarding import PeerMessage
-from huton.core.wire.messages import VERSIONED_MESSAGES, downgrade_message
 from huton.errors import AdminRequestRefused, NoLeader, OutcomeUnknown, Overloaded, StorageError
 
 log = get_logger("huton.node")
@@ -91,7 +90,6 @@ class ReplicaDriver:
         replica: the replica, recovered from the storage.
         direct_reads: serves the reads that bypass the replica. It is notified whenever the replica handles events.
         send: tries to deliver a message, at once or in the background.
-        protocol_version: returns the protocol version that a peer speaks.
         effect_handlers: handlers, by type, for the actions ("effects") that the replica requests and that the driver
             does not execute itself.
         reads_max: the maximum number of pending reads.
@@ -120,7 +118,6 @@ class ReplicaDriver:
         *,
         direct_reads: DirectReads,
         send: Callable[[NodeId, PeerMessage], None],
-        protocol_version: Callable[[NodeId], int],
         effect_handlers: Mapping[type[Effect], Callable[[Any], None]],
         reads_max: int,
         is_offline: bool = False,
@@ -157,7 +154,6 @@ class ReplicaDriver:
         self._direct_reads = direct_reads
         self._reactor = reactor
         self._outbox = Outbox(replica.raft, send)
-        self._protocol_version = protocol_version
         # When the current batch started.
         self._now = 0
         self._reads_max = reads_max
@@ -502,11 +498,7 @@ class ReplicaDriver:
     # ------------------------------------------------------------------ effects
 
     def _handle_send(self, effect: Send[PeerMessage]) -> None:
-        message = effect.message
-        if type(message) in VERSIONED_MESSAGES:
-            data_version = self.replica.raft.log.configurations.newest.version
-            message = downgrade_message(message, self._protocol_version(effect.to), data_version)
-        self._outbox.send(self._now, effect.to, message)
+        self._outbox.send(self._now, effect.to, effect.message)
 
     def _handle_answer(self, effect: Answer) -> None:
         writer = self._write_waiters.submitted.pop(effect.id, None)

@@ -568,7 +568,7 @@ class LocalNode:
         """Replace this node's state with a copy fetched from another member, then start the replica."""
         await self._peer_callbacks.startup_check_passed.wait()
         peers = self._bootstrap.protocol.peers
-        await repair_from_peers(self.env, self._storage, peers, self.transport.connect, self.peers.protocol_version)
+        await repair_from_peers(self.env, self._storage, peers, self.transport.connect)
         if self.driver is None:
             self._set_refusal(self._bootstrap_refusal)
         await self._start_replica()
@@ -589,7 +589,6 @@ class LocalNode:
             replica,
             direct_reads=self.direct_reads,
             send=self.transport.send,
-            protocol_version=self.peers.protocol_version,
             effect_handlers={
                 SendSnapshot: lambda effect: self._snapshot_transfers.send(effect),
                 ChangeFinished: lambda effect: self._admin_requests.on_change_ended(effect),
@@ -604,14 +603,11 @@ class LocalNode:
         admission = JobAdmission(replica, driver.disk.recent_free_space, lambda: self.is_broker)
         replica.writes.queue.admit = RefusalLog(self.env.clock, admission.check).admit
         replica.sole_member.may_refuse = admission.may_refuse
-        self._snapshot_transfers = SnapshotTransfers(
-            self.env, self._storage, driver, self.transport.connect, self.peers.protocol_version
-        )
+        self._snapshot_transfers = SnapshotTransfers(self.env, self._storage, driver, self.transport.connect)
         self._admin_requests = AdminRequests(
             self.me.id,
             driver,
             send=self.transport.send_admin,
-            protocol_version=self.peers.protocol_version,
             timeout_s=self.config.request_timeout,
             check_name=self._auth.check_name,
         )

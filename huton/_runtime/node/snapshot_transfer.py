@@ -35,7 +35,6 @@ from huton.core.storage.interface import SnapshotReader, SnapshotWriter, Storage
 from huton.core.wire.frames import FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, encode_frame
 from huton.core.wire.snapshots import (
     SNAPSHOT_FORMAT,
-    SNAPSHOT_RESUME_SINCE,
     SnapshotHeader,
     SnapshotOffer,
     SnapshotReply,
@@ -162,7 +161,6 @@ class SnapshotTransfers:
         storage: the storage of a bootstrapped node.
         driver: the replica driver.
         connect: opens a connection to a member, including the handshake; returns None on failure.
-        protocol_version: returns the protocol version that a member speaks.
     """
 
     def __init__(
@@ -171,13 +169,11 @@ class SnapshotTransfers:
         storage: Storage,
         driver: ReplicaDriver,
         connect: Callable[[NodeId], Awaitable[trio.abc.Stream | None]],
-        protocol_version: Callable[[NodeId], int],
     ) -> None:
         self._env = env
         self._storage = storage
         self._driver = driver
         self._connect = connect
-        self._protocol_version = protocol_version
         self._queued: list[SendSnapshot] = []
         self._wakeup = Wakeup()
         self._sending: dict[NodeId, trio.CancelScope] = {}
@@ -241,7 +237,7 @@ class SnapshotTransfers:
             return False
         async with stream:
             self._env.network.set_send_timeout(stream, CHUNK_TIMEOUT_S)
-            reader, can_resume = FrameReader(), self._protocol_version(to) >= SNAPSHOT_RESUME_SINCE
+            reader = FrameReader()
             await send_message(stream, SnapshotOffer(term, SNAPSHOT_FORMAT))
             verdict = await receive_verdict(stream, reader, OFFER_TIMEOUT_S)
             if not verdict.accepted:
@@ -263,7 +259,7 @@ class SnapshotTransfers:
                 await self._send_chunks(stream, source, start_offset)
                 accepted = (await receive_verdict(stream, reader, DISK_TIMEOUT_S)).accepted
             except CONNECTION_ERRORS:
-                keep_for_resume = can_resume
+                keep_for_resume = True
                 raise
             finally:
                 with trio.CancelScope(shield=True):
@@ -349,8 +345,7 @@ class SnapshotTransfers:
         wanted = not self._receiving and self._driver.wants_snapshot(sender, offer.term)
         if wanted and offer.format != SNAPSHOT_FORMAT:
             raise RemoteError(_format_mismatch_message(offer.format))
-        can_resume = self._protocol_version(sender) >= SNAPSHOT_RESUME_SINCE
-        incomplete = self._partly_received.get(sender) if wanted and can_resume else None
+        incomplete = self._partly_received.get(sender) if wanted else None
         if incomplete is None:
             await send_message(stream, SnapshotReply(wanted, SNAPSHOT_FORMAT))
         else:
@@ -361,7 +356,7 @@ class SnapshotTransfers:
             return
         self._receiving = True
         try:
-            received = await self._receive_snapshot(stream, reader, sender, can_resume=can_resume)
+            received = await self._receive_snapshot(stream, reader, sender)
             log.info("received a snapshot at index %d from %s", received.snapshot.index, sender)
             accepted = await self._driver.disk.install_snapshot(sender, offer.term, received)
         except trio.TooSlowError:
@@ -373,9 +368,7 @@ class SnapshotTransfers:
             self._receiving = False
         await send_message(stream, SnapshotReply(accepted, SNAPSHOT_FORMAT))
 
-    async def _receive_snapshot(
-        self, stream: trio.abc.Stream, reader: FrameReader, sender: NodeId, *, can_resume: bool
-    ) -> SnapshotWriter:
+    async def _receive_snapshot(self, stream: trio.abc.Stream, reader: FrameReader, sender: NodeId) -> SnapshotWriter:
         reader.payload_bytes_max = FRAME_BYTES_MAX
         try:
             header = await receive_message(stream, reader, DISK_TIMEOUT_S)
@@ -393,7 +386,7 @@ class SnapshotTransfers:
             await run_sync(writer.finish)
         except BaseException as error:
             with trio.CancelScope(shield=True):
-                if can_resume and isinstance(error, CONNECTION_ERRORS):
+                if isinstance(error, CONNECTION_ERRORS):
                     await self._partly_received.put(sender, _PartialSnapshot(header, writer, received))
                 else:
                     await run_sync(writer.close)

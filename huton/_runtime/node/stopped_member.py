@@ -46,7 +46,6 @@ class StoppedMember(LocalNode):
             await recover_replica(self.config, self.env, self.me.id, cast("Storage", replayed)),
             direct_reads=self.direct_reads,
             send=lambda peer, message: None,
-            protocol_version=self.peers.protocol_version,
             effect_handlers={},
             reads_max=0,
             is_offline=True,

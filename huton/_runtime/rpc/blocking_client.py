@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from huton._runtime.rpc.client_protocol import NOT_UPGRADED_MESSAGE, TIMED_OUT_SHARE
+from huton._runtime.rpc.client_protocol import TIMED_OUT_SHARE
 from huton._runtime.rpc.errors import decode_error
 from huton._runtime.rpc.handshake import ClientHandshake
 from huton._util.fork_safety import close_in_children
@@ -32,7 +32,7 @@ from huton.core.wire.rpc import (
     decode_client_frame,
     encode_client_frame,
 )
-from huton.errors import FrameError, HutonError, NoLeader, NotUpgraded, ViewExpired
+from huton.errors import FrameError, HutonError, NoLeader, ViewExpired
 
 log: Final = get_logger("huton.node")
 
@@ -78,7 +78,6 @@ class BlockingClient:
         timeout_s: the timeout of each request.
         describe_target: returns a description of the node, for timeout messages.
         token: the cluster's client token, or None.
-        identify: whether the node must report its cluster id in the handshake; see ``ClientHandshake``.
 
     Attributes:
         revision: the highest revision seen in any reply.
@@ -93,17 +92,14 @@ class BlockingClient:
         timeout_s: float,
         describe_target: Callable[[], str],
         token: str | None = None,
-        *,
-        identify: bool = False,
     ) -> None:
         self.revision, self.node_timeout_s = 0, 0.0
-        self.when_busy: Callable[[bytes, int | None, int], bytes | None] | None = None
+        self.when_busy: Callable[[bytes, int | None], bytes | None] | None = None
         self._has_warned = False
         self._connect = connect
         self._timeout_s = timeout_s
         self._describe_target = describe_target
         self._token = token
-        self._identify = identify
         self._last_id = 0
         self._reset()
 
@@ -123,11 +119,10 @@ class BlockingClient:
         """Whether another request would have to wait."""
         return self._lock.locked()
 
-    def query(self, query: bytes, since: int | None, min_version: int = 1) -> bytes:
+    def query(self, query: bytes, since: int | None) -> bytes:
         """Run *query* on the node, and return its result.
 
         The read is linearizable if *since* is None. Otherwise it may use any state at revision *since* or later.
-        *min_version* is the oldest RPC version that supports the query.
 
         Raises:
             RequestError: the read failed, for the same reasons as a read in the node's own process. The error is
@@ -136,22 +131,22 @@ class BlockingClient:
         min_revision = None if since is None else max(since, self.revision)
         started_at = steady_clock_s()
         try:
-            if self.is_busy and self.when_busy and (result := self.when_busy(query, min_revision, min_version)):
+            if self.is_busy and self.when_busy and (result := self.when_busy(query, min_revision)):
                 return result
-            return self._request(lambda request_id: QueryRequest(request_id, query, min_revision), min_version)
+            return self._request(lambda request_id: QueryRequest(request_id, query, min_revision))
         finally:
             if (seconds := steady_clock_s() - started_at) >= SLOW_READ_S and not self._has_warned and _in_event_loop():
                 self._has_warned = True
                 log.warning(SLOW_READ_MESSAGE, seconds * 1000)
 
-    def call_node(self, method: str, arguments: bytes = b"", min_version: int = 1) -> bytes:
+    def call_node(self, method: str, arguments: bytes = b"") -> bytes:
         """Call *method* on the node, and return its result.
 
         Raises:
             HutonError: the error that the method raised.
         """
         return self._request(
-            lambda request_id: NodeRequest(request_id, method, arguments), min_version, pinned=method in PINNED_METHODS
+            lambda request_id: NodeRequest(request_id, method, arguments), pinned=method in PINNED_METHODS
         )
 
     def open_link(self) -> Connection | None:
@@ -186,9 +181,7 @@ class BlockingClient:
 
     # ------------------------------------------------------------------ requests
 
-    def _request(
-        self, make_request: Callable[[int], QueryRequest | NodeRequest], min_version: int, *, pinned: bool = False
-    ) -> bytes:
+    def _request(self, make_request: Callable[[int], QueryRequest | NodeRequest], *, pinned: bool = False) -> bytes:
         if not self._fork_marker[0]:
             self._reset()
         with self._lock, without_sigpipe():
@@ -200,7 +193,7 @@ class BlockingClient:
                     raise ViewExpired(VIEW_LOST_MESSAGE)
                 try:
                     timed_out_at = steady_clock_s() + TIMED_OUT_SHARE * self.node_timeout_s
-                    reply = self._request_once(make_request, min_version, deadline, pinned=pinned)
+                    reply = self._request_once(make_request, deadline, pinned=pinned)
                     if self.node_timeout_s and reply.error == "NoLeader" and steady_clock_s() >= timed_out_at:
                         reply = None
                 except (OSError, FrameError) as failure:
@@ -210,10 +203,6 @@ class BlockingClient:
                     if steady_clock_s() >= deadline:
                         raise NoLeader(f"no reply from {self._describe_target()}") from None
                     time.sleep(CONNECT_RETRY_S)
-                except NotUpgraded:
-                    if not pinned:  # Nothing was sent, so an open view can still use the connection.
-                        self._disconnect()
-                    raise
                 except BaseException:
                     self._disconnect()
                     raise
@@ -236,7 +225,7 @@ class BlockingClient:
             close_in_children(sock)
             reader = FrameReader(FRAME_BYTES_MAX)
             sock.settimeout(max(deadline - steady_clock_s(), CONNECT_RETRY_S))
-            handshake = ClientHandshake(self._token, os.getpid(), updates=updates, identify=self._identify)
+            handshake = ClientHandshake(self._token, os.getpid(), updates=updates)
             sock.sendall(handshake.hello)
             while handshake.welcome is None:
                 message = _receive_message(sock, reader, deadline)
@@ -254,7 +243,6 @@ class BlockingClient:
     def _request_once(
         self,
         make_request: Callable[[int], QueryRequest | NodeRequest],
-        min_version: int,
         deadline: float,
         *,
         pinned: bool,
@@ -262,8 +250,6 @@ class BlockingClient:
         connection = self._connection = self._connection or self._open(deadline)
         if not pinned:
             deadline = min(deadline, steady_clock_s() + self._attempt_timeout_s(connecting=False))
-        if connection.welcome.version < min_version:
-            raise NotUpgraded(NOT_UPGRADED_MESSAGE)
         self._last_id += 1
         connection.socket.settimeout(max(deadline - steady_clock_s(), CONNECT_RETRY_S))
         connection.socket.sendall(encode_client_frame(make_request(self._last_id)))

@@ -172,12 +172,11 @@ class RpcClient(ABC):
             self.guard.check_usable()
             raise ReadOnly(f"{self.write_refusal}; nothing was written")
 
-    async def write(self, command: bytes, min_version: int = 1, *, keeps_retrying: bool = False) -> bytes:
+    async def write(self, command: bytes, *, keeps_retrying: bool = False) -> bytes:
         """Execute *command* exactly once, and return its result.
 
         Args:
             command: the encoded command, as stored in the log.
-            min_version: the RPC version that the node must support; likewise in the methods below.
             keeps_retrying: whether to wait beyond the timeout while the outcome is unknown.
 
         Raises:
@@ -185,9 +184,9 @@ class RpcClient(ABC):
         """
         self.check_writable()
         start = partial(self.calls.write, self._clock.now(), command, keeps_retrying=keeps_retrying)
-        return await self._call(start, min_version)
+        return await self._call(start)
 
-    async def query(self, query: bytes, min_version: int = 1, *, since: int | None = None) -> bytes:
+    async def query(self, query: bytes, *, since: int | None = None) -> bytes:
         """Run *query* on the node, and return its result.
 
         The read is linearizable, unless *since* is given. Then it may use any state at revision *since* or later.
@@ -198,9 +197,9 @@ class RpcClient(ABC):
         start = partial(
             self.calls.request, self._clock.now(), lambda request_id: QueryRequest(request_id, query, since)
         )
-        return await self._call(start, min_version)
+        return await self._call(start)
 
-    async def call_node(self, method: str, arguments: bytes, min_version: int = 1) -> bytes:
+    async def call_node(self, method: str, arguments: bytes) -> bytes:
         """Call *method* on the node, and return its result.
 
         Raises:
@@ -209,21 +208,17 @@ class RpcClient(ABC):
         start = partial(
             self.calls.request, self._clock.now(), lambda request_id: NodeRequest(request_id, method, arguments)
         )
-        return await self._call(start, min_version)
+        return await self._call(start)
 
     @trio.lowlevel.enable_ki_protection
-    def notify_node(self, method: str, arguments: bytes, min_version: int) -> None:
+    def notify_node(self, method: str, arguments: bytes) -> None:
         """Call *method* on the node without waiting for the reply."""
         self.guard.check_usable()
-        if self.calls.version >= min_version:
-            self.calls.request(
-                self._clock.now(),
-                lambda request_id: NodeRequest(request_id, method, arguments),
-                _ignore_result,
-                min_version,
-            )
-            self._call_wakeup.set()
-            self._flush()
+        self.calls.request(
+            self._clock.now(), lambda request_id: NodeRequest(request_id, method, arguments), _ignore_result
+        )
+        self._call_wakeup.set()
+        self._flush()
 
     def probe(self, callback: ResultCallback) -> None:
         """Start an empty linearizable read, and pass its result to *callback*."""
@@ -234,28 +229,27 @@ class RpcClient(ABC):
     async def resume_write(self, loan: Loan, command: bytes, sent_at: int, reply: ClientReply | None) -> bytes:
         """Complete a write that another connection has sent; see ``PendingCalls.resume_write``."""
 
-        def start(waiter: TaskWaiter, _min_version: int) -> int:
+        def start(waiter: TaskWaiter) -> int:
             def wake(result: Result) -> None:
                 # The result may be known at once, but only a task that is waiting can be woken.
                 trio.lowlevel.current_trio_token().run_sync_soon(waiter, result)
 
             return self.calls.resume_write(self._clock.now(), loan, command, wake, sent_at=sent_at, reply=reply)
 
-        return await self._call(start, 1)
+        return await self._call(start)
 
     def return_session(self, loan: Loan) -> None:
         """See ``PendingCalls.return_session``."""
         self.calls.return_session(loan)
         self._flush()
 
-    async def _call(self, start: Callable[[TaskWaiter, int], int], min_version: int) -> bytes:
+    async def _call(self, start: Callable[[TaskWaiter], int]) -> bytes:
         await trio.lowlevel.checkpoint_if_cancelled()
         self.guard.check_task()
         if not self.calls:  # One check covers a burst of calls. The node checks each write too.
             self.check_directory()
-        self.calls.check_version(min_version)
         waiter = TaskWaiter()
-        id = start(waiter, min_version)
+        id = start(waiter)
         self._call_wakeup.set()
         self._flush()
         try:
@@ -380,7 +374,7 @@ class SharedNodeClient(RpcClient):
     async def _run_connection(self, stream: trio.abc.Stream, reader: FrameReader) -> None:
         """Send calls and receive replies on *stream* until the connection ends."""
         sender = self._sender = SendBuffer(stream)
-        self.calls.on_connected(self._clock.now(), self.welcome.version, has_positions=self.welcome.has_positions)
+        self.calls.on_connected(self._clock.now(), has_positions=True)
         async with ProtectedNursery() as nursery:
             nursery.start_soon(sender.run)
             try:

@@ -24,7 +24,6 @@ from huton._runtime.rpc.errors import decode_error
 from huton.core.replica import Overtaken, SessionOver
 from huton.core.replica.sessions.client import ClientSession, decode_session_id
 from huton.core.wire.rpc import (
-    RPC_VERSION,
     BeginSession,
     ClientMessage,
     ClientReply,
@@ -64,9 +63,6 @@ ROLLED_BACK_MESSAGE: Final = "the cluster's data was rolled back"
 RESUMING_METHODS: Final = ("changes", "messages")
 """The remote methods that continue from a revision."""
 
-NOT_UPGRADED_MESSAGE: Final = (
-    "the node runs an older version that does not support this call from another process: upgrade and restart it"
-)
 
 TIMED_OUT_SHARE: Final = 0.9
 """An error that arrives after this share of the node's timeout is taken for that timeout."""
@@ -83,7 +79,6 @@ class _PendingWrite:
     """A write that is waiting for its reply.
 
     Attributes:
-        min_version: the write is not sent to a node with an older RPC version.
         session, sequence: identify the write; *session* is None until it is first sent.
         first_sent_at: when it was first sent.
         send_count: how many times it was sent.
@@ -95,7 +90,6 @@ class _PendingWrite:
     command: bytes
     callback: ResultCallback
     deadline: int
-    min_version: int = 1
     session: ClientSession | None = None
     sequence: int = 0
     first_sent_at: int = 0
@@ -113,7 +107,6 @@ class _PendingRequest:
     message: QueryRequest | NodeRequest
     callback: ResultCallback
     deadline: int
-    min_version: int = 1
     retried_at: int = 0
     error: RequestError | None = None
 
@@ -152,7 +145,6 @@ class PendingCalls:
         resolved_lag_count: how many of the writes in ``lag_count`` a later linearizable read has since covered.
         kept_alive_at: the time of the last keep-alive, or None.
         describe_target: returns the text that explains a timeout.
-        version: the RPC version of the most recently connected node.
         rollbacks: how often the client has found that the cluster's data was rolled back.
         on_rollback: the functions to call at that moment, before the pending calls fail.
         node_timeout_ns: the node's timeout if it is shorter than this client's, or 0. A call that times out in the node
@@ -162,7 +154,6 @@ class PendingCalls:
     def __init__(self, timeout_ns: int, idle_ns: int = SESSION_IDLE_NS) -> None:
         self.revision = self.lag_count = self.resolved_lag_count = 0
         self.describe_target: Callable[[], str] = lambda: "no reply from any node"
-        self.version = RPC_VERSION
         self.kept_alive_at: int | None = None
         self.rollbacks = self.node_timeout_ns = 0
         self.on_rollback: Final[list[Callable[[], object]]] = []
@@ -234,22 +225,11 @@ class PendingCalls:
 
     # ------------------------------------------------------------------ callers
 
-    def check_version(self, min_version: int) -> None:
-        """Check that the most recently connected node supports RPC version *min_version*.
-
-        Raises:
-            NotUpgraded: the node is older.
-        """
-        if self.version < min_version:
-            raise NotUpgraded(NOT_UPGRADED_MESSAGE)
-
-    def write(
-        self, now: int, command: bytes, callback: ResultCallback, min_version: int = 1, *, keeps_retrying: bool = False
-    ) -> int:
+    def write(self, now: int, command: bytes, callback: ResultCallback, *, keeps_retrying: bool = False) -> int:
         """Queue the write *command*, and return its id for ``abort``. *callback* receives the result or the error."""
         self._last_id += 1
         id = self._last_id
-        write = self._writes[id] = _PendingWrite(command, callback, now + self._timeout_ns, min_version)
+        write = self._writes[id] = _PendingWrite(command, callback, now + self._timeout_ns)
         write.keeps_retrying = keeps_retrying
         self._unsequenced.append(id)
         self._send_new_writes(now)
@@ -260,12 +240,11 @@ class PendingCalls:
         now: int,
         make_request: Callable[[int], QueryRequest | NodeRequest],
         callback: ResultCallback,
-        min_version: int = 1,
     ) -> int:
         """Queue the request ``make_request(id)`` with a new id, and return that id. *callback* is as for ``write``."""
         self._last_id += 1
         message, deadline = make_request(self._last_id), now + self._timeout_ns
-        request = self._requests[self._last_id] = _PendingRequest(message, callback, deadline, min_version)
+        request = self._requests[self._last_id] = _PendingRequest(message, callback, deadline)
         if self._is_resumed or (self._connected and not request.resumes):
             self._send(message)
         return self._last_id
@@ -349,7 +328,7 @@ class PendingCalls:
         sequence = session.acked_below = session.last_sequence
         session.pending[sequence] = None
         deadline = sent_at + self._timeout_ns
-        self._writes[id] = _PendingWrite(command, callback, deadline, 1, session, sequence, session.used_at, 1)
+        self._writes[id] = _PendingWrite(command, callback, deadline, session, sequence, session.used_at, 1)
         if reply is not None:
             self.handle_reply(now, attrs.evolve(reply, id=id))
         elif self._is_resumed:
@@ -376,22 +355,12 @@ class PendingCalls:
 
     # ------------------------------------------------------------------ connections
 
-    def on_connected(self, now: int, version: int = RPC_VERSION, *, has_positions: bool = False) -> None:
-        """Handle a new connection to a node with this RPC *version*; see ``ClientWelcome`` for *has_positions*.
+    def on_connected(self, now: int, *, has_positions: bool = False) -> None:
+        """Handle a new connection to a node, which serves the method ``has_position`` if it *has_positions*.
 
         Resend the pending calls in their original order, and then send the writes that have never been sent.
         """
-        self._connected, self.version = True, version
-        calls: list[tuple[int, _PendingWrite | _PendingRequest]] = [*self._writes.items(), *self._requests.items()]
-        for id, call in calls:
-            if call.min_version > version:
-                self.abort(id)
-                in_doubt = isinstance(call, _PendingWrite) and call.send_count
-                call.callback(
-                    OutcomeUnknown(f"{NOT_UPGRADED_MESSAGE}; {IN_DOUBT_MESSAGE}")
-                    if in_doubt
-                    else NotUpgraded(NOT_UPGRADED_MESSAGE)
-                )
+        self._connected = True
         self._session_request = None
         self._outgoing.clear()
         self._is_resumed, self._check_id = False, 0

@@ -195,7 +195,7 @@ class BlockingClusterClient(BlockingClient):
     """
 
     def __init__(self, cluster: ClientConfig, members: KnownMembers) -> None:
-        super().__init__(lambda: None, cluster.request_timeout, members.describe, cluster.token, identify=True)
+        super().__init__(lambda: None, cluster.request_timeout, members.describe, cluster.token)
         self._tls = cluster.tls
         self._members = members
         # The address of this connection, and the async client's address when this client last checked it.
@@ -212,10 +212,10 @@ class BlockingClusterClient(BlockingClient):
             connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return connection
 
-    def query(self, query: bytes, since: int | None, min_version: int = 1) -> bytes:
+    def query(self, query: bytes, since: int | None) -> bytes:
         if self.is_busy:
             self._find_blocked()  # The query may take another connection, and then skips ``_before_request``.
-        return super().query(query, since, min_version)
+        return super().query(query, since)
 
     def _before_request(self, *, pinned: bool) -> None:
         self._blocked = self._find_blocked()

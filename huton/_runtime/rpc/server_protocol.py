@@ -27,7 +27,6 @@ from huton.core.kv.commands import (
     decode_command,
 )
 from huton.core.kv.limits import V9_KEY_BYTES_MAX
-from huton.core.kv.parts import asks_for_parts
 from huton.core.kv.queries import ReadContext, decode_query
 from huton.core.kv.queues.commands import PutJobs
 from huton.core.kv.redis.calls import Call
@@ -45,7 +44,6 @@ from huton.core.replica.sessions.table import (
 )
 from huton.core.statemachine import StateReader
 from huton.core.wire.rpc import (
-    RPC_VERSION,
     BeginSession,
     ClientMessage,
     ClientReply,
@@ -63,7 +61,6 @@ from huton.errors import (
     OversizedValue,
     PermissionDenied,
     RequestError,
-    WrongType,
 )
 
 SESSIONS_MAX: int = 8
@@ -101,9 +98,6 @@ class RpcRequestHandler:
         send: sends a frame to the client.
         value_bytes_max: the maximum size of a value that the node accepts.
         permissions: what the client may do.
-        strings_only: see ``ReadContext``.
-        hides_parts: whether the client is too old to read a cached value in parts, and gets a miss instead.
-        version: the newest RPC version that the client supports.
 
     Attributes:
         pending: the number of unanswered requests.
@@ -116,14 +110,7 @@ class RpcRequestHandler:
         send: Callable[[bytes], object],
         value_bytes_max: int = VALUE_BYTES_MAX,
         permissions: Permissions = FULL_ACCESS,
-        *,
-        strings_only: bool = False,
-        hides_parts: bool = False,
-        version: int = RPC_VERSION,
     ) -> None:
-        self._version = version
-        self._strings_only = strings_only
-        self._hides_parts = hides_parts
         self.pending = 0
         self.start_long_read: Callable[[Callable[[StateReader], Result], ResultCallback], object] | None = None
         self._node = node
@@ -258,16 +245,9 @@ class RpcRequestHandler:
                 replica.revision,
                 changed,
                 is_remote=True,
-                strings_only=self._strings_only,
             )
             decoded = decode_query(query)
-            try:
-                result = decoded.encode_result(self._permissions.evaluate(decoded, context))
-                return check_reply_size(result, self._version)
-            except WrongType:
-                if self._hides_parts and asks_for_parts(decoded, context):
-                    return decoded.encode_result(None)
-                raise
+            return check_reply_size(decoded.encode_result(self._permissions.evaluate(decoded, context)))
         except RequestError as error:
             return error
         except Exception as error:

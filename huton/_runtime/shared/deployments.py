@@ -40,7 +40,7 @@ class Deployment:
         data_version: the newest data version that this code can read.
         settings: see ``describe_settings``.
         given: the names of the settings that the program passed itself.
-        inherited: see ``describe_inherited``. Programs before huton 0.7 do not state it.
+        inherited: see ``describe_inherited``.
     """
 
     installation: str
@@ -106,15 +106,12 @@ class DeploymentChoice:
         self._best_since = 0.0
         self._blocked_since: float | None = None
 
-    def update(
-        self, now: float, programs: Sequence[Deployment], data_version: int, *, has_legacy_programs: bool
-    ) -> Deployment | None:
+    def update(self, now: float, programs: Sequence[Deployment], data_version: int) -> Deployment | None:
         """Return the deployment to move to now, if any.
 
         Args:
             programs: the deployments of the attached programs, in the order of their arrival.
             data_version: the version of the stored data.
-            has_legacy_programs: whether a program is too old to state its deployment. It may have the running one.
         """
         running = self._running
         self.failed = [deployment for deployment in self.failed if deployment in programs]
@@ -126,13 +123,13 @@ class DeploymentChoice:
                 "the remaining programs would end the backups of its restore on start: close them all to end those"
             )
         users = list(filter(running.matches, programs))
-        if has_legacy_programs or users:
+        if users:
             candidates = [one for one in candidates if all(map(one.extends, [running, *users]))]
         else:  # Another user, timeout or storage key does not cost a program the settings that it shares with the node.
             heirs = list(filter(attrs.evolve(running, inherited={}).matches, programs))
             if heirs:
                 candidates = [one for one in candidates if one in heirs or all(map(one.extends, heirs))]
-        if candidates or users or has_legacy_programs or not programs:
+        if candidates or users or not programs:
             self._blocked_since = None
         elif self._blocked_since is None:
             self._blocked_since = now

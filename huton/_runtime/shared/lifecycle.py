@@ -205,8 +205,7 @@ class Lifecycle(Generic[C, P]):
 
     def _choose_successor(self, now: float) -> AskForSuccessor | AskForHeir | Tell | None:
         stopping_s = max(0, self._stop_ends_at - now)
-        offers, has_legacy = list(self.programs.values()), 0 in self.clients.values()
-        self._wanted = self._choice.update(now, offers, self._data_version, has_legacy_programs=has_legacy)
+        self._wanted = self._choice.update(now, list(self.programs.values()), self._data_version)
         if self._wanted is None:
             self._asked_at = -inf
         elif now - self._asked_at >= ASK_INTERVAL_S:

@@ -10,7 +10,7 @@ import msgspec
 import trio
 
 from huton._runtime.backend.server_context import ServerContext
-from huton._runtime.backend.submit import WriteBackend, put, submit_transaction, supports_transactions
+from huton._runtime.backend.submit import WriteBackend, put, submit_transaction
 from huton._runtime.backend.ttl import ttl_ns
 from huton._runtime.eventloop.interrupts import ProtectedNursery
 from huton._runtime.eventloop.slices import TaskRunner
@@ -127,7 +127,7 @@ async def put_keys(context: ServerContext, request: Request) -> Response:
     for key, (value, ttl) in entries.items():
         by_ttl.setdefault(ttl, {})[key] = value
     backend, transaction = context.backend, None
-    if len(by_ttl) > 1 and await supports_transactions(backend):
+    if len(by_ttl) > 1:
         transaction = await TaskRunner().run(lambda: _as_transaction(bucket, by_ttl, backend.data_version))
     if transaction is None:
         revision = await _put_each(backend, bucket, by_ttl)

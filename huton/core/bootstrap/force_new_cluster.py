@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from huton._util.version import HELD_VERSION_MIN
+from huton._util.version import DATA_VERSION_MIN
 from huton.core.kv.backup import iter_backup_records, restored_records
 from huton.core.kv.backup_records import BackupRecord
 from huton.core.kv.machine import KeyValueMachine
@@ -71,7 +71,7 @@ def initial_state_records(
 
 def inherited_version(data_version: int) -> int:
     """Return the data version of a cluster that is restored or recovered from data of *data_version*."""
-    return data_version if data_version >= HELD_VERSION_MIN else DATA_VERSION
+    return max(data_version, DATA_VERSION_MIN)
 
 
 def next_cluster_info(

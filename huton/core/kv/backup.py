@@ -5,8 +5,7 @@ docs/internals/formats.md, "Backups", specifies it; tests/repository/test_format
 
 Version 1 of the format holds only strings. Version 2 adds *records*, each with a tag that says what kind of record it
 is. To back up something new, declare a ``TaggedRecord``, yield it from its ``RecordFamily``, and convert it in
-``restored_records``. A new ``CollectionType`` needs none of this. A state that has no such records, and has never held
-a collection or a job, is written as version 1, so that older releases can read its backup.
+``restored_records``. A new ``CollectionType`` needs none of this.
 """
 
 from __future__ import annotations
@@ -30,7 +29,6 @@ from huton.core.kv.backup_records import (
     ReceiptRecord,
     SizeLimitRecord,
     TaggedRecord,
-    iter_live_keys,
 )
 from huton.core.kv.keyspace import (
     BUCKET_COUNT,
@@ -98,7 +96,7 @@ def backup_blocks(
         cluster_id: the id of the cluster.
         written_ns: the wall-clock time of the backup, in nanoseconds since 1970.
     """
-    first_line = FIRST_LINE % (FORMAT_VERSION if _needs_tagged_records(state, cluster_time) else 1)
+    first_line = FIRST_LINE % FORMAT_VERSION
     checksum, count = crc32(first_line), 0
     block, checksum = _encode_block(checksum, HEADER_BLOCK, (revision, cluster_id, written_ns))
     yield first_line + block
@@ -124,15 +122,6 @@ def empty_backup(written_ns: int) -> bytes:
     """Return a backup without data, of no cluster."""
     return b"".join(
         backup_blocks(_EmptyState(), revision=0, cluster_time=0, cluster_id=bytes(16), written_ns=written_ns)
-    )
-
-
-def _needs_tagged_records(state: StateReader, cluster_time: int) -> bool:
-    # The counter of collections saves a scan of all keys.
-    return state.get(LAST_NUMBER_KEY) is not None or any(
-        next(family.backup(state, cluster_time, 1), None) is not None
-        for family in RECORD_FAMILIES
-        if not isinstance(family.backup, NotNeeded) and family.backup is not iter_live_keys
     )
 
 

@@ -36,7 +36,6 @@ from huton.core.kv.keyspace import (
     remaining_ns,
     scan,
     scan_range,
-    string_value,
 )
 from huton.core.kv.limits import COMMAND_BYTES_MAX
 from huton.core.kv.preview import Preview, try_operations
@@ -62,8 +61,6 @@ from huton.errors import InvalidRequest
 
 R = TypeVar("R")
 
-COLLECTIONS_RPC_VERSION: Final = 3
-"""The first RPC version whose clients understand entries and changes that describe collections."""
 
 QUERY_BYTES_MAX: int = 128 << 20
 """The maximum total size of the keys and values in a remote client's result. A single key may exceed it."""
@@ -112,8 +109,6 @@ class ReadContext(msgspec.Struct, frozen=True):
         changed_keys: evaluates a ``ChangesQuery``, given the query's fields; None if the changes are unknown.
         values_bytes_max: the maximum total size of the values that an ``EntriesQuery`` returns.
         is_remote: whether the result goes to a remote client, so that ``QUERY_BYTES_MAX`` applies.
-        strings_only: whether the client is too old to know collections. Its scans then skip them. A read of such a key
-            by name, or by a transaction's scan, raises ``WrongType``.
         page_keys: a lower limit than ``PAGE_KEYS``, for a reader to which a further page costs little.
     """
 
@@ -123,7 +118,6 @@ class ReadContext(msgspec.Struct, frozen=True):
     changed_keys: Callable[[int, int, int], ChangedKeys] | None = None
     values_bytes_max: float = inf
     is_remote: bool = False
-    strings_only: bool = False
     page_keys: float = inf
 
 
@@ -165,11 +159,9 @@ class Query(msgspec.Struct, Generic[R], frozen=True, array_like=True, forbid_unk
     """A read whose result has the type ``R``. A node accepts every direct subclass from remote clients.
 
     Attributes:
-        since: the first version of the RPC protocol (``huton.core.wire.rpc``) that supports the query.
         single_key: whether the query reads a single key, so that any thread may evaluate it.
     """
 
-    since: ClassVar[int] = 1
     single_key: ClassVar[bool] = False
 
     def direct_shape(self) -> Hashable | None:
@@ -229,8 +221,6 @@ class EntriesQuery(Query[list[KeyValue | None]], frozen=True, tag=2):
             entries.append(entry)
             if entry is None:
                 continue
-            if context.strings_only:
-                string_value(entry)
             size = _add_reply_size(size, [entry]) if context.is_remote else size + string_size(entry)
             if size > context.values_bytes_max:
                 raise InvalidRequest(
@@ -298,7 +288,6 @@ class ScanQuery(Query[list[KeyValue]], frozen=True, tag=3):
             limit=limit,
             reverse=self.reverse,
             now=context.now,
-            strings_only=context.strings_only,
         )
 
     def encode_result(self, result: list[KeyValue]) -> bytes:
@@ -365,8 +354,6 @@ class TransactionQuery(Query[_TransactionRead], frozen=True, tag=7):
     condition that did not hold, or None if all held; and the entries that *query* read.
     """
 
-    since: ClassVar[int] = 2
-
     conditions: Annotated[tuple[Condition, ...], AtMostKeysMax] = ()
     query: EntriesQuery | ScanQuery | None = None
 
@@ -378,11 +365,7 @@ class TransactionQuery(Query[_TransactionRead], frozen=True, tag=7):
     def evaluate(self, context: ReadContext) -> _TransactionRead:
         if self.conditions and is_too_large(TransactionCommand(self.conditions, ())):
             raise InvalidRequest(f"the conditions cover more than the limit of {KEYS_MAX:,} keys")
-        # A transaction's condition on a range covers all its keys, so its scan must not skip any.
-        unfiltered = msgspec.structs.replace(context, strings_only=False) if context.strings_only else context
-        entries: Sequence[KeyValue | None] = () if self.query is None else self.query.evaluate(unfiltered)
-        for entry in entries if context.strings_only else ():
-            string_value(entry)
+        entries: Sequence[KeyValue | None] = () if self.query is None else self.query.evaluate(context)
         return (context.revision, context.state.cluster_time), first_unmet(self.conditions, context.state), entries
 
     def encode_result(self, result: _TransactionRead) -> bytes:
@@ -399,10 +382,8 @@ class ChangesQuery(Query[tuple[int, int, ChangedKeys]], frozen=True, tag=8):
 
     *revision* is the revision of that read, and *cluster_time* is its time on the cluster's replicated clock. The
     result contains the current revision, the current time and the list of changed keys. The list is None if the member
-    does not know which keys changed. Members too old to support this query reply with ``InvalidRequest``.
+    does not know which keys changed.
     """
-
-    since: ClassVar[int] = 2
 
     revision: Revision
     cluster_time: Revision
@@ -415,10 +396,7 @@ class ChangesQuery(Query[tuple[int, int, ChangedKeys]], frozen=True, tag=8):
 
 
 class PageQuery(Query[Page], frozen=True, tag=9):
-    """Query the first keys of a range, as many as fit in one ``Page``. With *keys_only*, their values are empty.
-
-    Members too old to support this query reply with ``InvalidRequest``.
-    """
+    """Query the first keys of a range, as many as fit in one ``Page``. With *keys_only*, their values are empty."""
 
     bucket: BucketName
     prefix: RangeBound
@@ -441,7 +419,7 @@ class PageQuery(Query[Page], frozen=True, tag=9):
                 return items, True
             if not record_kind(record):
                 items.append((key, b"" if self.keys_only else record_value(record)))
-            elif not context.strings_only:
+            else:
                 items.append((key, b"" if self.keys_only else None))
         return items, False
 
@@ -452,11 +430,7 @@ class TurnsQuery(Query[list[bytes]], frozen=True, tag=10):
     Transactions that conflict on a key queue on a lock for that key, so that they run one at a time (see
     ``huton.core.kv.coordination.turns``). The result lists the names of the locks of this kind that another client
     holds or waits for. *token* identifies the client that asks.
-
-    Members too old to support this query reply with ``InvalidRequest``.
     """
-
-    since: ClassVar[int] = 2
 
     token: Annotated[bytes, msgspec.Meta(max_length=64)]
 
@@ -467,8 +441,6 @@ class TurnsQuery(Query[list[bytes]], frozen=True, tag=10):
 class UsageQuery(Query[BucketUsage], frozen=True, tag=11):
     """Query a bucket's key count, size and size limit."""
 
-    since: ClassVar[int] = 3
-
     bucket: BucketName
 
     def evaluate(self, context: ReadContext) -> BucketUsage:
@@ -477,8 +449,6 @@ class UsageQuery(Query[BucketUsage], frozen=True, tag=11):
 
 class CallQuery(Query[Any], frozen=True, tag=15):
     """Run a read-only Redis command, such as HGET. The fields are those of ``Call``, and the result is the reply."""
-
-    since: ClassVar[int] = 3
 
     bucket: BucketName
     words: CallWords
@@ -506,8 +476,6 @@ class PreviewQuery(Query[Preview], frozen=True, tag=16):
 
     The result contains the results of the last *result_count* operations, or the key's entry if that count is 0.
     """
-
-    since: ClassVar[int] = 3
 
     bucket: BucketName
     key: Key
@@ -538,8 +506,6 @@ class PreviewQuery(Query[Preview], frozen=True, tag=16):
 class QueueCountsQuery(Query[QueueCounts], frozen=True, tag=25):
     """Query the number of jobs in each state of the queue *name*."""
 
-    since: ClassVar[int] = 3
-
     name: QueueName
 
     def evaluate(self, context: ReadContext) -> QueueCounts:
@@ -552,8 +518,6 @@ class QueuesQuery(Query[QueuesPage], frozen=True, tag=26):
     With *prefixes*, the page holds only names that start with one of them. The access policy sets this field.
     """
 
-    since: ClassVar[int] = 3
-
     after: RangeBound = b""
     limit: BatchSize = BATCH_JOBS_MAX
     prefixes: Annotated[tuple[RangeBound, ...], AtMostKeysMax] | None = None
@@ -564,8 +528,6 @@ class QueuesQuery(Query[QueuesPage], frozen=True, tag=26):
 
 class DeadJobsQuery(Query[JobsPage], frozen=True, tag=27):
     """Query a page of the dead jobs whose ids are above *after*, with at most *value_bytes* of each value."""
-
-    since: ClassVar[int] = 3
 
     name: QueueName
     after: Revision = 0
@@ -581,8 +543,6 @@ class DeadJobsQuery(Query[JobsPage], frozen=True, tag=27):
 class JobQuery(Query[JobInfo | None], frozen=True, tag=28):
     """Query one job of the queue *name*. The result is None if the queue does not hold the job."""
 
-    since: ClassVar[int] = 3
-
     name: QueueName
     id: Revision
 
@@ -596,8 +556,6 @@ class ReadyAtQuery(Query[float | None], frozen=True, tag=29):
     Dead jobs do not count.
     """
 
-    since: ClassVar[int] = 3
-
     name: QueueName
 
     def evaluate(self, context: ReadContext) -> float | None:
@@ -607,8 +565,6 @@ class ReadyAtQuery(Query[float | None], frozen=True, tag=29):
 
 class MarkQuery(Query[int | None], frozen=True, tag=30):
     """Query the last slot of *schedule* that was put in the queue *name*. The result is None if there was none."""
-
-    since: ClassVar[int] = 3
 
     name: QueueName
     schedule: ScheduleName
@@ -620,8 +576,6 @@ class MarkQuery(Query[int | None], frozen=True, tag=30):
 class LimitsQuery(Query[tuple[list[LimitInfo], int]], frozen=True, tag=35):
     """Query the limits of the queue *name*, and the cluster time."""
 
-    since: ClassVar[int] = 3
-
     name: QueueName
 
     def evaluate(self, context: ReadContext) -> tuple[list[LimitInfo], int]:
@@ -630,8 +584,6 @@ class LimitsQuery(Query[tuple[list[LimitInfo], int]], frozen=True, tag=35):
 
 class HoldersQuery(Query[list[HolderInfo | None]], frozen=True, tag=36):
     """Query *holders* of the limits of the queue *name*."""
-
-    since: ClassVar[int] = 3
 
     name: QueueName
     holders: Annotated[tuple[HolderName, ...], msgspec.Meta(max_length=BATCH_JOBS_MAX)]
@@ -643,8 +595,6 @@ class HoldersQuery(Query[list[HolderInfo | None]], frozen=True, tag=36):
 class SlotHoldersQuery(Query[HoldersPage], frozen=True, tag=37):
     """Query a page of the holders that have a slot in the queue *name*."""
 
-    since: ClassVar[int] = 3
-
     name: QueueName
     after: Annotated[bytes, msgspec.Meta(max_length=100)] = b""
     count: BatchSize = BATCH_JOBS_MAX
@@ -655,8 +605,6 @@ class SlotHoldersQuery(Query[HoldersPage], frozen=True, tag=37):
 
 class UnblockedJobsQuery(Query[tuple[list[int], int]], frozen=True, tag=38):
     """Query a page of the ids of the jobs in the queue *name* that are not blocked. See ``unblocked_jobs``."""
-
-    since: ClassVar[int] = 3
 
     name: QueueName
     before: Revision = 0

@@ -99,7 +99,7 @@ class CloneDetector:
     def is_admitted(self, hello: Hello) -> bool:
         """Return whether *hello* comes from the same process that this node last accepted for the sending member.
 
-        Always true for protocol version 1, whose ``Hello`` does not identify the process.
+        Always true for a probe, whose ``Hello`` does not identify the process.
         """
         known = self._admitted.get(hello.node)
         return hello.run is None or (known is not None and known[0].draw == hello.run.draw)

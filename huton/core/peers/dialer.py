@@ -92,15 +92,15 @@ class PeerLink:
         self._on_up = on_up
         self._on_down = on_down
 
-    def cluster_connection(self, cluster_id: bytes | None, version: int) -> PeerConnection | None:
+    def cluster_connection(self, cluster_id: bytes | None) -> PeerConnection | None:
         """Return the connection to the peer if it can carry messages of the cluster *cluster_id*, otherwise None.
 
-        The peer must support protocol *version*, and both nodes must have announced *cluster_id* in their handshakes.
+        Both nodes must have announced *cluster_id* in their handshakes.
         If this node dialled before it joined the cluster, the peer does not treat this node as a member on that
         connection. The result is then None until this node dials again.
         """
         hello, connection = self.hello, self.connection
-        if hello is None or connection is None or cluster_id is None or hello.version_max < version:
+        if hello is None or connection is None or cluster_id is None:
             return None
         return connection if hello.cluster_id == connection.announced_cluster_id == cluster_id else None
 

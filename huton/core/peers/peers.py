@@ -11,7 +11,6 @@ An error on a connection closes only that connection.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final
 
 from huton.core.peers.addresses import AddressBook
 from huton.core.peers.auth import PeerAuth
@@ -22,7 +21,6 @@ from huton.core.peers.driver_interface import Effect, PeerCallbacks, SaveAddress
 from huton.core.peers.identity import IdentityCheck
 from huton.core.peers.incoming import UNAUTHENTICATED_MAX, IncomingConnections
 from huton.core.peers.outgoing import OutgoingConnections
-from huton.core.peers.relay import RELAY_VERSION_MIN
 from huton.core.raft.types import Member, NodeId
 from huton.core.wire.admin import AdminMessage, encode_admin
 from huton.core.wire.bootstrap import BootstrapMessage, encode_bootstrap
@@ -30,9 +28,6 @@ from huton.core.wire.forwarding import PeerMessage
 from huton.core.wire.frames import FrameKind
 from huton.core.wire.handshake import Addresses, Hello, ProcessId, encode_addresses
 from huton.core.wire.messages import encode_message
-
-ADDRESSES_VERSION_MIN: Final = 2
-"""The first protocol version in which members gossip their addresses in ADDRESSES frames."""
 
 DIAL_BACK_TIMEOUT_NS: int = 5_000_000_000
 """The time within which a peer that this node has reached should connect back."""
@@ -180,10 +175,10 @@ class Peers:
         """Return the sorted ids of the reachable peers."""
         return tuple(sorted(node for node in self._links if self.is_reachable(node)))
 
-    def connected_members(self, version: int) -> list[NodeId]:
-        """Return the nodes of this node's cluster that are directly connected and support protocol *version*."""
+    def connected_members(self) -> list[NodeId]:
+        """Return the nodes of this node's cluster that are directly connected."""
         cluster_id = self._callbacks.cluster_id
-        return [node for node, link in self._links.items() if link.cluster_connection(cluster_id, version) is not None]
+        return [node for node, link in self._links.items() if link.cluster_connection(cluster_id) is not None]
 
     def is_reachable(self, node: NodeId) -> bool:
         """Return whether messages can be sent to *node* now."""
@@ -193,12 +188,6 @@ class Peers:
     def has_admitted(self, hello: Hello) -> bool:
         """Return whether *hello* comes from the same process that this node last accepted for the sending member."""
         return self._clone_detector.is_admitted(hello)
-
-    def protocol_version(self, node: NodeId) -> int:
-        """Return the protocol version for messages to *node*; see ``huton.core.wire.messages.downgrade_message``."""
-        link = self._links.get(node)
-        # Relayed messages use the oldest version that supports relaying.
-        return RELAY_VERSION_MIN if link is None or link.hello is None else link.hello.version_max
 
     def address(self, node: NodeId) -> str:
         """Return the last known address of *node*; "" if it is unknown."""
@@ -286,6 +275,6 @@ class Peers:
         self._connections.effects.append(SaveAddresses(self._address_book.encode()))
         payload = encode_addresses(Addresses(self._address_book.gossip_entries()))
         for link in self._links.values():
-            connection = link.cluster_connection(cluster_id, ADDRESSES_VERSION_MIN)
+            connection = link.cluster_connection(cluster_id)
             if connection is not None:
                 self._connections.write(connection, FrameKind.ADDRESSES, payload)

@@ -12,7 +12,6 @@ receives a relayed message also sends its replies through the relay, even if its
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
 
 from huton.core.peers.connection import PeerConnection
 from huton.core.peers.connections import ConnectionTable
@@ -23,9 +22,6 @@ from huton.core.wire.forwarding import PeerMessage
 from huton.core.wire.frames import FrameKind
 from huton.core.wire.messages import encode_message
 from huton.core.wire.relay import ReachablePeers, RelayedMessage, encode_relay
-
-RELAY_VERSION_MIN: Final = 2
-"""The first protocol version with RELAY frames."""
 
 
 class Relay:
@@ -87,8 +83,8 @@ class Relay:
                 self._callbacks.on_peer_unreachable(node)
 
     def _connection(self, node: NodeId) -> PeerConnection | None:
-        """Return the connection to *node*, provided that *node* is in this cluster and supports relaying."""
-        return self._links[node].cluster_connection(self._callbacks.cluster_id, RELAY_VERSION_MIN)
+        """Return the connection to *node*, provided that *node* is in this cluster."""
+        return self._links[node].cluster_connection(self._callbacks.cluster_id)
 
     # ------------------------------------------------------------------ messages
 

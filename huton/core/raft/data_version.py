@@ -50,14 +50,14 @@ def _readable_version(state: RaftState) -> int:
     """Return the newest data version that all members are known to read, or 0.
 
     The leader does not wait for a member that has been silent for ``absent_ns``. That member must be upgraded before it
-    returns, or it is refused.
+    returns, or it is refused. Nor does the leader wait for any member to confirm ``data_version_min``.
     """
     readable = state.config.data_version
     present = {state.id: True}
     for peer, progress in state.progress.items():
         if state.cluster_time - progress.last_contact_at < state.config.absent_ns:
             present[peer] = True
-            readable = min(readable, progress.data_version)
+            readable = min(readable, max(progress.data_version, state.config.data_version_min))
     return readable if vote_result(state.quorums, present) is True else 0
 
 

@@ -48,9 +48,9 @@ class PreVoteReply:
         granted: whether the voter would vote for the sender.
         removed_at: if not 0, tells the requester that it was removed: it is not a member at this committed index. The
             replying node first applies all committed entries, and then sends this field in a second reply.
-        data_version: in a refusal, the newest data version that the voter can read. Older versions omit it.
-        may_rejoin: with ``removed_at``, whether the removal was automatic. Older versions omit it.
-        unconfirmed: in a grant, whether the voter runs on a copied disk. Older versions omit it.
+        data_version: in a refusal, the newest data version that the voter can read. huton 0.8 relies on it.
+        may_rejoin: with ``removed_at``, whether the removal was automatic.
+        unconfirmed: in a grant, whether the voter runs on a copied disk.
     """
 
     term: Term
@@ -67,7 +67,7 @@ class RequestVote:
 
     Attributes:
         handed_over: whether voters must consider the request even if they are in contact with a leader. It is set in a
-            leadership transfer, and in an election that needs an older member (see ``huton.core.raft.legacy``).
+            leadership transfer.
     """
 
     term: Term
@@ -81,8 +81,8 @@ class RequestVoteReply:
     """Grants or denies a vote. A granted vote is durable before the reply is sent (rule R1 in docs/internals/disk.md).
 
     Attributes:
-        estimate: the voter's estimate of cluster time, if it counts downtime. Older versions omit it.
-        unconfirmed: whether the voter runs on a copied disk; see ``huton.core.raft.copies``. Older versions omit it.
+        estimate: the voter's estimate of cluster time, if it counts downtime.
+        unconfirmed: whether the voter runs on a copied disk; see ``huton.core.raft.copies``.
     """
 
     term: Term
@@ -128,8 +128,8 @@ class AppendEntriesReply:
             last index of a term not above the leader's ``prev_log_term``. 0 on success.
         hint_term: the follower's term at ``hint_index``. 0 on success.
         data_version: the newest data version that the follower can read.
-        full: whether the follower's disk is full. Older versions omit it.
-        log_full: whether only the space for membership changes is left on that disk. Older versions omit it.
+        full: whether the follower's disk is full.
+        log_full: whether only the space for membership changes is left on that disk.
     """
 
     term: Term
@@ -145,11 +145,7 @@ class AppendEntriesReply:
 
 @attrs.frozen(kw_only=True)
 class TimeoutNow:
-    """Sent by the leader of ``term`` to make a fully caught-up follower campaign immediately (thesis §3.10).
-
-    A candidate also sends it to a voter that runs an older version and has a longer log; see
-    ``huton.core.raft.legacy``.
-    """
+    """Sent by the leader of ``term`` to make a fully caught-up follower campaign immediately (thesis §3.10)."""
 
     term: Term
 

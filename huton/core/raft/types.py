@@ -342,6 +342,7 @@ class RaftConfig:
         log_bytes_kept_alone: if set, replaces ``log_bytes_kept`` while the cluster has one member.
         compact_entries: number of entries that one compaction drops.
         data_version: the newest data version that this node can read.
+        data_version_min: a data version that every member can read, because the driver admits no others.
         due_version: as the leader, it raises the data version up to this without a request. None sets no limit.
         absent_ns: how long a follower may be silent before the leader upgrades the cluster's data version (the format
             of log and state) without waiting for that follower.
@@ -365,6 +366,7 @@ class RaftConfig:
     log_bytes_kept_alone: int | None = None
     compact_entries: int = 512
     data_version: int = 1
+    data_version_min: int = 0
     due_version: int | None = None
     absent_ns: int = 600_000_000_000
     was_admitted: bool = False

@@ -69,7 +69,7 @@ if TYPE_CHECKING:
         encode_handshake,
         member_name,
     )
-    from huton.core.wire.messages import decode_message, downgrade_message, encode_message
+    from huton.core.wire.messages import decode_message, encode_message
     from huton.core.wire.relay import ReachablePeers, RelayedMessage, RelayMessage, decode_relay, encode_relay
     from huton.core.wire.snapshots import (
         SnapshotHeader,
@@ -142,7 +142,6 @@ __all__ = [
     "decode_message",
     "decode_relay",
     "decode_snapshot_message",
-    "downgrade_message",
     "encode_addresses",
     "encode_admin",
     "encode_bootstrap",

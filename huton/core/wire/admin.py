@@ -28,7 +28,7 @@ class AdminChangeMembers:
     Attributes:
         id: the request id, chosen by the sender and repeated in the reply.
         put, remove: the members to add or update, and those to remove; see the Raft core's ``ChangeMembers``.
-        data_version: if not 0, the data version to rise to. A leader older than huton 0.7 ignores it.
+        data_version: if not 0, the data version to rise to.
     """
 
     id: _Id
@@ -62,9 +62,9 @@ class AdminReply:
         matched: for a progress query, the index up to which each member has durably stored the leader's log.
         commit_index: for a progress query, the index of the last committed entry.
         silent: the nanoseconds since the leader last heard from each of certain members. The reply to a progress query
-            lists all followers, except that leaders older than huton 0.2 omit this field. The reply to a membership
+            lists all followers. The reply to a membership
             change that lacks a quorum lists the unresponsive voters.
-        full: for a progress query, the members whose disk or quota is full. Leaders older than huton 0.2 omit it.
+        full: for a progress query, the members whose disk or quota is full.
     """
 
     id: _Id
@@ -73,10 +73,6 @@ class AdminReply:
     commit_index: _Index = Index(0)
     silent: Annotated[tuple[tuple[ValidNodeId, _Id], ...], msgspec.Meta(max_length=MEMBER_ADDRESSES_MAX)] = ()
     full: Annotated[tuple[ValidNodeId, ...], msgspec.Meta(max_length=MEMBER_ADDRESSES_MAX)] = ()
-
-
-REDIS_PORT_VERSION_MIN: Final = 5
-"""The first protocol version that has ``RedisPort``. An older member would disconnect."""
 
 
 @attrs.frozen(kw_only=True)

@@ -29,7 +29,7 @@ class PhaseReport:
 
     Attributes:
         epoch: a random id of the sender's process.
-        expect: the number of voters that the sender is configured to keep; 0 from huton 0.4.0.
+        expect: the number of voters that the sender is configured to keep.
     """
 
     epoch: int

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-import attrs
-
 from huton.core.raft.configurations import decode_configuration, is_valid_configuration
 from huton.core.raft.messages import (
     AppendEntries,
@@ -35,28 +33,6 @@ from huton.core.wire.forwarding import (
 )
 from huton.core.wire.shipping import ShippedNotice
 from huton.core.wire.subscriber_count import CensusQuery, CensusReply
-
-RELAYED_APPLIED_SINCE: Final = 5
-"""From this data version, every member supports ``WriteAnswers.applied``."""
-
-APPLIED_SINCE: Final = 3
-"""The first protocol version that includes ``WriteAnswers.applied``."""
-
-VERSIONED_MESSAGES: Final = (WriteAnswers,)
-"""The messages that ``downgrade_message`` may change."""
-
-
-def downgrade_message(message: PeerMessage, version: int, data_version: int) -> PeerMessage:
-    """Return *message* without the fields that a peer with protocol *version* does not support.
-
-    For a peer behind a relay, *version* is only a lower bound. The cluster's *data_version* then shows whether the peer
-    supports ``applied``, which it needs to look up omitted results and to let callers read their own writes.
-    """
-    if version >= APPLIED_SINCE or not isinstance(message, WriteAnswers) or message.applied is None:
-        return message
-    if data_version >= RELAYED_APPLIED_SINCE:
-        return message
-    return attrs.evolve(message, applied=None)
 
 
 def encode_message(message: PeerMessage) -> bytes:

@@ -14,16 +14,8 @@ from huton.core.wire.codec import Codec
 from huton.core.wire.handshake import is_valid_member
 
 SNAPSHOT_FORMAT: Final = 2
-"""The snapshot format that this node uses, which stores blocks of records.
+"""The snapshot format that this node uses, which stores blocks of records."""
 
-A peer that announces no format, such as huton 0.1, uses format 1.
-"""
-
-SNAPSHOT_RESUME_SINCE: Final = 4
-"""The first protocol version that can resume an interrupted snapshot transfer on a new connection."""
-
-SNAPSHOT_REQUEST_SINCE: Final = 4
-"""The first protocol version that supports ``SnapshotRequest``."""
 
 _Format = Annotated[int, msgspec.Meta(ge=1, le=65_535)]
 

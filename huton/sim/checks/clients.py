@@ -11,7 +11,6 @@ from huton.core.replica import Answer, LocalReadReady, Receive
 from huton.core.replica.requests.read_your_writes import APPLY_TIMEOUT_NS, BACKOFF_NS
 from huton.core.statemachine import ApplyContext
 from huton.core.wire.forwarding import OutcomeStatus, PeerMessage, ReadAnswers, WriteAnswers
-from huton.core.wire.messages import RELAYED_APPLIED_SINCE
 from huton.sim.base_check import Check, Violation
 from huton.sim.checks.reference_kv import BucketHistory
 from huton.sim.consistency import linearizability, log_order
@@ -93,8 +92,7 @@ class ReadYourWritesCheck(Check):
         assert isinstance(event.message, WriteAnswers)
         applied = event.message.applied
         if applied is None:
-            is_done = any(outcome.status is OutcomeStatus.DONE for _, outcome in event.message.answers)
-            if is_done and self.world.options.data_version >= RELAYED_APPLIED_SINCE:
+            if any(outcome.status is OutcomeStatus.DONE for _, outcome in event.message.answers):
                 raise self.violation(f"{member.name} gets the result of a write without the index to wait for")
             self._exempt_until[member.name] = max(self._exempt_until.get(member.name, 0), self.world.now)
         elif applied[0] > len(self.run_state.committed_terms):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import product
 from typing import TYPE_CHECKING, Any, Final, get_args
 
 import attrs
@@ -19,13 +18,10 @@ from huton.core.replica import Send
 from huton.core.statemachine import StateReader
 from huton.core.wire.bootstrap import BootstrapDecided, BootstrapNotice, decode_bootstrap, encode_bootstrap
 from huton.core.wire.comparison import HASH_MASK, StateReport
-from huton.core.wire.forwarding import PeerMessage, WriteAnswers
+from huton.core.wire.forwarding import PeerMessage
 from huton.core.wire.frames import FrameKind, FrameReader, encode_frame
 from huton.core.wire.messages import (
-    APPLIED_SINCE,
-    RELAYED_APPLIED_SINCE,
     decode_message,
-    downgrade_message,
     encode_message,
 )
 from huton.core.wire.snapshots import SnapshotHeader, decode_snapshot_message, encode_snapshot_message
@@ -76,15 +72,6 @@ class MessageDrills(Check):
             self._drill_frame(payload)
         if type(message) is StateReport:
             self._expect_refusal(decode_message, encode_message(attrs.evolve(message, hashes=((1, HASH_MASK + 1),))))
-        if type(message) is WriteAnswers and message.applied is not None:
-            for protocol, version in product(
-                (APPLIED_SINCE - 1, APPLIED_SINCE), (RELAYED_APPLIED_SINCE - 1, RELAYED_APPLIED_SINCE)
-            ):
-                is_old = protocol != APPLIED_SINCE and version != RELAYED_APPLIED_SINCE
-                if (downgrade_message(message, protocol, version) != message) != is_old:
-                    raise self.violation(
-                        f"a peer with protocol {protocol} and data version {version} gets wrong fields"
-                    )
 
     def _drill_frame(self, payload: bytes) -> None:
         """Read the frame of *payload* on both paths, with a size limit that it just meets and one that it exceeds."""

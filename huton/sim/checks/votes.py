@@ -195,7 +195,7 @@ class VoteDecision(Check):
     def has_leader_contact(self, member: SimMember, term: Term) -> bool:
         """Return whether *member* has recently heard from the leader of *term*."""
         contact = self._leader_contact.get(member.name)
-        silence = self.world.options.silence_ns(member.build_version)
+        silence = self.world.options.silence_ns
         return contact is not None and contact[0] == term and member.now() - contact[1] < silence
 
     def _check_pre_vote(

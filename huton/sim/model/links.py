@@ -57,10 +57,6 @@ class Links:
 
         return link
 
-    def protocol_version(self, member: SimMember, peer: SimMember) -> int:
-        """Return the protocol version used for messages from *member* to *peer*."""
-        return min(member.protocol, peer.protocol)
-
     def address(self, member: SimMember) -> str:
         """Return the address on which *member* listens."""
         return f"{member.name}:7420"

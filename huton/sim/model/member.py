@@ -51,7 +51,6 @@ from huton.core.replica.outbox.outbox import Outbox
 from huton.core.storage.interface import ClockRecord, SnapshotWriter
 from huton.core.storage.memory import MemoryStorage
 from huton.core.wire.forwarding import ForwardWrites, PeerMessage
-from huton.core.wire.messages import VERSIONED_MESSAGES, downgrade_message
 from huton.errors import CorruptRecord, OutcomeUnknown, SessionExpired, StorageFull
 from huton.sim.model.clock import SimClock
 from huton.sim.model.disk import SimDisk
@@ -59,7 +58,6 @@ from huton.sim.model.interfaces import Environment
 from huton.sim.model.outbox_rules import CheckedOutbox
 from huton.sim.model.replica import make_replica
 from huton.sim.model.snapshot_transfer import SimSnapshotTransfer
-from huton.sim.options import NEWEST_PROTOCOL
 
 
 class SimInbox:
@@ -221,7 +219,6 @@ class SimMember:
         down_until: the virtual time before which no process can start.
         is_blocked: whether the process is waiting for the sync of a commit in one step.
         build_version: the newest data format version that the member can read.
-        protocol: the protocol version that the member speaks.
         expect: the autopilot setting of the member's next process.
     """
 
@@ -244,7 +241,6 @@ class SimMember:
         self.is_blocked = False
         self._sole_attempts = 0
         self.build_version = world.options.build_version
-        self.protocol = world.options.protocol
         self.expect: int = world.options.expect
         self._outbox: SimOutbox
         self._inbox = SimInbox(world, self)
@@ -332,10 +328,10 @@ class SimMember:
 
     def upgrade(self) -> bool:
         """Stop the process and upgrade the member to the newest version. Return False if it is already up to date."""
-        if self.build_version >= DATA_VERSION and self.protocol >= NEWEST_PROTOCOL:
+        if self.build_version >= DATA_VERSION:
             return False
         self.crash(surviving_fraction=1.0)
-        self.build_version, self.protocol = DATA_VERSION, NEWEST_PROTOCOL
+        self.build_version = DATA_VERSION
         return True
 
     def is_compatible_with(self, other: SimMember) -> bool:
@@ -595,9 +591,6 @@ class SimMember:
             world.record_event("forwarded", self)
         elif type(message) is RequestVoteReply and message.granted:
             world.record_event("vote_granted", self, peer)
-        elif type(message) in VERSIONED_MESSAGES and self.replica is not None:
-            data_version = self.replica.raft.log.configurations.newest.version
-            message = downgrade_message(message, world.links.protocol_version(self, world.members[peer]), data_version)
         self._outbox.send(effect.to, message)
 
     def _deliver(self, to: NodeId, message: PeerMessage) -> None:

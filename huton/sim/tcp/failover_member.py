@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import attrs
+import msgspec
 
 from huton._runtime.backend.waiting.watch_cursor import WatchCursor
 from huton._runtime.eventloop.coroutines import start_coroutine
@@ -106,6 +107,8 @@ class _ServerConnection:
             message = decode_client_frame(frame.kind, frame.payload)
             if isinstance(message, ClientHello):
                 self._poll()
+            elif isinstance(message, NodeRequest) and message.what == "has_position":
+                self._send(encode_client_frame(ClientReply(message.id, data=msgspec.msgpack.encode(True))))
             elif isinstance(message, NodeRequest):
                 self._request = message.id, self._world.now + self._world.options.request_timeout_ns // 2
                 if self._cursor is None and not self._is_opening:
@@ -124,7 +127,7 @@ class _ServerConnection:
     def _send_welcome(self) -> None:
         name, members = self._member.name, tuple([address_of(name) for name in self._world.all_names])
         in_contact = self._node.replica.contact.is_in_contact(self._member.now())
-        welcome = ClientWelcome(RPC_VERSION, 0, name, address_of(name), 0, members, "simulated", in_contact)
+        welcome = ClientWelcome(RPC_VERSION, 0, name, address_of(name), 0, members, "simulated", in_contact, True)
         if welcome != self._welcome:
             self._welcome = welcome
             self._send(encode_client_frame(welcome))

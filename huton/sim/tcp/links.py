@@ -69,9 +69,6 @@ class TcpLinks(Links):
             recovered=recovered,
         )
 
-    def protocol_version(self, member: SimMember, peer: SimMember) -> int:
-        return self._network.processes[member.name].protocol_version(peer.name)
-
     def address(self, member: SimMember) -> str:
         return f"{member.name}:{PORT + self._moves.get(member.name, 0)}"
 

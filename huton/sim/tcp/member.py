@@ -212,10 +212,6 @@ class MemberProcess:
         peers.start_startup_check(world.now, previous)
         self._process.execute_effects()
 
-    def protocol_version(self, peer: str) -> int:
-        """Return the protocol version that this process uses with *peer*."""
-        return self._process.peers.protocol_version(self._world.ids[peer])
-
     def find_lost_state(self, hello: Hello) -> str | None:
         """Return why this process would take the sender of *hello* for an outdated copy, or None."""
         return self._process.peers._clone_detector.find_lost_state(hello)

@@ -7,6 +7,7 @@ from pathlib import Path
 import attrs
 import pytest
 import trustme
+from huton._runtime.shared.legacy import inherit_settings
 
 from huton._runtime.shared.config import describe_deployment, describe_settings, node_environment
 from huton._runtime.shared.deployments import (
@@ -17,7 +18,6 @@ from huton._runtime.shared.deployments import (
     Deployment,
     DeploymentChoice,
 )
-from huton._runtime.shared.legacy import inherit_settings
 from huton.config import load_tls, make_directory_config
 from huton.core.raft.types import DATA_VERSION
 from huton.errors import ConfigError

@@ -79,7 +79,7 @@ def mode_of(path: Path) -> int:
 def test_only_one_standby_and_one_successor_start_at_a_time(directory: SharedDirectory, launched) -> None:
     starts = {
         STANDBY_FILE: lambda: directory.ensure_process(CONFIG),
-        SUCCESSOR_FILE: lambda: directory.launch_successor(CONFIG, Role.SUCCESSOR),
+        SUCCESSOR_FILE: lambda: directory.launch_successor(CONFIG),
     }
     before = open_descriptors()
     for name, start in starts.items():
@@ -131,7 +131,7 @@ def test_only_the_first_process_takes_over_and_only_a_standby_is_no_daemon(direc
 
 
 def test_successor_learns_of_its_heir(directory: SharedDirectory, launched) -> None:
-    directory.launch_successor(CONFIG, Role.SUCCESSOR, 2.5)
+    directory.launch_successor(CONFIG, 2.5)
 
     assert launched[0].env[HEIR_VARIABLE] == f"{os.getpid()} 2.5"
 

@@ -17,7 +17,7 @@ from huton._runtime.backend.leases.lock_lease import LockLease
 from huton._runtime.backend.leases.lock_tasks import HeldLeases, TaskSleeper
 from huton._runtime.backend.monitoring.metrics import Metrics
 from huton._runtime.backend.monitoring.status import MemberReport, NodeStatus
-from huton._runtime.backend.remote.connection import HANDLES_MIN_VERSION, RpcConnection
+from huton._runtime.backend.remote.connection import RpcConnection
 from huton._runtime.backend.remote.subscriptions import RpcMessageSource
 from huton._runtime.backend.remote.views import RpcSnapshot
 from huton._runtime.backend.remote.waiters import RpcWaiter
@@ -33,12 +33,10 @@ from huton.core.kv.limits import INTEGER_MAX, check_revision
 from huton.core.kv.queries import Query, ReadPoint, TransactionQuery, ValueQuery, encode_query
 from huton.core.replica import CommandSource
 from huton.core.replica.write_types import RetriedCommand
-from huton.errors import InvalidRequest, NoLeader, NotShared, Overloaded, RequestError
+from huton.errors import NoLeader, NotShared, Overloaded
 
 R = TypeVar("R")
 
-NOT_READY_REASON_SINCE: Final = 10
-"""From this data version on, every node answers the call ``not_ready_reason``."""
 
 READY_RETRY_S_MIN: Final = 0.001
 READY_RETRY_S_MAX: Final = 0.1
@@ -97,18 +95,17 @@ class RpcBackend:
         self.data_version = int(await self.connection.client.query(b""))
 
     async def request_version(self, version: int) -> None:
-        with suppress(InvalidRequest):  # An older node lacks the method, and raises the version without a request.
-            await self.connection.call("request_version", version)
+        await self.connection.call("request_version", version)
         await self.wait_for_cluster()
 
     def was_delayed_since(self, time: int) -> bool:
         kept_alive_at = self.connection.client.calls.kept_alive_at
         return kept_alive_at is not None and kept_alive_at >= time
 
-    def submit(self, command: CommandSource, min_version: int = 1) -> Awaitable[bytes]:
+    def submit(self, command: CommandSource) -> Awaitable[bytes]:
         data, revoked = command if isinstance(command, bytes) else command(), self.connection.held_leases.revoked
         data = _invalidate_fences(data, revoked) if revoked else data
-        return self.connection.client.write(data, min_version, keeps_retrying=isinstance(command, RetriedCommand))
+        return self.connection.client.write(data, keeps_retrying=isinstance(command, RetriedCommand))
 
     async def query(self, query: Query[R], min_revision: int | None = None) -> R:
         since = None if min_revision is None else check_revision(min_revision)
@@ -117,7 +114,7 @@ class RpcBackend:
             return result
         client = self.connection.client
         started_at, lag_count = self.clock.now(), client.calls.lag_count
-        data = await client.query(encode_query(query), query.since, since=since)
+        data = await client.query(encode_query(query), since=since)
         if since is None:
             client.calls.resolved_lag_count = max(client.calls.resolved_lag_count, lag_count)
             self._confirmation = Confirmation(started_at, client.calls.revision)
@@ -126,7 +123,7 @@ class RpcBackend:
     def query_at(self, query: Query[R], revision: int | None) -> R:
         if (result := self.try_query(query, revision)) is not DECLINED:
             return result
-        return query.decode_result(self.connection.query_blocking(encode_query(query), revision, query.since))
+        return query.decode_result(self.connection.query_blocking(encode_query(query), revision))
 
     def query_local(self, query: Query[R]) -> R:
         """Evaluate *query* on the node's local state, which includes every write that this client has already seen."""
@@ -180,7 +177,7 @@ class RpcBackend:
         if (found := self.try_query(TransactionQuery(), None)) is not DECLINED:
             return found[0]
         # The event loop can send the requests of several threads at once, and finds out the data version.
-        if self.connection.blocking_client.is_busy or self.data_version < TransactionQuery.since:
+        if self.connection.blocking_client.is_busy or self.data_version < TransactionCommand.since:
             return None
         return self.query_at(TransactionQuery(), None)[0]
 
@@ -237,17 +234,16 @@ class RpcBackend:
         try:
             while True:
                 if is_shared:
-                    try:  # This comes first, because a node without a cluster answers nothing while a read waits.
+                    # This comes first, because a node without a cluster answers nothing while a read waits.
+                    try:
                         reason = await self.not_ready_reason()
-                    except RequestError:  # An older node does not know the call.
+                    except (NoLeader, Overloaded):
                         reason = None
                 if reason is None:
                     with suppress(NoLeader, Overloaded):
                         await self.wait_for_cluster()
                         # A shared node is this machine's member, so its programs also wait for autopilot.
-                        if not is_shared or self.data_version < NOT_READY_REASON_SINCE:
-                            return
-                        if await self.not_ready_reason() is None:
+                        if not is_shared or await self.not_ready_reason() is None:
                             return
                 await trio.sleep(delay_s := min(1.5 * delay_s, READY_RETRY_S_MAX))
         except trio.Cancelled as cancelled:
@@ -311,7 +307,7 @@ class _LockWrites:
         return self.backend.request_version(version)
 
     def submit(self, command: CommandSource) -> Awaitable[bytes]:
-        return self.backend.submit(command, HANDLES_MIN_VERSION)
+        return self.backend.submit(command)
 
 
 @attrs.frozen

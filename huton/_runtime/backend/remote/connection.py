@@ -18,9 +18,6 @@ from huton._runtime.rpc.mapped_reader import MappedReader
 from huton._runtime.rpc.thread_writes import ThreadWriter
 from huton.core.kv.field_types import Revision
 
-HANDLES_MIN_VERSION: Final = 2
-"""The first RPC version (``huton.core.wire.rpc``) in which clients can open watches, views and backups on a node."""
-
 WAIT_NS_MAX: Final = 60_000_000_000
 """The longest time that a client may ask a node to wait for a lock or for changes."""
 
@@ -69,19 +66,19 @@ class RpcConnection:
 
     def close_handle(self, handle: bytes) -> None:
         """Ask the node to close the watch, view or backup *handle*, without waiting for a reply."""
-        self.client.notify_node("leave", msgspec.msgpack.encode((handle,)), HANDLES_MIN_VERSION)
+        self.client.notify_node("leave", msgspec.msgpack.encode((handle,)))
 
     async def call(self, method: str, *arguments: object) -> bytes:
         """Call the handler *method* on the node (see ``RpcConnectionState``), and return its reply."""
-        return await self.client.call_node(method, msgspec.msgpack.encode(arguments), HANDLES_MIN_VERSION)
+        return await self.client.call_node(method, msgspec.msgpack.encode(arguments))
 
-    def call_blocking(self, method: str, *arguments: object, min_version: int = HANDLES_MIN_VERSION) -> bytes:
-        """Like ``call``, but block the calling thread. The node must support the RPC version *min_version*."""
-        return self.checked_blocking_client().call_node(method, msgspec.msgpack.encode(arguments), min_version)
+    def call_blocking(self, method: str, *arguments: object) -> bytes:
+        """Like ``call``, but block the calling thread."""
+        return self.checked_blocking_client().call_node(method, msgspec.msgpack.encode(arguments))
 
-    def query_blocking(self, query: bytes, since: int | None, min_version: int) -> bytes:
+    def query_blocking(self, query: bytes, since: int | None) -> bytes:
         """Run the encoded *query* on the node, and block the calling thread; see ``BlockingClient.query``."""
-        return self.checked_blocking_client().query(query, since, min_version)
+        return self.checked_blocking_client().query(query, since)
 
     def checked_blocking_client(self) -> BlockingClient:
         """Return the blocking client, or raise ``Closed`` if this connection is closed.

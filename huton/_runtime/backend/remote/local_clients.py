@@ -1,7 +1,7 @@
 """Accept both protocols on a node's Unix sockets: RPC for programs, and HTTP for the ``huton`` command.
 
-A client that wants HTTP first sends ``HTTP_PREFACE``, and the node echoes it. A node of version 0.2 or earlier sends
-a ``ClientRefusal`` instead, so the client finds out before it has sent a request.
+A client that wants HTTP first sends ``HTTP_PREFACE``, and the node echoes it. A node that cannot serve it sends a
+``ClientRefusal`` instead, so the client finds out before it has sent a request.
 """
 
 from __future__ import annotations

@@ -28,8 +28,6 @@ from huton.errors import MessagesLost, NoLeader
 if TYPE_CHECKING:  # Clients also load this module, and need no access policy.
     from huton.core.access.policy import Permissions
 
-MESSAGES_MIN_VERSION: Final = 3
-"""The first RPC version (``huton.core.wire.rpc``) in which clients can subscribe."""
 
 _Names = Annotated[tuple[LockName, ...], msgspec.Meta(max_length=NAMES_MAX)]
 
@@ -149,7 +147,7 @@ class RpcMessageSource:
         if self._rollbacks != self._connection.client.calls.rollbacks:
             raise MessagesLost(f"{ROLLED_BACK_MESSAGE}: subscribe again")
         poll = MessagePoll(self._handle, *self._names, self._position, self._cluster_id, wait_ns)
-        reply = await self._connection.client.call_node("messages", msgspec.msgpack.encode(poll), MESSAGES_MIN_VERSION)
+        reply = await self._connection.client.call_node("messages", msgspec.msgpack.encode(poll))
         if poll.handle != self._handle:
             return ()  # The subscription was closed just as the reply arrived.
         messages, self._position, self._cluster_id = _reply_decoder.decode(reply)

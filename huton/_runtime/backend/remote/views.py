@@ -41,7 +41,7 @@ class RpcSnapshot:
         self._guard.check_process()
         if self._error is not None:
             raise self._error.with_traceback(None)
-        reply = self._connection.call_blocking("look", self._handle, encode_query(query), min_version=query.since)
+        reply = self._connection.call_blocking("look", self._handle, encode_query(query))
         return query.decode_result(reply)
 
     def close(self, error: Exception | None = None) -> None:

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from huton._runtime.rpc.server import Reply
 
 
-WAITERS_MIN_VERSION: Final = 3
-
 CLAIM_S: Final = 1.0
 """How long the node reserves an element for a client that it has given a turn. The client may have stopped."""
 
@@ -44,7 +42,7 @@ class RpcWaiter:
         connection = self._connection
         while True:
             arguments = msgspec.msgpack.encode((*self._arguments, self.is_expired, connection.long_poll_ns))
-            if await connection.client.call_node(self._method, arguments, WAITERS_MIN_VERSION):
+            if await connection.client.call_node(self._method, arguments):
                 return True
             if self.is_expired:
                 return False

@@ -109,7 +109,7 @@ class RpcCursor:
             return False
         current = welcome.cluster_id
         if not current:
-            # The node is an older version, or had no cluster when the client connected.
+            # The node had no cluster when the client connected.
             current = msgspec.msgpack.decode(await self._connection.call("status"), type=NodeStatus).cluster_id
         before, self._position_cluster_id, self._checked_welcome = self._position_cluster_id, current, welcome
         self.cluster_id = self.cluster_id or current

@@ -24,7 +24,7 @@ import attrs
 from huton._runtime.backend.fencing import Fence, fencing_condition, lock_lost_error
 from huton._runtime.backend.interface import TransactionBackend
 from huton._runtime.backend.leases.job_ledger import REFUSED_REASON, Lease
-from huton._runtime.backend.submit import require_version, submit, submit_transaction, supports_transactions
+from huton._runtime.backend.submit import require_version, submit, submit_transaction
 from huton._runtime.backend.transactions.pending_operations import Elements, PendingOperations
 from huton._runtime.backend.transactions.read_set import ReadSet
 from huton.core.kv.commands import (
@@ -60,7 +60,7 @@ from huton.core.kv.queues.commands import ChangeLimits, PutJobs, QueueOperation,
 from huton.core.kv.queues.fields import BATCH_JOBS_MAX
 from huton.core.kv.queues.limit_changes import LimitChange
 from huton.core.kv.results import CommandResult, FailureResult, SettleResult
-from huton.errors import Conflict, InvalidRequest, NotUpgraded, OutcomeUnknown, RequestError, command_failed
+from huton.errors import Conflict, InvalidRequest, OutcomeUnknown, RequestError, command_failed
 
 R = TypeVar("R")
 
@@ -146,10 +146,7 @@ class TransactionBuffer:
 
     async def begin(self) -> None:
         """Open the transaction at the latest committed state."""
-        if not await supports_transactions(self._backend):
-            raise NotUpgraded(
-                "a cluster member runs an older version that does not support transactions: upgrade it first"
-            )
+        await require_version(self._backend, TransactionCommand.since)
         self._open((await self._backend.query(TransactionQuery()))[0])
 
     def try_begin(self, read_point: ReadPoint, call_soon: Callable[[Callable[[], None]], object]) -> bool:
@@ -533,12 +530,9 @@ class TransactionBuffer:
         conditions belong to the earlier reads. Rechecking all of them after every read would take quadratic time. So
         this method instead looks at the changes that were made since the last check.
         """
-        limit = min(CHANGES_MIN + earlier_count + self._read_count, V9_KEYS_MAX)  # Older nodes accept no more.
+        limit = min(CHANGES_MIN + earlier_count + self._read_count, V9_KEYS_MAX)
         query = ChangesQuery(*self._read_point, limit)
-        try:
-            revision, cluster_time, changed = yield from self._query_at(query, self._read_point)
-        except InvalidRequest:  # The member runs an older version, which does not know this query.
-            return True
+        revision, cluster_time, changed = yield from self._query_at(query, self._read_point)
         latest = revision, cluster_time
         # After a failover, another member may reply with an earlier revision or cluster time.
         in_order = all(self._read_point[part] <= now[part] <= latest[part] for part in (0, 1))

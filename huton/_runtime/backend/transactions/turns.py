@@ -28,7 +28,7 @@ from huton._runtime.node.logs.errors import ErrorLog
 from huton._util.system.loggers import get_logger
 from huton.core.kv.commands import Acquire
 from huton.core.kv.queries import TurnsQuery
-from huton.errors import HutonError, InvalidRequest
+from huton.errors import HutonError
 
 LEASE_NS: Final = 1_000_000_000
 """The TTL of a turn lock, which is how long a process that dies during its turn delays the others."""
@@ -48,13 +48,11 @@ A busy process leaves the lock's queue briefly between two of its calls. That mu
 POLL_VALID_NS: Final = 1_000_000_000
 """How long a poll's result is used if the process runs no transactions."""
 
-UPGRADE_POLL_INTERVAL_NS: Final = 5_000_000_000
-"""How often a process checks whether a node that is too old for turns has been upgraded."""
 
 TOKEN_BYTES: Final = 8
 
 LABEL: Final = "transact"
-"""Explains a turn lock in the lock listings of older members, which do not hide it."""
+"""The label of a turn lock."""
 
 _error_log: Final = ErrorLog(get_logger("huton.node"))
 
@@ -96,13 +94,9 @@ class Turns:
     """The queues in which the ``transact`` callers of *backend* wait for their turn to update a contended key.
 
     Each queue is identified by the name of a replicated lock. Use this object only in the backend's event loop.
-
-    Attributes:
-        are_supported: whether the node has answered a poll for contended keys. Older versions reject that poll.
     """
 
     def __init__(self, backend: NodeBackend) -> None:
-        self.are_supported = False
         self._backend = backend
         # Identifies this process in the locks' queues; empty until its first request.
         self._token = b""
@@ -167,19 +161,13 @@ class Turns:
     # ------------------------------------------------------------------ in the background
 
     async def _poll(self) -> None:
-        names, is_too_old, began_at = [], False, self._backend.clock.now()
+        names, began_at = [], self._backend.clock.now()
         with _ignore_errors():
-            try:
-                names = await self._backend.query(TurnsQuery(self._token), 0)
-                self.are_supported = True
-            except InvalidRequest:  # The node runs an older version, which does not know this query.
-                self.are_supported, is_too_old = False, True
+            names = await self._backend.query(TurnsQuery(self._token), 0)
         now = self._backend.clock.now()
         recent = {name: seen_at for name, seen_at in self._contended_elsewhere.items() if now < seen_at + LINGER_NS}
         self._contended_elsewhere = recent | dict.fromkeys(names, now)
-        if is_too_old:
-            self._next_poll_at = now + UPGRADE_POLL_INTERVAL_NS
-        elif self.are_in_use:
+        if self.are_in_use:
             self._next_poll_at = now + POLL_INTERVAL_NS
         else:
             # With a distant or busy node, a fixed interval would add a request to every transaction.

@@ -23,7 +23,6 @@ from huton.core.storage.interface import SnapshotWriter, Storage
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.snapshots import (
     SNAPSHOT_FORMAT,
-    SNAPSHOT_REQUEST_SINCE,
     SnapshotHeader,
     SnapshotReply,
     SnapshotRequest,
@@ -58,18 +57,14 @@ async def repair_from_peers(
     storage: Storage,
     peers: Callable[[], tuple[Member, ...]],
     connect: Callable[[NodeId], Awaitable[trio.abc.Stream | None]],
-    protocol_version: Callable[[NodeId], int],
 ) -> None:
     """Replace the state in *storage* with a snapshot from one of *peers*, retrying until that succeeds.
 
     Args:
         connect: opens a connection to a member, including the handshake; returns None on failure.
-        protocol_version: returns the protocol version that a member speaks.
     """
     while True:
         for peer in peers():
-            if protocol_version(peer.id) < SNAPSHOT_REQUEST_SINCE:
-                continue
             try:
                 received = await _fetch_snapshot(env, storage, peer.id, connect)
             except TRANSFER_ERRORS as error:

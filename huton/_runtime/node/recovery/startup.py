@@ -9,6 +9,7 @@ import attrs
 
 from huton._runtime.eventloop.env import Env
 from huton._util.system.loggers import get_logger
+from huton._util.version import DATA_VERSION_MIN
 from huton.config import Config, DirectoryConfig
 from huton.core.kv.commands import frees_space
 from huton.core.kv.machine import KeyValueMachine
@@ -86,6 +87,7 @@ async def recover_replica(config: Config, env: Env, me: NodeId, storage: Storage
         log_bytes_kept=_cap_to_quota(config, "log_bytes_kept", LOG_SIZE_DIVISOR),
         log_bytes_kept_alone=_log_bytes_kept_alone(config),
         data_version=DATA_VERSION,
+        data_version_min=DATA_VERSION_MIN,
         was_admitted=True,
         counts_downtime=not config.pause_time_while_down,
         suspend_ns=max(SUSPEND_NS_MIN, 2 * election_timeout_ns),

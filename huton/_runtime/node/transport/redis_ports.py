@@ -14,7 +14,7 @@ from huton._runtime.node.transport.connections import PeerTransport
 from huton._util.address import Address, parse_address
 from huton.core.peers import Peers
 from huton.core.raft.types import NodeId
-from huton.core.wire.admin import REDIS_PORT_VERSION_MIN, RedisPort
+from huton.core.wire.admin import RedisPort
 from huton.core.wire.handshake import member_name
 
 ANNOUNCEMENT_TTL_NS: int = 3_000_000_000
@@ -40,7 +40,7 @@ class RedisPorts:
         """Tell the connected members that this node serves Redis clients at *address*."""
         peers, transport = self._get_peers()
         message = RedisPort(address=str(address), has_sentinel_clients=has_sentinel_clients)
-        for member in peers.connected_members(REDIS_PORT_VERSION_MIN):
+        for member in peers.connected_members():
             transport.send_admin(member, message)
 
     def receive(self, sender: NodeId, message: RedisPort) -> None:

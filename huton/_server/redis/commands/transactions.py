@@ -23,9 +23,9 @@ from huton._runtime.backend.submit import (
     ReadWriteBackend,
     linearizable_state,
     prefer_version,
+    require_version,
     submit,
     submit_transaction,
-    supports_transactions,
 )
 from huton._runtime.eventloop.coroutines import CallbackFuture, Coroutine, start_coroutine
 from huton._runtime.eventloop.slices import DirectRunner
@@ -52,7 +52,7 @@ from huton._server.redis.script_calls import SCRIPTS_SINCE, request_script_versi
 from huton._server.redis.session import RedisSession
 from huton._server.redis.write_batching import WriteBatch, batch_writes, submit_one
 from huton._util.pacing import paced
-from huton._util.version import DATA_VERSION, HELD_VERSION_MIN
+from huton._util.version import DATA_VERSION
 from huton.core.kv.commands import (
     COMMAND_BYTES_MAX,
     KEYS_MAX,
@@ -169,14 +169,12 @@ async def exec_(session: RedisSession, _command: Command) -> Reply:
     try:
         if is_broken:
             return ErrorReply("EXECABORT Transaction discarded because of previous errors.")
-        missing: str | None = "transactions"
-        if await supports_transactions(session.backend):
-            await _request_version(session, queued)
-            missing = await session.server.runner.run(partial(_missing_feature, session, queued))
+        await _request_version(session, queued)
+        missing = await session.server.runner.run(partial(_missing_feature, session, queued))
         if missing is not None:
             return ErrorReply(
-                f"EXECABORT a cluster member runs an older version of huton without {missing}: upgrade it first"
-                + (", or raise the setting data_version" if session.backend.data_version >= HELD_VERSION_MIN else "")
+                f"EXECABORT a cluster member runs an older version of huton without {missing}: upgrade it first, "
+                "or raise the setting data_version"
             )
         conditions = await session.server.watches.conditions(session.watched.values())
     finally:
@@ -270,7 +268,8 @@ def _abort_reply(cause: ErrorReply) -> ErrorReply:
 
 async def _request_version(session: RedisSession, queued: Sequence[tuple[object, Command]]) -> None:
     """Ask for the data version that the *queued* commands need."""
-    if HELD_VERSION_MIN <= session.backend.data_version < DATA_VERSION:
+    if session.backend.data_version < DATA_VERSION:
+        await require_version(session.backend, TransactionCommand.since)
         versions = [row.preferred_version(command) for _, command in queued if (row := TABLE.get(command[0].upper()))]
         await prefer_version(session.backend, max(versions, default=0))
         for _, command in queued:

@@ -27,8 +27,8 @@ class ScriptedDirectory(SharedDirectory):
         self.launches.append(config)
         return self.on_launch()
 
-    def launch_successor(self, config, role, stopping_s=0) -> bool:
-        self.launches.append((config, role, stopping_s))
+    def launch_successor(self, config, stopping_s=0) -> bool:
+        self.launches.append((config, Role.SUCCESSOR, stopping_s))
         return self.on_launch()
 
     def serve(self, name: str, handler) -> None:

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import attrs
 import pytest
 import trio
+from huton._runtime.shared.legacy import REPLACEABLE_RPC_VERSION
 
 from huton._runtime.backend.remote import deployment
 from huton._runtime.backend.remote.deployment import RECONNECT_DELAY_S, SettingsCheck, offer_deployment
@@ -15,7 +16,6 @@ from huton._runtime.shared.config import describe_deployment, describe_node, des
 from huton._runtime.shared.deployments import ON_START, SETTLE_S
 from huton._runtime.shared.directory import AGENT_FILE, HANDOVER_FILE, Role
 from huton._runtime.shared.handover import MessageReader, Notice, Offer, encode_message
-from huton._runtime.shared.legacy import REPLACEABLE_RPC_VERSION
 from huton.config import make_directory_config
 from huton.errors import InvalidRequest, NoLeader, StorageError
 from tests.runtime.backend.remote.scripted_owner import ScriptedDirectory
