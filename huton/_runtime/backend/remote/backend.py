@@ -25,6 +25,7 @@ from huton._runtime.backend.remote.watch import RpcCursor
 from huton._runtime.eventloop.thread_guard import Closed, ThreadGuard
 from huton._runtime.node.system import system_clock, system_random
 from huton._runtime.rpc.client import RpcClient
+from huton._runtime.rpc.handshake import old_node_error
 from huton._runtime.rpc.thread_writes import ThreadWriter
 from huton._util.declined import DECLINED, Declined
 from huton.config import Address, parse_address
@@ -33,7 +34,7 @@ from huton.core.kv.limits import INTEGER_MAX, check_revision
 from huton.core.kv.queries import Query, ReadPoint, TransactionQuery, ValueQuery, encode_query
 from huton.core.replica import CommandSource
 from huton.core.replica.write_types import RetriedCommand
-from huton.errors import NoLeader, NotShared, Overloaded
+from huton.errors import InvalidRequest, NoLeader, NotShared, Overloaded
 
 R = TypeVar("R")
 
@@ -95,7 +96,10 @@ class RpcBackend:
         self.data_version = int(await self.connection.client.query(b""))
 
     async def request_version(self, version: int) -> None:
-        await self.connection.call("request_version", version)
+        try:
+            await self.connection.call("request_version", version)
+        except InvalidRequest:  # The node lacks the method. Its welcome does not show that it is too old.
+            raise old_node_error(self.connection.client.welcome) from None
         await self.wait_for_cluster()
 
     def was_delayed_since(self, time: int) -> bool:
