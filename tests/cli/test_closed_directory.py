@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import tomllib
 from collections.abc import Iterator
 from contextlib import closing
@@ -16,10 +15,11 @@ from click.testing import CliRunner, Result
 import huton.sync
 from huton.cli.client.closed_directory import DirectoryClient
 from huton.cli.main import main
+from tests.compatibility.released.harness import HERE, unpack
 from tests.core.storage.harness import open_lmdb_storage
 from tests.runtime.node.cluster import local_cluster, wait_caught_up
-from tests.support.releases import ROOT, released_python
-from tests.support.waiting import DEADLINE_S
+from tests.support.releases import ROOT
+from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
@@ -133,20 +133,20 @@ def test_backup_starts_again_when_a_program_interrupts_it(path: Path, monkeypatc
     assert "6 keys" in run(path, "backup", path.parent / "backup").output
 
 
-def test_older_program_keeps_its_data_version(tmp_path: Path) -> None:
-    program = (
-        "import sys, huton.sync\n"
-        f"with huton.sync.open(sys.argv[1], request_timeout={DEADLINE_S}) as db: print(db.bucket('0').get('key'))"
-    )
-    command = [*released_python("8d4e31dd", tmp_path), "-c", program, tmp_path / "data"]
-    subprocess.run(command, check=True, cwd=tmp_path)
+def test_commands_keep_an_old_data_version_and_say_how_to_raise_it(tmp_path: Path) -> None:
+    unpack(HERE / "format-10" / "data.tgz", tmp_path)
+    path, set_bit = tmp_path / "checkpointed", [[b"SETBIT", b"bits", b"7", b"1"]]
 
-    with borrowed(tmp_path / "data") as client:
-        client.set("0", b"key", b"value")
-        watch = client.watch("0")
-        next(watch)
+    with borrowed(path) as client:
+        assert run(path, "set", "new", "value").exit_code == 0
+        with pytest.raises(huton.NotUpgraded, match=r"needs data version 11, .* start the program or agent"):
+            client.run_commands("0", set_bit)
+        assert client.status()["data_version"] == 10
+    assert (path / "format").read_text() == "huton-data 10\n"
 
-        assert subprocess.check_output(command, cwd=tmp_path) == b"b'value'\n"
+    with huton.sync.open(path, shared=False, request_timeout=DEADLINE_S) as db:
+        assert db.bucket("0").get("new") == b"value"
+        wait_until(lambda: db.status().data_version >= 12)
 
 
 def test_stopped_member_offers_stale_reads_and_backups(tmp_path: Path) -> None:

@@ -59,7 +59,7 @@ def test_the_reference_lists_the_names_that_the_example_and_the_guide_import():
 @pytest.mark.slow
 @pytest.mark.real_time
 def test_the_example_needs_only_released_names(tmp_path):
-    (tmp_path / "example.py").write_text(SOURCE.replace("huton.core.", "huton."))
+    (tmp_path / "example.py").write_text(SOURCE)
 
-    command = [*released_python("7cad2922", tmp_path), tmp_path / "example.py"]
+    command = [*released_python(tmp_path), tmp_path / "example.py"]
     assert subprocess.run(command, capture_output=True, text=True, check=True).stdout == OUTPUT

@@ -80,8 +80,7 @@ DEFERRED = (
 
     # Further cases of mechanisms that ``SAFEGUARDS``, ``FEATURES`` or the promises check in the gate.
     *_files("compatibility/released", """
-        archive clients controls features handover pickles rollback stops tasks timelines upgrade_in_place versions
-        workflows
+        archive clients controls features handover pickles rollback tasks timelines upgrade_in_place versions workflows
     """),
     *_files("guarantees/direct_reads", "direct_reads"),
     *_files("guarantees/restore_on_start", "conflicts default_mode lifecycle outdated services"),
@@ -265,6 +264,7 @@ FEATURES = {
     "rolling upgrades": [
         "system/cluster/test_upgrade.py",
         "compatibility/released/test_log.py",
+        "compatibility/released/test_old_releases.py",
         "compatibility/released/test_released.py",
     ],
     "roles": ["core/access/"],

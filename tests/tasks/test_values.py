@@ -33,6 +33,7 @@ from huton._runtime.runs.records import Exact, State
 from huton._util.stored_patches import _MARKER, _SPACES
 from huton.tasks import Tasks
 from huton.tasks._calls.values import dump, load
+from tests.compatibility.released.harness import SAMPLES, unpack
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.releases import released_python
 from tests.tasks.simulated import simulated, start_worker
@@ -653,7 +654,6 @@ def test_an_async_task_sees_the_context_that_its_plain_decorator_sets(tmp_path):
 
 @pytest.fixture(scope="module")
 def address(tmp_path_factory):
-    """The address of an agent. An earlier release can connect to it, but could not open its directory."""
     (agent,) = make_agents(["solo"], tmp_path_factory.mktemp("solo"))
     with stop_on_exit([agent]):
         agent.start()
@@ -683,21 +683,21 @@ if sys.argv[1] == "new":
     run.send("go", (3,))
 else:
     tasks.work(burst=True)
-    print(flow.run(key="k").result(), meetings["a"].at)
+    print(flow.run(key="k").result(), meetings["a"].at.tzinfo)
 """
 
 
 @pytest.mark.slow
 @pytest.mark.real_time
-def test_the_previous_release_reads_patched_values_as_its_own(address, tmp_path):
+def test_the_last_release_reads_patched_values(address, tmp_path):
     (tmp_path / "program.py").write_text(PROGRAM)
-    old = released_python("6e0c706b", tmp_path / "release")
+    old = released_python(tmp_path / "release")
     subprocess.run([sys.executable, "program.py", "new", address], cwd=tmp_path, check=True)
     output = subprocess.run(
         [*old, "program.py", "old", address], cwd=tmp_path, check=True, capture_output=True, text=True
     ).stdout
 
-    assert output == "['2030-07-01T00:00:00+02:00', [1, 2], [3]] 2030-07-01 00:00:00+02:00\n"
+    assert output == "['2030-07-01T00:00:00+02:00', (1, 2), (3,)] Europe/Paris\n"
 
 
 CODECS_PROGRAM = """
@@ -724,7 +724,7 @@ CASES = [
     (dict[str, typing.Any], {"a": (1, 2)}), (list[typing.Any], [(1, 2)]), (datetime.datetime, moment),
 ]
 version, calls = sys.argv[1], []
-with huton.sync.connect([sys.argv[2]], request_timeout=120) as node:
+with huton.sync.open("data", shared=False, request_timeout=120) as node:
     for codec in ("json", "msgpack"):
         for number, (kind, value) in enumerate(CASES):
             name, options = f"{codec}{number}", {"type": kind, "codec": codec}
@@ -736,7 +736,7 @@ with huton.sync.connect([sys.argv[2]], request_timeout=120) as node:
             except huton.InvalidRequest:
                 assert is_refused
                 bucket[version] = bucket["old"]
-            bucket.memoize(ttl=600, name="f")(lambda it: calls.append(it) or value)(Job(name="a"))
+            bucket.memoize(ttl=None, name="f")(lambda it: calls.append(it) or value)(Job(name="a"))
 
             def search(transaction):
                 bucket = transaction.bucket(name, **options)
@@ -747,24 +747,20 @@ with huton.sync.connect([sys.argv[2]], request_timeout=120) as node:
             if version == "old":
                 bucket.as_deque("deque").append(value)
                 bucket.as_set("set").add(value)
-            elif version == "new":
+            else:
                 node.transact(search)
                 assert not calls
                 assert bucket["new"] == value or value is owned or is_refused
-            else:
-                assert bucket["new"] == bucket["old"]
 """
 
 
 @pytest.mark.slow
 @pytest.mark.real_time
-def test_typed_codecs_agree_with_the_previous_release(address, tmp_path):
-    """Each release reads the values of the other. The new one finds members and results."""
+def test_typed_codecs_find_the_members_and_results_of_an_old_release(tmp_path):
+    unpack(SAMPLES / "codecs-0.4.0.tgz", tmp_path)
     (tmp_path / "program.py").write_text(CODECS_PROGRAM)
-    old = released_python("6e0c706b", tmp_path / "release")
 
-    for python, version in ((old, "old"), ([sys.executable], "new"), (old, "old again")):
-        subprocess.run([*python, "program.py", version, address], cwd=tmp_path, check=True)
+    subprocess.run([sys.executable, "program.py", "new"], cwd=tmp_path, check=True)
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ import json
 import logging
 import operator
 import os
-import pickle
 import subprocess
 import sys
 from collections import deque
@@ -25,7 +24,7 @@ import huton
 from huton._api.codecs import make_coder
 from huton._util.stored_patches import has_patch
 from huton.tasks._calls.values import dump, load
-from tests.support.releases import released_python
+from tests.compatibility.released.harness import SAMPLES
 
 DAY = date(2031, 1, 15)
 PARIS = datetime(2031, 1, 15, tzinfo=ZoneInfo("Europe/Paris"))
@@ -52,7 +51,7 @@ ROWS = [
 ]
 
 def write():
-    from huton.api.codecs import make_coder
+    from huton._api.codecs import make_coder
     kinds = {style: declare(style, FIELDS) for style in STYLES}
     return {style: make_coder(None, list[it]).encode([it(**row) for row in ROWS]) for style, it in kinds.items()}
 """
@@ -73,13 +72,12 @@ def reader(style, change):
     return make_coder(None, list[kind]), fields
 
 
-@pytest.fixture(scope="module", params=["6e0c706b", "7a52dae2", "this"])
-def written(request, tmp_path_factory):
+@pytest.fixture(scope="module", params=["0.4.0", "0.5.0", "this"])
+def written(request):
     if request.param == "this":
         return writer()["write"]()
-    python = released_python(request.param, tmp_path_factory.mktemp("release"))
-    program = f"{SOURCE}\nimport pickle, sys; pickle.dump(write(), sys.stdout.buffer)"
-    return pickle.loads(subprocess.check_output([*python, "-c", program]))
+    texts = json.loads((SAMPLES / "rows.json").read_text())[request.param]
+    return {style: text.encode() for style, text in texts.items()}
 
 
 @pytest.mark.slow
@@ -331,10 +329,10 @@ def test_a_converted_or_described_value_of_a_task_is_no_edit():
 
 
 @pytest.mark.slow
-def test_patches_have_the_bytes_of_their_release(tmp_path):
+def test_patches_have_the_bytes_of_their_release():
     program = f"""{SOURCE}
-from huton.api.codecs import make_coder
-from huton.api.values.exact import dump_exact
+from huton._api.codecs import make_coder
+from huton._api.values.exact import dump_exact
 
 class User(pydantic.BaseModel):
     password: str = pydantic.Field("", exclude=True)
@@ -347,9 +345,9 @@ for value, kind in (
 ):
     print(ascii([make_coder(None, kind).encode(value), dump_exact(value, kind), dump_exact(value, kind, "json")]))
 """
-    released = subprocess.check_output([*released_python("7a52dae2", tmp_path), "-c", program])
+    released = (SAMPLES / "patches-0.5.0.txt").read_text()
 
-    assert subprocess.check_output([sys.executable, "-c", program]) == released
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == released
 
 
 @pytest.mark.parametrize("last", [PARIS, PARIS.replace(1900), PARIS.replace(2031, 10, 26, 2, fold=1), None])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,7 +12,18 @@ import redis
 
 import huton.sync
 from tests.runtime.node.cluster import free_address
+from tests.support.archives import extract
 from tests.support.waiting import DEADLINE_S
+
+HERE = Path(__file__).parent
+
+SAMPLES = HERE / "samples"
+"""Output of old releases. Its ``README.md`` says how each file was written."""
+
+
+def unpack(archive: Path, directory: Path) -> None:
+    with tarfile.open(archive) as files:
+        extract(files, directory)
 
 
 class Client(redis.Connection):

@@ -26,6 +26,14 @@ from tests.support.pickles import private_modules
 HOME, ADDRESS = b"/tmp/huton-pickles-XXXXXXXX", b"127.0.0.1:23171"  # only a placeholder
 """Where the pickled nodes were. A replacement must have the same length."""
 
+RENAMED = {"NoRoom": "NoSpace", "OrderRefused": "AdminRequestRefused", "RunsElsewhere": "DuplicateMember"}
+"""The public names that classes had in the samples' releases, and their current ones."""
+
+
+def find_class(public_name):
+    module, _, name = public_name.replace(":", ".").rpartition(".")
+    return pkgutil.resolve_name(f"{module}.{RENAMED.get(name, name)}")
+
 
 def call(name, function, *args):
     async def wait():
@@ -69,7 +77,7 @@ def matches(value, expected):
 
 def check(name, value, expected):
     classes = expected["shows"] if inspect.isclass(value) else expected["is"]
-    assert all(pkgutil.resolve_name(each) is (value if inspect.isclass(value) else type(value)) for each in classes)
+    assert all(find_class(each) is (value if inspect.isclass(value) else type(value)) for each in classes)
     assert inspect.isclass(value) or matches(found := use(name, value), expected["shows"]), (found, expected)
 
 

@@ -1,6 +1,6 @@
-"""Record what a release stores under a prefix through restarts and a rollback. This needs SeaweedFS and obstore.
+"""Record what the last release stores under a prefix through restarts and a rollback. This needs SeaweedFS.
 
-    python -m tests.compatibility.released.record_prefix COMMIT tests/compatibility/released/prefixes/VERSION.tgz
+    python -m tests.compatibility.released.record_prefix tests/compatibility/released/prefixes/VERSION.tgz
 
 The sample contains:
 
@@ -25,10 +25,10 @@ from tests.support.releases import released_python
 from tests.support.s3 import BUCKET, KEY_ID, SECRET, open_bucket, run_s3_server
 
 INSTANCE = """
-import json, sys, time, attrs, huton
+import json, sys, time, huton
 
 directory, source, target, key = sys.argv[1:]
-settings = {"backup_log_interval": 1} if "backup_log_interval" in attrs.fields_dict(huton.Config) else {}
+settings = {"backup_log_interval": 1}
 with huton.sync.open(directory, restore=source, backup_url=target, backup_interval=3, shared=False, **settings) as db:
     time.sleep(1.5)
     numbers, bucket = {}, db.bucket("keys")
@@ -67,9 +67,9 @@ def record(python: tuple[str, ...], endpoint: str, sample: Path) -> None:
     (sample / "expected.json").write_text(json.dumps(instances, indent=1))
 
 
-def main(commit: str, output: str) -> None:
+def main(output: str) -> None:
     with TemporaryDirectory() as name, run_s3_server(scratch := Path(name)) as endpoint:
-        record(released_python(commit, scratch / "release"), endpoint, scratch / "sample")
+        record(released_python(scratch / "release"), endpoint, scratch / "sample")
         with tarfile.open(output, "w:gz") as sample:
             sample.add(scratch / "sample", ".")
 

@@ -17,12 +17,12 @@ import tomllib
 from pathlib import Path
 
 from tests.support.files import find_files
-from tests.support.releases import LAST_RELEASE, ROOT, extract_release
+from tests.support.releases import extract_release
 
 SELECTION = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
 
 RENAMED = {
-    "remote.open.RELEASE_TIMEOUT_S": "remote.leave.RELEASE_TIMEOUT_S",
+    "from huton.core.kv.queries import COLLECTIONS_RPC_VERSION": "pass",  # Only an excluded test uses it.
 }
 """The private names that the last release's tests use, and their current names."""
 
@@ -37,10 +37,8 @@ def update_private_names(tests: Path) -> None:
 def main() -> int:
     excluded = [test for exclusion in SELECTION["exclude"] for test in exclusion["tests"]]
     options = [f"--deselect={test}" if "::" in test else f"--ignore={test}" for test in excluded]
-    # Some of the tests take earlier releases from the git history, so they must run inside the checkout.
-    (ROOT / "build").mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=ROOT / "build") as directory:
-        extract_release(LAST_RELEASE, Path(directory))
+    with tempfile.TemporaryDirectory() as directory:
+        extract_release(Path(directory))
         shutil.rmtree(Path(directory, "huton"))
         update_private_names(Path(directory, "tests"))
         command = [sys.executable, "-m", "pytest", *SELECTION["include"], *options, *sys.argv[1:]]

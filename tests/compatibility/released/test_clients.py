@@ -1,4 +1,4 @@
-"""Workers of a release and of this version share a data directory, as they do during a rolling deployment."""
+"""Workers of the last release and of this version share a data directory, as they do during a rolling deployment."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from huton.core.raft.types import DATA_VERSION
-from tests.support.releases import RELEASED, released_python, releases
+from tests.support.releases import LAST_DATA_VERSION, released_python
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -29,7 +29,7 @@ with huton.sync.open(sys.argv[1], timeout={DEADLINE_S}, request_timeout={DEADLIN
 
 SECOND_WORKER = f"""
 import sys, huton.sync
-from huton.raft.types import DATA_VERSION
+from huton.core.raft.types import DATA_VERSION
 
 with huton.sync.open(sys.argv[1], timeout={DEADLINE_S}, request_timeout={DEADLINE_S}) as node:
     bucket = node.bucket("b")
@@ -53,10 +53,9 @@ with huton.sync.open(sys.argv[1], timeout={DEADLINE_S}, request_timeout={DEADLIN
 
 
 @pytest.mark.parametrize("node_is_old", [False, True], ids=["new node", "old node"])
-@pytest.mark.parametrize("commit", releases(since=9))
-def test_worker_uses_the_shared_node_of_another_version(commit: str, tmp_path: Path, node_is_old: bool) -> None:
+def test_worker_uses_the_shared_node_of_another_version(tmp_path: Path, node_is_old: bool) -> None:
     """The first worker starts the node, so the node has that worker's version."""
-    old = released_python(commit, tmp_path / "released"), RELEASED[commit]
+    old = released_python(tmp_path / "released"), LAST_DATA_VERSION
     new = CURRENT, DATA_VERSION
     (first, node_version), (second, worker_version) = (old, new) if node_is_old else (new, old)
     data = tmp_path / "data"
@@ -102,46 +101,56 @@ with node:
 
 
 @pytest.mark.parametrize("starter_is_old", [False, True], ids=["new starter", "old starter"])
-@pytest.mark.parametrize("commit", releases(since=10))
-def test_worker_resumes_the_workflow_of_another_version(commit: str, tmp_path: Path, starter_is_old: bool) -> None:
-    old, data = released_python(commit, tmp_path / "released"), tmp_path / "data"
+def test_worker_resumes_the_workflow_of_another_version(tmp_path: Path, starter_is_old: bool) -> None:
+    old, data = released_python(tmp_path / "released"), tmp_path / "data"
     starter, finisher = (old, CURRENT) if starter_is_old else (CURRENT, old)
     finish = *finisher, "-c", TASK_WORKER + FINISHES_RUN, data
 
     subprocess.run([*starter, "-c", TASK_WORKER + STARTS_RUN, data, *finish], check=True)
 
 
-CACHING_WORKER = f"""
-import subprocess, sys
-from django.conf import settings
-from huton.contrib.django import HutonCache
+TAKE_TURN = f"""
+import sys, time
+from datetime import date
+from huton.tasks import TaskFailed, Tasks
 
-settings.configure()
-options = dict(max_value_bytes=1000, request_timeout={DEADLINE_S})
-cache = HutonCache(sys.argv[1], dict(TIMEOUT=None, OPTIONS=options))
-memoize = cache.options.nodes.get().bucket("memo").memoize(ttl=None, name="f")
-large, small = memoize(lambda n: bytes(5000)), memoize(lambda n: b"small")
+tasks = Tasks(sys.argv[1], timeout={DEADLINE_S}, request_timeout={DEADLINE_S})
+price = tasks.task(lambda item: len(item), name="price", lease={DEADLINE_S})
+refuse = tasks.task(lambda: 1 / 0, name="refuse", tries=1, lease={DEADLINE_S})
+
+@tasks.workflow(lease={DEADLINE_S})
+def order(context, day: date, items: tuple[str, ...]):
+    results = [day.day]
+    for item in items:
+        child = context.start(f"price {{item}}", price, item)
+        context.transact(f"book {{item}}", lambda transaction: transaction.bucket("books").increment("count"))
+        results.append(context.event(item, int, timeout=3600) * context.result(child))
+        try:
+            context.result(context.start(f"refuse {{item}}", refuse))
+        except TaskFailed:
+            context.sleep(f"pause {{item}}", 0)
+    return [results, tasks.node.bucket("books").get("count").decode()]
+
+turn, items = int(sys.argv[2]), ("a", "bb", "ccc")
+run = order.using(key="k").enqueue(date(2027, 1, 31), items)
+run.retry()
+if turn:
+    assert run.send(items[turn - 1], 10)
+while run.info().finished_at is None and run.info().waiting_for not in items:
+    tasks.work(burst=True)
+if turn < len(items):
+    assert run.cancel() and (turn % 2 or run.retry())
+print(run.info().result)
 """
 
-WRITES_PARTS = """
-assert cache.set_many(dict.fromkeys("abc", bytes(5000))) == []
-assert large(1) == large(2) == small(1)
-subprocess.run(sys.argv[2:], check=True)
-assert cache.get_many("abc") == {"b": 1, "c": bytes(5000)}
-assert small(1) == large(2) == b"small"
-"""
 
-MEETS_PARTS = """
-assert (cache.get("a", "miss"), cache.get_many("a"), cache.get_or_set("c", 1)) == ("miss", {}, 1)
-assert cache.delete("a")
-cache.set("b", 1)
-small.invalidate(1)
-assert small(2) == b"small"
-"""
+@pytest.mark.parametrize("first", ["old", pytest.param("new", marks=pytest.mark.long)])
+def test_old_and_new_workers_take_turns_with_one_run(tmp_path: Path, first: str) -> None:
+    pythons = [released_python(tmp_path / "released"), CURRENT][:: 1 if first == "old" else -1]
 
+    for turn in range(4):
+        command = [*pythons[turn % 2], "-c", TAKE_TURN, str(tmp_path / "data"), str(turn)]
+        output = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
+        assert output.returncode == 0, output.stderr
 
-@pytest.mark.long
-def test_a_value_in_parts_is_a_miss_that_an_old_worker_can_invalidate(tmp_path: Path) -> None:
-    data = tmp_path / "data"
-    old = (*released_python("8d4e31dd", tmp_path / "released"), "-c", CACHING_WORKER + MEETS_PARTS, data)
-    subprocess.run([sys.executable, "-c", CACHING_WORKER + WRITES_PARTS, data, *old], check=True)
+    assert output.stdout == "[[31, 10, 20, 30], '3']\n"

@@ -1,4 +1,4 @@
-"""A shared directory moves from a release to this code while programs write."""
+"""A shared directory moves from the last release to this code, and back, while programs write."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 
 import huton
 from huton._runtime.shared.deployments import RESTART_GRACE_S
-from tests.support.releases import LAST_RELEASE, released_python
+from tests.support.releases import released_python
 from tests.support.shared_nodes import owner_pid
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.system.web_servers.server import node_processes
@@ -33,6 +33,15 @@ with huton.sync.open("data", request_timeout={DEADLINE_S}) as node:
         assert node.bucket("counts").increment(sys.argv[1]) == count == int(node.bucket("counts").get(sys.argv[1]))
         if count == 60:  # By now, the program has imported all that it needs.
             print(flush=True)
+with open(sys.argv[1], "w") as file:
+    file.write(str(count))
+"""
+
+READER = f"""
+import huton.sync
+
+with huton.sync.open("data", shared=False, request_timeout={DEADLINE_S}) as node:
+    print(*[int(entry.value) for entry in node.bucket("counts").scan()])
 """
 
 
@@ -47,17 +56,16 @@ def writing(python, name, directory):
 
 
 @pytest.mark.parametrize(
-    ("commit", "upgrade"),
+    "upgrade",
     [
-        pytest.param(commit, upgrade, marks=() if (commit, upgrade) == (LAST_RELEASE, "in place") else pytest.mark.long)
-        for commit in ("7a52dae2", "7cad2922", LAST_RELEASE)
-        for upgrade in ("new environment", "in place", "in place, and a crash")
+        "in place",
+        *[pytest.param(each, marks=pytest.mark.long) for each in ("new environment", "in place, and a crash")],
     ],
 )
-def test_directory_is_handed_over_once(commit, upgrade, tmp_path):
+def test_directory_is_handed_over_once(upgrade, tmp_path):
     """After the crash, the old program starts a node with the new code."""
     data, packages = tmp_path / "data", tmp_path / "packages"
-    python = released_python(commit, packages)
+    python = released_python(packages)
     with writing(python, "old", tmp_path) as old:
         if "in place" in upgrade:
             shutil.rmtree(packages / "huton")
@@ -75,3 +83,25 @@ def test_directory_is_handed_over_once(commit, upgrade, tmp_path):
 
     log = (data / "shared.log").read_text()
     assert (log.count("handing over"), "ERROR" in log) == (1, False), log
+
+
+@pytest.mark.long
+def test_directory_goes_to_this_code_and_back_under_writes(tmp_path):
+    data, old = tmp_path / "data", released_python(tmp_path / "packages")
+
+    def hand_over(program):
+        before = owner_pid(data)
+        program.communicate(timeout=DEADLINE_S)
+        wait_until(lambda: owner_pid(data) != before)
+
+    with writing(old, "first", tmp_path) as first, writing([sys.executable], "new", tmp_path) as new:
+        hand_over(first)
+        with writing(old, "last", tmp_path) as last:
+            hand_over(new)
+            last.communicate(timeout=DEADLINE_S)
+    wait_until(lambda: not node_processes(data))
+
+    log = (data / "shared.log").read_text()
+    assert (log.count("handing over"), "ERROR" in log) == (2, False), log
+    counts = subprocess.check_output([*old, "-c", READER], cwd=tmp_path).split()
+    assert counts == [(tmp_path / name).read_bytes() for name in ("first", "last", "new")]

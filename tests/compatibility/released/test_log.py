@@ -25,7 +25,7 @@ from huton.core.replica.sessions.encoding import decode_commands
 from tests.compatibility.released.log.inventory import constants, lua_functions
 from tests.compatibility.released.log.replay import Member, first_difference, read_index, read_section
 from tests.support.files import find_files
-from tests.support.releases import RELEASED
+from tests.support.releases import LAST_DATA_VERSION
 
 
 class Log:
@@ -120,9 +120,8 @@ def test_log_replays_as_recorded(log: Log, section: str) -> None:
     assert difference is None, difference
 
 
-def test_each_release_since_version_9_has_recorded_a_log() -> None:
-    first_commits = {version: commit for commit, version in reversed(RELEASED.items()) if version >= 9}
-    assert {log.version: log.index.commit for log in LOGS} == first_commits
+def test_each_released_data_version_since_9_has_a_recorded_log() -> None:
+    assert sorted(log.version for log in LOGS) == list(range(9, LAST_DATA_VERSION + 1))
 
 
 def successful_commands(log: Log, section: str) -> Iterator[object]:

@@ -48,7 +48,7 @@ from tests.compatibility.released.wall_clock import DAY_S, set_wall_clock
 from tests.runtime.node.cluster import LocalCluster, free_address, single_node_config, wait_caught_up
 from tests.support.archives import extract
 from tests.support.files import find_files
-from tests.support.releases import RELEASED
+from tests.support.releases import LAST_DATA_VERSION
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
@@ -57,7 +57,7 @@ FORMATS = find_files(Path(__file__).parent, "format-*")
 
 EXPECTED: dict[Path, dict[str, Any]] = {path: json.loads((path / "expected.json").read_bytes()) for path in FORMATS}
 
-GATE_FORMATS = {f"format-{version}" for version in RELEASED.values()} - {"format-9"}
+GATE_FORMATS = {f"format-{version}" for version in (1, 4, 7, *range(10, LAST_DATA_VERSION + 1))}
 """The gate leaves out the directories of development builds. For format 9, it has those of ``test_features.py``."""
 
 MARKS = {path: () if path.name in GATE_FORMATS else pytest.mark.long for path in FORMATS}

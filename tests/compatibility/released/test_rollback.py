@@ -1,26 +1,34 @@
-"""Data goes from a release to this one and back, with tasks and continuous backup, and no write is lost."""
+"""Data goes from the last release to a later one and back, with tasks and continuous backup, and no write is lost.
+
+The later release is this code, or a copy that can read the next data version, and therefore holds the old one.
+"""
 
 import json
 import shutil
 import subprocess
 import sys
-from functools import partial
-from random import SystemRandom
 
 import pytest
 
 import huton.sync
-from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
 from huton._util.version import DATA_VERSION
 from tests.support.agents import make_agents, stop_on_exit
-from tests.support.releases import LAST_OLDER_FORMAT, LAST_RELEASE, RELEASED, UPGRADE_SOURCES, released_python
+from tests.support.releases import AGENT, LAST_DATA_VERSION, released_python
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.system.cluster.load import Writer
+from tests.system.cluster.next_version import next_python
 from tests.system.cluster.upgrades import check_logs, data_version, replace, start
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 
-NEW, VERSION = (sys.executable,), RELEASED[LAST_OLDER_FORMAT]
+THIS = (sys.executable,)
+
+RECOVER = """
+import os, pathlib
+from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
+
+force_new_cluster(*open_salvaged_directories([pathlib.Path("data")], 1 << 30), 1 << 30, os.urandom)
+"""
 
 PROGRAM = f"""
 import json, sys, huton.sync
@@ -46,13 +54,18 @@ with node:
         order.run(key=str(number - 1)).send("paid", 1)
     tasks.work(burst=True)
     assert [order.run(key=str(n)).result({DEADLINE_S}) for n in range(number)] == [2 * n + 1 for n in range(number)]
-    print(json.dumps([node.status().data_version, getattr(node.status(), "held_until", None)]))
+    print(json.dumps([node.status().data_version, node.status().held_until]))
 """
 
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
-    return released_python(LAST_OLDER_FORMAT, tmp_path_factory.mktemp("released"))
+    return released_python(tmp_path_factory.mktemp("released"))
+
+
+@pytest.fixture(scope="module")
+def new(tmp_path_factory):
+    return next_python(tmp_path_factory.mktemp("next"))
 
 
 @pytest.fixture
@@ -61,92 +74,91 @@ def run(tmp_path):
     (tmp_path / "backups").mkdir()
     numbers = iter(range(100))
 
-    def run(python, address=None, version=VERSION, **settings):
+    def run(python, address=None, **settings):
         backups = {"backup_dir": "backups", "backup_log_interval": 0.1}
         where = address or {"path": "data", "shared": False} | backups | settings
         command = [*python, "-c", PROGRAM, str(next(numbers)), json.dumps(where)]
         found, held_until = json.loads(subprocess.check_output(command, cwd=tmp_path))
-        assert found == version
+        assert found == LAST_DATA_VERSION
         return held_until
 
     return run
 
 
-def test_directory_goes_back(old, run, tmp_path):
+def test_directory_goes_back(old, new, run, tmp_path):
     run(old)
-    assert run(NEW) is not None
+    assert run(new) is not None
     run(old)
     shutil.rmtree(tmp_path / "data")
     run(old, restore="backups")
 
 
 @pytest.mark.long
-def test_directory_and_backups_go_back_to_the_last_release(run, tmp_path):
-    """No hold is needed if that release has this data version."""
-    last, version = released_python(LAST_RELEASE, tmp_path / "last"), RELEASED[LAST_RELEASE]
-    run(last, version=version)
-    assert (run(NEW, version=version) is None) == (version == DATA_VERSION)
-    run(last, version=version)
-    for python in (NEW, last):
+def test_directory_and_backups_go_back_from_this_code(old, run, tmp_path):
+    """No hold is needed if the last release has this data version."""
+    run(old)
+    assert (run(THIS) is None) == (LAST_DATA_VERSION == DATA_VERSION)
+    run(old)
+    for python in (THIS, old):
         shutil.rmtree(tmp_path / "data")
-        run(python, version=version, restore="backups")
+        run(python, restore="backups")
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("interval", [None, 0.1], ids=["scheduled", "continuous"])
-def test_program_without_a_disk_goes_back(old, run, tmp_path, interval):
+def test_program_without_a_disk_goes_back(old, new, run, tmp_path, interval):
     """The period survives each restore. After a rollback, the next upgrade has a new one."""
     ends = []
-    for python in (old, NEW, NEW, old, NEW):
+    for python in (old, new, new, old, new):
         ends.append(run(python, restore="backups", backup_log_interval=interval))
         shutil.rmtree(tmp_path / "data")
     assert ends[1] == ends[2] < ends[4]
 
 
 @pytest.mark.long
-def test_abandoned_deployment_does_not_begin_the_hold(old, run, tmp_path):
+def test_abandoned_deployment_does_not_begin_the_hold(old, new, run, tmp_path):
     settings = "restore='backups', backup_dir='backups', backup_log_interval=0.1, shared=False"
     check = f"import huton.sync\nwith huton.sync.open('idle', {settings}) as node: print(node.status().held_until)"
     run(old, restore="backups")
-    abandoned = float(subprocess.check_output([*NEW, "-c", check], cwd=tmp_path))
+    abandoned = float(subprocess.check_output([*new, "-c", check], cwd=tmp_path))
     run(old, restore="backups")
     shutil.rmtree(tmp_path / "data")
-    assert run(NEW, restore="backups") > abandoned
+    assert run(new, restore="backups") > abandoned
 
 
 @pytest.mark.long
-def test_restored_and_recovered_directories_go_back(old, run, tmp_path):
+def test_restored_and_recovered_directories_go_back(old, new, run, tmp_path):
     run(old)
-    first_end = run(NEW)
+    first_end = run(new)
     shutil.rmtree(tmp_path / "data")
-    subprocess.run([*NEW, "-m", "huton", "restore", "backups", "--data-dir", "data"], cwd=tmp_path, check=True)
-    assert run(NEW) == first_end
-    force_new_cluster(*open_salvaged_directories([tmp_path / "data"], 1 << 30), 1 << 30, SystemRandom().randbytes)
-    assert run(NEW) == first_end
+    subprocess.run([*new, "-m", "huton", "restore", "backups", "--data-dir", "data"], cwd=tmp_path, check=True)
+    assert run(new) == first_end
+    subprocess.run([*new, "-c", RECOVER], cwd=tmp_path, check=True)
+    assert run(new) == first_end
     run(old)
-    assert run(NEW) > first_end
+    assert run(new) > first_end
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", UPGRADE_SOURCES)
-def test_cluster_goes_back_under_writes(commit, run, tmp_path):
-    old, run = released_python(commit, tmp_path / "old"), partial(run, version=RELEASED[commit])
+@pytest.mark.parametrize("code", ["this", "next"])
+def test_cluster_goes_back_under_writes(old, run, tmp_path, request, code):
+    new = THIS if code == "this" else request.getfixturevalue("new")
     agents = make_agents(["a", "b", "c"], tmp_path)
     backups = ("/usr/bin/env", f"HUTON_BACKUP_DIR={tmp_path / 'backups'}", "HUTON_BACKUP_LOG_INTERVAL=0.2")
     writer = Writer(agents)
     for agent in agents:
-        agent.command = (*backups, *old, "-m", "huton.demo")
+        agent.command = (*backups, *old, *AGENT)
     with stop_on_exit(agents):
         start(agents)
         writer.start()
         run(old, str(agents[0].peer))
-        for python in (NEW, old):
+        for python in (new, old):
             for agent in agents:
                 before = writer.written
-                replace(agent, (*backups, *python, "-m", "huton.demo"))
+                replace(agent, (*backups, *python, *AGENT))
                 wait_until(lambda: writer.written > before + 20)  # noqa: B023  # called here
                 run(python, str(agent.peer))
-            assert {data_version(agent) for agent in agents} == {RELEASED[commit]}
+            assert {data_version(agent) for agent in agents} == {LAST_DATA_VERSION}
             assert len({agent.client.status().get("held_until") for agent in agents}) == 1
         writer.stop()
         for agent in agents:

@@ -11,10 +11,7 @@ The tasks here stand for an application that was written for 0.4.0. Do not adapt
 
 from __future__ import annotations
 
-import subprocess
-import sys
 import tarfile
-from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import date
@@ -29,7 +26,6 @@ from tests.compatibility.released.harness import Client, opened
 from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
 from tests.runtime.node.cluster import free_address
 from tests.support.archives import extract
-from tests.support.releases import released_python
 from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
@@ -224,104 +220,3 @@ def test_released_group_long_keys_and_parts_are_usable(directory: Path, sample: 
             assert report(2027) == bytes(20 * MIB)
             report.invalidate(2027)
             assert report(2027) == b"new report of 2027"
-
-
-KEEP_OPEN = f"""
-import sys, huton.sync
-with huton.sync.open(sys.argv[1], request_timeout={DEADLINE_S}):
-    print(flush=True)
-    sys.stdin.read()
-"""
-
-
-@pytest.fixture
-def old(tmp_path: Path) -> Iterator[tuple[str, ...]]:
-    """Return the Python of 0.4.0. One of its programs stays attached, so that the directory keeps its data version."""
-    python = released_python("6e0c706b", tmp_path / "released")
-    command = [*python, "-c", KEEP_OPEN, str(tmp_path / "data")]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
-        assert program.stdout.readline()
-        yield python
-
-
-TAKE_TURN = f"""
-import sys, time
-from datetime import date
-from huton.tasks import TaskFailed, Tasks
-
-tasks = Tasks(sys.argv[1], timeout={DEADLINE_S}, request_timeout={DEADLINE_S})
-price = tasks.task(lambda item: len(item), name="price", lease={DEADLINE_S})
-refuse = tasks.task(lambda: 1 / 0, name="refuse", tries=1, lease={DEADLINE_S})
-
-@tasks.workflow(lease={DEADLINE_S})
-def order(context, day: date, items: tuple[str, ...]):
-    results = [day.day]
-    for item in items:
-        child = context.start(f"price {{item}}", price, item)
-        context.transact(f"book {{item}}", lambda transaction: transaction.bucket("books").increment("count"))
-        results.append(context.event(item, int, timeout=3600) * context.result(child))
-        try:
-            context.result(context.start(f"refuse {{item}}", refuse))
-        except TaskFailed:
-            context.sleep(f"pause {{item}}", 0)
-    return [results, tasks.node.bucket("books").get("count").decode()]
-
-turn, items = int(sys.argv[2]), ("a", "bb", "ccc")
-run = order.using(key="k").enqueue(date(2027, 1, 31), items)
-run.retry()
-if turn:
-    assert run.send(items[turn - 1], 10)
-while run.info().finished_at is None and run.info().waiting_for not in items:
-    tasks.work(burst=True)
-if turn < len(items):
-    assert run.cancel() and (turn % 2 or run.retry())
-print(run.info().result)
-"""
-
-
-@pytest.mark.parametrize("first", ["old", "new"])
-def test_old_and_new_workers_take_turns_with_one_run(tmp_path: Path, old: tuple[str, ...], first: str) -> None:
-    pythons = [old, (sys.executable,)][:: 1 if first == "old" else -1]
-
-    for turn in range(4):
-        command = [*pythons[turn % 2], "-c", TAKE_TURN, str(tmp_path / "data"), str(turn)]
-        output = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
-        assert output.returncode == 0, output.stderr
-
-    assert output.stdout == "[[31, 10, 20, 30], '3']\n"
-
-
-SHARE_A_LIMIT = """
-import sys
-from huton.tasks import Tasks
-
-tasks = Tasks(sys.argv[1])
-
-@tasks.task(tries=1, **({"limit": 1} if hasattr(tasks, "pause") else {}))
-def work(name: str) -> None:
-    print(name, end="")
-
-if sys.argv[2] == "enqueue":
-    work.using(delay=0.001).enqueue("z")
-    for name in "abcd":
-        work.using(key=name).enqueue(name)
-elif sys.argv[2] == "old":
-    work.run(key="b").cancel()
-    tasks.work(burst=True, concurrency=2)
-else:
-    while tasks.runs("ready") or tasks.runs("waiting"):
-        tasks.work(burst=True, concurrency=2)
-"""
-
-
-@pytest.mark.long
-def test_a_limit_holds_while_an_old_worker_serves_its_queue(tmp_path: Path, old: tuple[str, ...]) -> None:
-    outputs = []
-
-    for python, part in [((sys.executable,), "enqueue"), (old, "old"), ((sys.executable,), "new")]:
-        command = [*python, "-c", SHARE_A_LIMIT, str(tmp_path / "data"), part]
-        output = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
-        assert output.returncode == 0, output.stderr
-        outputs.append(output.stdout)
-
-    assert outputs == ["", "a", "cdz"]

@@ -1,4 +1,4 @@
-"""A program of an earlier release keeps running when its environment is upgraded, and starts this release's code."""
+"""A program of the last release keeps running when its environment is upgraded, and starts this release's code."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import huton
-from tests.support.releases import released_python, releases
+from tests.support.releases import released_python
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
@@ -32,7 +32,7 @@ def second_try() -> int:
 """
 
 PROGRAM = """
-import contextlib, huton, os, pathlib, shutil, signal, subprocess, sys
+import huton, os, pathlib, shutil, signal, subprocess, sys
 from app import DEADLINE_S, is_upgraded, second_try, tasks
 
 def owner():
@@ -52,8 +52,6 @@ try:
     assert is_upgraded.enqueue().result(timeout=DEADLINE_S) is True
     assert second_try.enqueue().result(timeout=DEADLINE_S) == 2
     os.kill(killed := owner(), signal.SIGKILL)
-    with contextlib.suppress(huton.OutcomeUnknown):  # A standby before 0.7 takes over, misses a module, and exits.
-        bucket.set("k", 2)
     bucket.set("k", 2)
     assert owner() != killed
     os.kill(killed := owner(), signal.SIGKILL)  # This process has the new code.
@@ -69,9 +67,8 @@ tasks.node.close()
 """
 
 
-@pytest.mark.parametrize("commit", [each for each in releases(since=10) if each.values != ("6e0c706b",)])
-def test_a_running_program_starts_pool_children_and_a_node_after_an_upgrade(commit: str, tmp_path: Path) -> None:
-    python = released_python(commit, tmp_path / "packages")
+def test_a_running_program_starts_pool_children_and_a_node_after_an_upgrade(tmp_path: Path) -> None:
+    python = released_python(tmp_path / "packages")
     shutil.copytree(Path(huton.__file__).parent, tmp_path / "new")
     with (tmp_path / "new" / "__init__.py").open("a") as module:
         module.write("IS_UPGRADED = True\n")

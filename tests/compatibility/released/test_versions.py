@@ -9,7 +9,7 @@
     held-archive    the continuous backup of ``held``
     raised          like ``held``, but a call has raised the version, so its log has both versions
 
-The file ``held-until`` has the time at which the hold ends. Each test sets the wall clock relative to that time.
+The file ``held-until`` has the time at which 0.7.0 would end the hold. The tests set the wall clock by it.
 
 The tasks here stand for an application that was written for 0.7.0. Do not adapt them to a change of ``huton.tasks``.
 """
@@ -22,6 +22,7 @@ from pathlib import Path
 import pytest
 import redis
 
+from huton._util.version import DATA_VERSION_MIN
 from huton.sync import open as open_node
 from huton.tasks import AsyncContext, Context, Tasks
 from tests.compatibility.released.wall_clock import DAY_S, YEAR_S, set_wall_clock
@@ -83,15 +84,14 @@ async def native(context: AsyncContext) -> str:
 
 
 @pytest.fixture(autouse=True)
-def held_until(tmp_path, monkeypatch):
-    """Extract the samples into the working directory, a day after they were written. Return the end of the hold."""
+def samples(tmp_path, monkeypatch):
+    """Extract the samples into the working directory, a day after they were written."""
     with tarfile.open(Path(__file__).parent / "format-12" / "versions.tgz") as files:
         extract(files, tmp_path)
     monkeypatch.chdir(tmp_path)
     end = float(Path("held-until").read_text())
     set_wall_clock(monkeypatch, int(end) - 6 * DAY_S)
     calls.clear()
-    return end
 
 
 def directory_of(sample):
@@ -110,7 +110,7 @@ def opened(directory, **settings):
 
 
 def check_contents(node, *, first_version, version):
-    """Check a sample that was begun at *first_version*, and has *version* now."""
+    """Check a sample that was begun at *first_version*, and was last written at *version*."""
     assert node.status().data_version >= version
     bulk = [(entry.key, entry.value, entry.ttl < inf) for entry in node.bucket("bulk").scan()]
     assert bulk == [(b"k0", b"0", False), (b"k1", b"1", True), (b"k2", b"2", True), (b"within", b"7", False)]
@@ -183,25 +183,10 @@ def test_released_directory_continues_its_archive():
 
 @long
 @pytest.mark.parametrize("sample", ["held", "held-archive"])
-def test_released_hold_lasts_until_a_call_needs_the_next_version(sample, held_until):
+def test_released_hold_below_the_oldest_version_ends_at_once(sample):
     with opened(directory_of(sample), resp=str(resp := free_address())) as node:
+        wait_until(lambda: node.status().data_version == DATA_VERSION_MIN)
         check_contents(node, first_version=11, version=11)
-        status = node.status()
-        assert (status.data_version, status.oldest_release, status.held_until) == (11, "0.6.0", held_until)
 
         with redis.Redis(resp.host, resp.port, protocol=2, socket_timeout=DEADLINE_S) as client:
             assert client.eval("return struct.size('!8bd')", 0) == 16
-        assert node.status().data_version == 12
-
-
-@long
-@pytest.mark.parametrize("sample", ["held", "held-archive"])
-def test_released_hold_ends_unless_the_setting_keeps_the_version(sample, held_until, monkeypatch):
-    directory = directory_of(sample)
-    set_wall_clock(monkeypatch, int(held_until) + DAY_S)
-
-    with opened(directory, data_version=11) as node:
-        check_contents(node, first_version=11, version=11)
-        assert node.status().data_version == 11
-    with opened(directory) as node:
-        wait_until(lambda: node.status().data_version >= 12)

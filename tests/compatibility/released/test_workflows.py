@@ -1,16 +1,16 @@
-"""Workflows that a release has suspended resume correctly, also if the upgrade renames a function and adds a field."""
+"""Workflows that old releases have suspended resume, also if the upgrade renames a function and adds a field."""
 
 from __future__ import annotations
 
-import subprocess
-import sys
+import runpy
 
 import pytest
 
-from tests.support.releases import released_python
+from tests.compatibility.released.harness import SAMPLES, unpack
+from tests.compatibility.released.wall_clock import set_wall_clock
 from tests.support.waiting import DEADLINE_S
 
-pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+pytestmark = [pytest.mark.slow, pytest.mark.real_time, pytest.mark.usefixtures("steady_clock")]
 
 SHOP = f"""
 import asyncio, contextlib, dataclasses, time
@@ -59,57 +59,18 @@ def send(event, at):  # An event fires the timers that are due by its sender's c
     tasks.work(burst=True)
 """
 
-BEFORE = "tasks.work(burst=True); send('nudge', 2_000)"
 AFTER = "send('other', 2_500); send('paid', 4_000); send('archived', 4_000); [run.result(0) for run in runs.values()]"
 
 
-@pytest.mark.parametrize("commit", ["7a52dae2", "7cad2922"], ids=["0.5.0", "0.6.0"])
-def test_expired_and_running_timeouts_hold_after_an_upgrade(tmp_path, commit):
-    def run(python, program):
-        output = subprocess.check_output([*python, "-c", program], cwd=tmp_path, text=True, timeout=4 * DEADLINE_S)
-        return sorted(output.splitlines())
-
-    before = run(released_python(commit, tmp_path / "release"), SHOP + BEFORE)
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_expired_and_running_timeouts_hold_after_an_upgrade(tmp_path, monkeypatch, capsys, release):
+    """The release has run ``SHOP`` for 2,000 seconds, in which the orders ``expired`` and ``nested`` timed out."""
+    unpack(SAMPLES / "workflows.tgz", tmp_path)
+    monkeypatch.chdir(directory := tmp_path / release)
+    set_wall_clock(monkeypatch, int((directory / "written-at").read_text()))
     edited = SHOP.replace("single", "renamed").replace("name: str", "name: str\n    note: str = ''")
+    (directory / "shop.py").write_text(f"{edited}with tasks.node: {AFTER}")
 
-    assert before[4:] == ["release expired", "release nested"]
-    assert run([sys.executable], edited + AFTER) == ["release overdue", "ship running"]
+    runpy.run_path("shop.py", run_name="shop")
 
-
-CHECKOUT = f"""
-import time
-from huton.tasks import Tasks
-
-tasks = Tasks("data", shared=False, request_timeout={DEADLINE_S})
-real_time = time.time
-
-@tasks.workflow(strict=True)
-def checkout(context):
-    try:
-        with context.timeout("payment", 1_000):
-            return context.event("paid")
-    except TimeoutError:
-        context.step("remind", print, "remind")
-    return context.event("paid")
-
-run = checkout.using(key="1").enqueue()
-
-def work(event, at):
-    time.time = lambda: real_time() + at
-    run.send(event, "receipt")
-    tasks.work(burst=True)
-"""
-
-
-def test_a_second_wait_for_an_event_is_left_to_new_workers(tmp_path):
-    def run(python, code):
-        command = [*python, "-c", CHECKOUT + code]
-        return subprocess.check_output(command, cwd=tmp_path, text=True, timeout=4 * DEADLINE_S).split()
-
-    old, new = released_python("4fcf740c", tmp_path / "release"), [sys.executable]
-    report = "info = run.info(); print(info.status, *{'ReplayMismatch' in each for each in info.errors})"
-
-    assert run(old, "tasks.work(burst=True); " + report) == ["waiting"]
-    assert run(new, "work('nudge', 2_000); " + report) == ["remind", "waiting"]
-    assert run(old, "work('paid', 2_000); " + report) == ["ready", "True"]
-    assert run(new, "run.cancel(); run.retry(); work('nudge', 2_000); print(run.result(0))") == ["receipt"]
+    assert sorted(capsys.readouterr().out.splitlines()) == ["release overdue", "ship running"]

@@ -30,7 +30,7 @@ from huton.core.archive.shipper import ShippingRules
 from tests.runtime.node.cluster import local_cluster
 from tests.support.agents import make_agents, stop_on_exit
 from tests.support.memory_store import URL, MemoryStore, use_memory_store
-from tests.support.releases import UPGRADE_SOURCES, installed
+from tests.support.releases import installed
 from tests.support.waiting import DEADLINE_S, sleep_at_least, until, wait_until
 
 pytestmark = [pytest.mark.real_time, pytest.mark.slow]
@@ -409,12 +409,11 @@ async def test_a_follower_ships_if_the_leader_does_not(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", UPGRADE_SOURCES)
-def test_the_archive_continues_through_an_upgrade_and_failovers(commit: str, tmp_path: Path) -> None:
+def test_the_archive_continues_through_an_upgrade_and_failovers(tmp_path: Path) -> None:
     agents = make_agents("abc", tmp_path)
     current = ("/usr/bin/env", f"HUTON_BACKUP_DIR={tmp_path / 'backups'}", "HUTON_BACKUP_LOG_INTERVAL=0.1")
     current += agents[0].command
-    old, moments = installed(commit, tmp_path / "old"), {}
+    old, moments = installed(tmp_path / "old"), {}
     with stop_on_exit(agents):
         for agent in agents:
             agent.command = old

@@ -1,4 +1,8 @@
-"""After an upgrade, data keeps its version until a call needs a newer one, or for seven days."""
+"""After an upgrade, data keeps its version until a call needs a newer one, or for seven days.
+
+Most tests pretend that this code reads the next data version. No command needs that version yet, so the tests of
+commands instead let the node hold versions 10 and 11.
+"""
 
 import shutil
 import time
@@ -13,7 +17,8 @@ import huton.sync
 from huton._api.open import open_node
 from huton._runtime.backend.submit import require_version
 from huton._runtime.node.recovery.force_new_cluster import force_new_cluster, open_salvaged_directories
-from huton._util.version import DATA_VERSION, earliest_upgrade, oldest_release
+from huton._util.settings_table import SETTINGS
+from huton._util.version import DATA_VERSION, DATA_VERSION_MIN, earliest_upgrade, oldest_release
 from huton.cli.client.http_client import HttpClient
 from huton.core.kv.redis.command_table import TABLE
 from huton.core.kv.scripts.versions import script_version
@@ -22,20 +27,26 @@ from huton.tasks import Tasks
 from tests.compatibility.released.wall_clock import DAY_S, set_wall_clock
 from tests.runtime.node.cluster import free_address, local_cluster, single_node_config
 from tests.support.waiting import DEADLINE_S, until, wait_until
+from tests.system.cluster.next_version import NEXT_VERSION, patch_data_version
 
 pytestmark = [pytest.mark.anyio, pytest.mark.real_time]
 
 WEEK_S = 7 * DAY_S
 
 
+@pytest.fixture
+def next_release(monkeypatch):
+    patch_data_version(monkeypatch)
+
+
 @pytest.mark.slow
-@pytest.mark.usefixtures("steady_clock")
+@pytest.mark.usefixtures("steady_clock", "next_release")
 @pytest.mark.parametrize("seed", [0, 1, *[pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 20)]])
 @pytest.mark.parametrize("backups", ["none", "scheduled", "continuous"])
 async def test_model_of_short_lives(tmp_path, monkeypatch, backups, seed):
     """Days pass between starts, settings change, calls need versions, and the directory is lost or recovered."""
     random, now = Random(f"{backups} {seed}"), int(time.time())
-    version, deadline, writes = 10 if backups == "none" else 11, now + WEEK_S, 0
+    version, deadline, writes = DATA_VERSION, now + WEEK_S, 0
     base = single_node_config(tmp_path / "data")
     if backups != "none":
         (folder := tmp_path / "backups").mkdir()
@@ -44,16 +55,16 @@ async def test_model_of_short_lives(tmp_path, monkeypatch, backups, seed):
     async with open_node(attrs.evolve(base, data_version=version)) as node:
         await node.wait_ready()
     for _ in range(7):
-        setting = random.choice([None] * 8 + [10, 11, 11, DATA_VERSION])
+        setting = random.choice([None] * 10 + [DATA_VERSION] * 3 + [NEXT_VERSION])
         set_wall_clock(monkeypatch, now)
         if setting is not None or now > deadline:
-            version = max(version, setting or DATA_VERSION)
+            version = max(version, setting or NEXT_VERSION)
         async with open_node(attrs.evolve(base, data_version=setting)) as node:
             await node.wait_ready()
             await until(lambda: node.status().data_version >= version)  # noqa: B023  # called here
             if random.random() < 0.25:
-                needed = random.choice([11, 11, DATA_VERSION])
-                if needed > max(version, setting or DATA_VERSION):
+                needed = random.choice([DATA_VERSION, NEXT_VERSION])
+                if needed > max(version, setting or NEXT_VERSION):
                     with pytest.raises(NotUpgraded, match=f"the setting data_version is {setting}"):
                         await require_version(node._backend, needed)
                 else:
@@ -63,7 +74,7 @@ async def test_model_of_short_lives(tmp_path, monkeypatch, backups, seed):
             assert await node.bucket("b").increment("writes") == writes
             status = node.status()
             assert (status.data_version, status.oldest_release) == (version, oldest_release(version))
-            is_held = setting is None and version < DATA_VERSION
+            is_held = setting is None and version < NEXT_VERSION
             assert status.held_until == (pytest.approx(deadline, abs=DEADLINE_S * 10) if is_held else None)
         assert (base.data_dir / "format").read_text() == f"huton-data {version}\n"
         if backups == "none" and random.random() < 0.3:
@@ -71,63 +82,71 @@ async def test_model_of_short_lives(tmp_path, monkeypatch, backups, seed):
         elif backups != "none" and random.random() < 0.6:
             shutil.rmtree(base.data_dir)
             if backups == "scheduled":
-                version = 11  # A backup file has the version with which its timeline began.
+                version = DATA_VERSION  # A backup file has the version with which its timeline began.
         now += random.choice([1, 2, 3]) * DAY_S - 7_200
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("steady_clock")
+@pytest.mark.usefixtures("steady_clock", "next_release")
 @pytest.mark.parametrize("loses_disk", [False, True])
 async def test_a_start_with_a_clock_that_is_behind_does_not_shorten_the_hold(tmp_path, monkeypatch, loses_disk):
     now, config = 1_800_000_000, single_node_config(tmp_path / "data")
     if loses_disk:
         (folder := tmp_path / "backups").mkdir()
         config = attrs.evolve(config, backup_dir=folder, restore=folder)
-    for setting, days in [(11, 0), (None, 0), (None, -30), (None, 1)]:
+    for setting, days in [(DATA_VERSION, 0), (None, 0), (None, -30), (None, 1)]:
         set_wall_clock(monkeypatch, now + days * DAY_S)
         async with open_node(attrs.evolve(config, data_version=setting)) as node:
             await node.bucket("b").increment("writes")
             status = node.status()
         if loses_disk:
             shutil.rmtree(config.data_dir)
-    assert (status.data_version, status.held_until) == (11, pytest.approx(now + WEEK_S, abs=DEADLINE_S * 10))
+    assert (status.data_version, status.held_until) == (DATA_VERSION, pytest.approx(now + WEEK_S, abs=DEADLINE_S * 10))
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("next_release")
 async def test_a_call_through_a_follower_raises_the_version_unless_a_member_holds_it(tmp_path):
-    async with local_cluster(tmp_path, data_version=10) as cluster:
+    async with local_cluster(tmp_path, data_version=DATA_VERSION) as cluster:
         await cluster.node("n1").bucket("b").set("k", b"v")
         for name in cluster.names:
             await cluster.stop(name)
-            cluster.configs[name] = attrs.evolve(cluster.configs[name], data_version=11 if name == "n3" else None)
+            setting = DATA_VERSION if name == "n3" else None
+            cluster.configs[name] = attrs.evolve(cluster.configs[name], data_version=setting)
             await cluster.start(name)
             await cluster.node(name).wait_ready()
         nodes = list(cluster.nodes.values())
-        await until(lambda: {node.status().data_version for node in nodes} == {11}, "the setting of n3")
         await until(lambda: len({node.status().held_until for node in nodes[:2]}) == 1, "one time for all members")
         with pytest.raises(NotUpgraded, match="holds the data version with the setting"):
-            await require_version(nodes[0]._backend, 12)
+            await require_version(nodes[0]._backend, NEXT_VERSION)
 
         await cluster.stop("n3")
         cluster.configs["n3"] = attrs.evolve(cluster.configs["n3"], data_version=None)
         await cluster.start("n3")
         await cluster.node("n3").bucket("b").set("k", b"w")
-        assert {node.status().data_version for node in cluster.nodes.values()} == {11}
+        assert {node.status().data_version for node in cluster.nodes.values()} == {DATA_VERSION}
         follower = next(node for node in cluster.nodes.values() if node.status().role != "leader")
 
         async def has_risen():
             with suppress(NotUpgraded):  # After a stall, the leader may not have heard from n3 yet.
-                await require_version(follower._backend, 12)
-            return follower.status().data_version == 12
+                await require_version(follower._backend, NEXT_VERSION)
+            return follower.status().data_version == NEXT_VERSION
 
         await until(has_risen)
+
+
+def allow_version_10(monkeypatch):
+    monkeypatch.setattr("huton._runtime.node.version_hold.DATA_VERSION_MIN", 10)
+    monkeypatch.setitem(SETTINGS, "data_version", attrs.evolve(SETTINGS["data_version"], minimum=10))
 
 
 @pytest.fixture(scope="module")
 def version_10(tmp_path_factory):
     directory = tmp_path_factory.mktemp("version-10")
-    with open_directory(directory, data_version=10) as node:
-        node.bucket("b").set("k", b"v")
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        allow_version_10(monkeypatch)
+        with open_directory(directory, data_version=10) as node:
+            node.bucket("b").set("k", b"v")
     return directory
 
 
@@ -145,7 +164,8 @@ class Clients:
 
 
 @pytest.fixture
-def held(version_10, tmp_path):
+def held(version_10, tmp_path, monkeypatch):
+    allow_version_10(monkeypatch)
     resp, http, bind = free_address(), free_address(), free_address()
     shutil.copytree(version_10, tmp_path / "data")
     with (
@@ -198,7 +218,7 @@ def test_a_call_raises_the_version_as_far_as_it_needs(held, call):
 @pytest.mark.slow
 def test_calls_that_can_do_without_a_newer_version_keep_the_old_one(held):
     tasks = Tasks(held.node)
-    run = tasks.task(name="answer", limit=1)(lambda: 1).enqueue()
+    run = tasks.task(name="answer")(lambda: 1).enqueue()
     tasks.work(burst=True)
     assert run.result(DEADLINE_S) == 1
     assert held.node.bucket("memo", codec="json").memoize(ttl=60, name="double")(lambda n: 2 * n)(2) == 4
@@ -253,7 +273,7 @@ def test_the_times_of_other_releases_and_of_unset_clocks_do_not_count():
     assert earliest_upgrade(*upgrades) == (DATA_VERSION, now)
 
 
-@pytest.mark.parametrize("version", [9, DATA_VERSION + 1])
+@pytest.mark.parametrize("version", [DATA_VERSION_MIN - 1, NEXT_VERSION])
 def test_the_setting_must_be_a_version_that_can_be_held(tmp_path, version):
     with pytest.raises(ConfigError, match="data_version"):
         single_node_config(tmp_path, data_version=version)

@@ -1,4 +1,7 @@
-"""When ``VersionHold`` lets the data version rise. The driver and the leader are fakes, on virtual time."""
+"""When ``VersionHold`` lets the data version rise. The driver and the leader are fakes, on virtual time.
+
+The tests pretend that this code reads data version 14, so that it can hold two versions.
+"""
 
 from __future__ import annotations
 
@@ -9,15 +12,23 @@ import pytest
 import trio
 
 from huton._runtime.node.version_hold import CHECK_INTERVAL_S, VersionHold, inherit_upgrade
-from huton._util.version import DATA_VERSION, WAITING_FIXES
+from huton._util.version import VERSION
 from huton.config import Config
 from huton.core.archive.catalog import format_time
 from huton.core.peers import AddressBook
 from huton.core.raft.types import Member
 from huton.errors import AdminRequestRefused, NoLeader, NotUpgraded, OutcomeUnknown
 from tests.runtime.node.mock_time import EPOCH_S, MockTime, on_mock_time, run_for
+from tests.system.cluster.next_version import patch_data_version
 
 WEEK_S = 7 * 86_400
+
+NEWEST = 14
+
+
+@pytest.fixture(autouse=True)
+def later_release(monkeypatch):
+    patch_data_version(monkeypatch, NEWEST)
 
 
 class Follower:
@@ -38,7 +49,7 @@ class Follower:
         self.config = Config(name="a", data_dir="data", data_version=setting)
         self.hold = VersionHold(self.config, SimpleNamespace(clock=self.clock))
         if age_s is not None:
-            self.hold.book.record_upgrade((DATA_VERSION, (EPOCH_S - age_s) * 1000))
+            self.hold.book.record_upgrade((NEWEST, (EPOCH_S - age_s) * 1000))
         self.hold.attach(self, self._ask_leader)
 
     async def _ask_leader(self, version):
@@ -54,24 +65,23 @@ class Follower:
 
 
 @pytest.mark.parametrize(
-    ("version", "setting", "age_s", "minimum", "offer", "is_held"),
+    ("version", "setting", "age_s", "offer", "is_held"),
     [
-        (10, None, None, 0, (DATA_VERSION, 10), False),
-        (10, None, WEEK_S - 1, 0, (DATA_VERSION, 10), True),
-        (10, None, WEEK_S, 0, (DATA_VERSION, DATA_VERSION), True),
-        (10, None, 0, 11, (DATA_VERSION, 11), True),
-        (10, 10, WEEK_S, 11, (10, 10), False),
-        (10, 11, 0, 0, (11, 11), False),
-        (11, 10, 0, 0, (11, 11), False),
-        (9, None, 0, 0, (DATA_VERSION, DATA_VERSION), False),
-        (DATA_VERSION, None, 0, 11, (DATA_VERSION, DATA_VERSION), False),
+        (12, None, None, (NEWEST, 12), False),
+        (12, None, WEEK_S - 1, (NEWEST, 12), True),
+        (12, None, WEEK_S, (NEWEST, NEWEST), True),
+        (12, 12, WEEK_S, (12, 12), False),
+        (12, 13, 0, (13, 13), False),
+        (13, 12, 0, (13, 13), False),
+        (1, None, 0, (NEWEST, 12), False),
+        (11, None, 0, (NEWEST, 12), False),
+        (11, 13, 0, (13, 13), False),
+        (NEWEST, None, 0, (NEWEST, NEWEST), False),
     ],
 )
 @on_mock_time
-async def test_the_allowed_and_the_due_version(version, setting, age_s, minimum, offer, is_held):
+async def test_the_allowed_and_the_due_version(version, setting, age_s, offer, is_held):
     member = Follower(version, setting, age_s)
-    member.hold.minimum = minimum
-    member.hold.apply()
 
     assert member.offer == offer
     assert member.hold.held_until(version) == (EPOCH_S - age_s + WEEK_S if is_held else None)
@@ -79,30 +89,30 @@ async def test_the_allowed_and_the_due_version(version, setting, age_s, minimum,
 
 @on_mock_time
 async def test_a_pinned_version_stays_and_its_hold_begins_afterwards():
-    member = Follower(10)
-    assert member.offer == (DATA_VERSION, 10)
-    member.hold.pin(True)
-    assert (member.offer, member.hold.held_until(10)) == ((10, 10), None)
+    member = Follower(12)
+    assert member.offer == (NEWEST, 12)
+    member.hold.pin(12)
+    assert (member.offer, member.hold.held_until(12)) == ((12, 12), None)
     with pytest.raises(NotUpgraded, match="a cluster member"):
-        await member.hold.request(11)
+        await member.hold.request(13)
 
     await trio.sleep(5)
-    member.hold.pin(False)
+    member.hold.pin(None)
     member.clock.skew_s = -1000
     member.hold.begin()
-    assert (member.offer, member.hold.held_until(10)) == ((DATA_VERSION, 10), EPOCH_S + 5 + WEEK_S)
+    assert (member.offer, member.hold.held_until(12)) == ((NEWEST, 12), EPOCH_S + 5 + WEEK_S)
     assert member.requests == []
 
 
 @pytest.mark.parametrize(
     ("version", "setting", "needed", "outcome"),
     [
-        (11, 10, 11, []),
-        (10, None, 11, [11]),
-        (10, 11, 11, [11]),
-        (10, 11, 12, "the setting data_version is 11"),
-        (9, None, 11, "a cluster member"),
-        (9, 11, 11, "a cluster member"),
+        (13, 12, 13, []),
+        (12, None, 13, [13]),
+        (12, 13, 13, [13]),
+        (12, 13, 14, "the setting data_version is 13"),
+        (1, None, 5, [5]),
+        (11, 12, 13, "the setting data_version is 12"),
     ],
 )
 @on_mock_time
@@ -117,44 +127,52 @@ async def test_a_call_gets_its_version_or_the_reason_for_the_refusal(version, se
         assert (member.requests, member.applied.version) == (outcome, needed)
 
 
+@pytest.mark.parametrize(("ceiling", "offer"), [(0, (10, 10)), (12, (12, 12))])
+@on_mock_time
+async def test_only_the_pin_of_a_closed_directory_keeps_a_version_below_the_oldest(ceiling, offer):
+    (member := Follower(10)).hold.pin(ceiling)
+
+    assert member.offer == offer
+
+
 @on_mock_time
 async def test_a_stopped_node_raises_no_version():
     hold = VersionHold(Config(name="a", data_dir="data"), SimpleNamespace(clock=MockTime()))
-    hold.pin(True)
+    hold.pin(0)
     with pytest.raises(NotUpgraded, match="stopped node"):
-        await hold.request(11)
+        await hold.request(13)
 
 
 @pytest.mark.parametrize("error", [AdminRequestRefused("busy"), OutcomeUnknown("timeout")])
 @on_mock_time
 async def test_a_call_whose_version_is_unconfirmed_is_known_to_have_failed(error):
-    member = Follower(10, replies=[error])
+    member = Follower(12, replies=[error])
     with pytest.raises(NoLeader):
-        await member.hold.request(11)
+        await member.hold.request(13)
 
-    await member.hold.request(11)
-    assert member.applied.version == 11
+    await member.hold.request(13)
+    assert member.applied.version == 13
 
 
 @pytest.mark.parametrize("reply", [None, NotUpgraded("an old member")])
 @on_mock_time
 async def test_a_refused_version_is_not_requested_again_within_a_heartbeat(reply):
-    member = Follower(10, replies=[reply])
+    member = Follower(12, replies=[reply])
     for _ in range(2):
         with pytest.raises(NotUpgraded):
-            await member.hold.request(12)
+            await member.hold.request(14)
         await trio.sleep(0.45 * member.config.heartbeat_interval)
-    await member.hold.request(11)
+    await member.hold.request(13)
     await trio.sleep(0.2 * member.config.heartbeat_interval)
-    await member.hold.request(12)
+    await member.hold.request(14)
 
-    assert member.requests == [12, 11, 12]
+    assert member.requests == [14, 13, 14]
 
 
-@pytest.mark.parametrize(("setting", "seconds", "version"), [(None, 100, DATA_VERSION), (11, 0, 11)])
+@pytest.mark.parametrize(("setting", "seconds", "version"), [(None, 100, NEWEST), (13, 0, 13)])
 @on_mock_time
 async def test_a_follower_asks_for_the_due_version_until_it_has_it(setting, seconds, version):
-    member = Follower(10, setting, WEEK_S - 100, [NoLeader("election"), None])
+    member = Follower(12, setting, WEEK_S - 100, [NoLeader("election"), None])
     with trio.fail_after(1000):
         await member.hold.run()
 
@@ -162,12 +180,12 @@ async def test_a_follower_asks_for_the_due_version_until_it_has_it(setting, seco
     assert seconds < trio.current_time() <= seconds + (CHECK_INTERVAL_S if seconds else 0) + 3
 
 
-@pytest.mark.parametrize("version", [9, 10])
+@pytest.mark.parametrize(("version", "requests"), [(1, [12]), (11, [12]), (12, [])])
 @on_mock_time
-async def test_a_follower_leaves_a_held_or_very_old_version_to_the_leader(version):
+async def test_a_follower_asks_at_once_only_for_the_oldest_version(version, requests):
     await run_for(70, (member := Follower(version, age_s=0)).hold.run)
 
-    assert member.requests == []
+    assert member.requests == requests
 
 
 @on_mock_time
@@ -177,21 +195,21 @@ async def test_the_hold_begins_once_the_wall_clock_is_set_and_ends_in_the_core_t
             await trio.sleep(CHECK_INTERVAL_S - 1)
             member.clock.skew_s = skew_s
 
-    (member := Follower(10)).clock.skew_s = -EPOCH_S
+    (member := Follower(12)).clock.skew_s = -EPOCH_S
     member.replies = [None] * 100
     await run_for(3 * CHECK_INTERVAL_S + 0.5, member.hold.run, set_clock)
 
-    assert member.hold.held_until(10) == EPOCH_S + CHECK_INTERVAL_S + WEEK_S
-    assert member.offer == (DATA_VERSION, DATA_VERSION)
+    assert member.hold.held_until(12) == EPOCH_S + CHECK_INTERVAL_S + WEEK_S
+    assert member.offer == (NEWEST, NEWEST)
 
 
 @on_mock_time
 async def test_each_rise_causes_one_warning(caplog):
-    member = Follower(10)
-    for member.newest.version in (10, 11, 11):
+    member = Follower(12)
+    for member.newest.version in (12, 13, 13):
         member.hold.apply()
 
-    assert [record.args for record in caplog.records] == [(10, 11, "0.6.0")]
+    assert [record.args for record in caplog.records] == [(12, 13, VERSION)]
 
 
 @pytest.mark.parametrize(
@@ -201,25 +219,24 @@ async def test_each_rise_causes_one_warning(caplog):
         (None, 0, True, []),
         (None, WEEK_S, False, []),
         (None, None, False, []),
-        (11, 0, False, []),
-        (10, 0, False, ["WARNING"]),
+        (13, 0, False, []),
+        (12, 0, False, ["WARNING"]),
     ],
 )
 @on_mock_time
 async def test_a_start_reports_a_hold_and_a_setting_without_effect(setting, age_s, is_pinned, levels, caplog):
     caplog.set_level(logging.INFO, "huton.node")
-    member = Follower(11, setting, age_s)
-    member.hold.pin(is_pinned)
+    member = Follower(13, setting, age_s)
+    member.hold.pin(12 if is_pinned else None)
     await run_for(0.1, member.hold.run)
 
     assert [record.levelname for record in caplog.records] == levels
     if levels == ["INFO"]:
         assert format_time((EPOCH_S + WEEK_S) * 1000) in caplog.text
-        assert [since for since, fixes in WAITING_FIXES.items() if fixes in caplog.text] == [12]
 
 
 def test_a_restored_member_inherits_the_time_of_the_upgrade():
-    saved, me, upgrade = [], Member(f"a#{0:032}", "127.0.0.1:7420"), (DATA_VERSION, EPOCH_S * 1000)
+    saved, me, upgrade = [], Member(f"a#{0:032}", "127.0.0.1:7420"), (NEWEST, EPOCH_S * 1000)
     for each in (None, upgrade):
         inherit_upgrade(SimpleNamespace(save_peers=saved.append), me, each)
 

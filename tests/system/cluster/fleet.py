@@ -32,7 +32,7 @@ from huton._runtime.shared.directory import SharedDirectory
 from huton.cli.commands.keygen import keygen
 from tests.runtime.node.cluster import free_address
 from tests.support.fake_dns import NAME, FakeDns
-from tests.support.releases import LAST_RELEASE, released_python
+from tests.support.releases import released_python
 from tests.support.waiting import DEADLINE_S, wait_until
 
 KINDS: Final = ("shared", "embedded", "agent")
@@ -183,7 +183,7 @@ def run(
                 single.bucket("load").set("single", b"x")
             acknowledged.add("single")
         if upgrade:
-            env, released, *python = released_python(LAST_RELEASE, directory / "released")
+            env, released, *python = released_python(directory / "released")
             fleet.python = (env, f"{released}{os.pathsep}{os.environ['PYTHONPATH']}", *python)
         fleet.add(3)
         assert (str(directory / "released") in fleet.started[0].output()) == upgrade

@@ -15,7 +15,7 @@ import pytest
 from huton.core.raft.types import DATA_VERSION
 from tests.support.agents import Agent, make_agents, stop_on_exit
 from tests.support.command import huton
-from tests.support.releases import UPGRADE_SOURCES, installed
+from tests.support.releases import AGENT, installed
 from tests.support.waiting import wait_until
 from tests.system.cluster.upgrades import data_version, redis_client, replace, start
 
@@ -50,13 +50,12 @@ def metric(child: Agent, name: str) -> float:
     return next(float(line.split()[-1]) for line in child.client.metrics().splitlines() if line.startswith(name))
 
 
-@pytest.mark.parametrize("commit", UPGRADE_SOURCES)
-def test_mixed_members_agree_after_a_rolling_upgrade(commit: str, tmp_path: Path) -> None:
+def test_mixed_members_agree_after_a_rolling_upgrade(tmp_path: Path) -> None:
     """The release writes the first checkpoints. Each member has its own hash seed."""
     pythons = [sys.executable, *filter(None, os.environ.get("OTHER_PYTHONS", "").split(os.pathsep))]
     children, random = make_agents(["a", "b", "c"], tmp_path), Random(0)
     settings = ("/usr/bin/env", "PYTHONSAFEPATH=1", f"HUTON_DATA_VERSION={DATA_VERSION}")
-    released = installed(commit, tmp_path / "released")
+    released = installed(tmp_path / "released")
     for child in children:
         child.command = released
     with stop_on_exit(children):
@@ -64,7 +63,7 @@ def test_mixed_members_agree_after_a_rolling_upgrade(commit: str, tmp_path: Path
         children[0].client.set_size_limit("1", 40_000)
         for number, child in enumerate(children):
             write_all_kinds(child, random)
-            replace(child, (*settings, f"PYTHONHASHSEED={number}", pythons[number % len(pythons)], "-m", "huton.demo"))
+            replace(child, (*settings, f"PYTHONHASHSEED={number}", pythons[number % len(pythons)], *AGENT))
         wait_until(lambda: {data_version(child) for child in children} == {DATA_VERSION})
         for child in children:
             write_all_kinds(child, random)

@@ -1,4 +1,4 @@
-"""gunicorn's workers are upgraded from a release one at a time, under load."""
+"""gunicorn's workers are upgraded from the last release one at a time, under load."""
 
 from __future__ import annotations
 
@@ -19,16 +19,12 @@ import pytest
 
 import huton
 from huton._runtime.shared.deployments import RESTART_GRACE_S
-from huton._util.version import DATA_VERSION, HELD_VERSION_MIN
 from huton.cli.agent_process import free_addresses
-from tests.support.releases import RELEASED, released_python, releases
+from tests.support.releases import LAST_DATA_VERSION, released_python
 from tests.support.waiting import DEADLINE_S, sleep_at_least, wait_until
 from tests.system.web_servers.server import Client, Server, node_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_time]
-
-HANDOVER_SINCE = 10
-"""The data version of the first release whose node process can hand its directory over."""
 
 OLD_SETTING, NEW_SETTING = 1_000, 2_000
 
@@ -90,14 +86,10 @@ def load(server: Server) -> Iterator[None]:
         list(results)
 
 
-@pytest.mark.parametrize("commit", releases(since=9))
-def test_workers_are_upgraded_in_turn_without_a_failed_request(commit: str, tmp_path: Path) -> None:
-    """The node gets the new setting after the last old worker has left, and only then may its data version rise.
-
-    It gets the new code at the same time. Only a node process that cannot hand over is replaced at once.
-    """
-    old, current, version = tmp_path / "old", tmp_path / "current", RELEASED[commit]
-    released_python(commit, old)
+def test_workers_are_upgraded_in_turn_without_a_failed_request(tmp_path: Path) -> None:
+    """The node gets the new code and the new setting after the last old worker has left, and keeps its data version."""
+    old, current, version = tmp_path / "old", tmp_path / "current", LAST_DATA_VERSION
+    released_python(old)
     current.symlink_to(old)
 
     def version_and_setting() -> list[int]:
@@ -115,10 +107,8 @@ def test_workers_are_upgraded_in_turn_without_a_failed_request(commit: str, tmp_
 
         os.kill(first, signal.SIGTERM)
         wait_until(lambda: started_workers(tmp_path) == 3)
-        if version < HANDOVER_SINCE:
-            wait_until(has_new_code)
         sleep_at_least(RESTART_GRACE_S + 2)  # Nothing may change in this time.
-        assert has_new_code() == (version < HANDOVER_SINCE)
+        assert not has_new_code()
         assert version_and_setting() == [version, OLD_SETTING]
         assert (server.path / "format").read_text() == f"huton-data {version}\n"
 
@@ -126,8 +116,6 @@ def test_workers_are_upgraded_in_turn_without_a_failed_request(commit: str, tmp_
         wait_until(lambda: second not in server.workers())
         wait_until(has_new_code)
         shutil.rmtree(old)
-        wait_until(
-            lambda: version_and_setting() == [version if version >= HELD_VERSION_MIN else DATA_VERSION, NEW_SETTING]
-        )
+        wait_until(lambda: version_and_setting() == [version, NEW_SETTING])
 
     wait_until(lambda: not node_processes(tmp_path))

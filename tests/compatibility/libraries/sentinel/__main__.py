@@ -26,8 +26,8 @@ import huton.sync
 from huton._util.security.keys import CLUSTER_KEY, encode_key
 from tests.compatibility.libraries.environments import Environment, prepare
 from tests.compatibility.libraries.expectations import Expectation
+from tests.compatibility.released.harness import SAMPLES
 from tests.runtime.node.cluster import free_address
-from tests.support.releases import released_python
 from tests.support.waiting import wait_until
 from tests.system.task_queues.applications import code_blocks
 from tests.system.task_queues.brokers import Failure, open_huton
@@ -66,13 +66,13 @@ def main(directory: Path, libraries: Sequence[str]) -> None:
 def _check_rustls(environment: Environment) -> None:
     """Request a page with obstore, which uses rustls. Its CA certificate is a current one, or one from 0.4.0."""
     with tempfile.TemporaryDirectory(prefix="huton-rustls-") as name:
-        directory, key, port = Path(name), encode_key(CLUSTER_KEY, os.urandom(32)), free_address().port
+        directory, key, port = Path(name), encode_key(CLUSTER_KEY, bytes(range(32))), free_address().port
         # huton does not recognize 127.1 as a loopback address, so it uses TLS.
         settings = {"bind": free_address(), "http": f"127.1:{port}", "cluster_key": key, "client_token": "SECRET"}
         with huton.sync.open(directory / "data", shared=False, **settings):
-            for python in ((sys.executable,), released_python("6e0c706b", directory)):
-                command = (*python, "-m", "huton", "keygen", "--ca")
-                ca = subprocess.check_output(command, env={**os.environ, "HUTON_CLUSTER_KEY": key}, text=True)
+            command = (sys.executable, "-m", "huton", "keygen", "--ca")
+            current = subprocess.check_output(command, env={**os.environ, "HUTON_CLUSTER_KEY": key}, text=True)
+            for ca in (current, (SAMPLES / "ca-0.4.0.crt").read_text()):
                 subprocess.run((*environment.command, "-c", RUSTLS_CLIENT, str(port), ca), env={}, check=True)
     click.echo("rustls accepts the certificates of a cluster key")
 
