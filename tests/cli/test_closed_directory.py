@@ -139,7 +139,7 @@ def test_commands_keep_an_old_data_version_and_say_how_to_raise_it(tmp_path: Pat
 
     with borrowed(path) as client:
         assert run(path, "set", "new", "value").exit_code == 0
-        with pytest.raises(huton.NotUpgraded, match=r"needs data version 11, .* start the program or agent"):
+        with pytest.raises(huton.RequestError, match=r"needs data version 11, .* start the program or agent"):
             client.run_commands("0", set_bit)
         assert client.status()["data_version"] == 10
     assert (path / "format").read_text() == "huton-data 10\n"
