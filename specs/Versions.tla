@@ -76,8 +76,11 @@ acknowledge(m) ==
   /\ told' = [told EXCEPT ![m] = build[m]]
   /\ UNCHANGED <<build, log, committed, term, leader, sent>>
 
-\* The leader waits for every server that might still respond.
-AllCanRead(n) == build[n] = 2 /\ \A m \in Servers \ {n} : told[m] = 2
+\* The version that every server can read, because the handshake admits no others.
+Floor == 1
+
+\* Above that version, the leader waits for every server that might still respond.
+AllCanRead(n) == build[n] = 2 /\ \A m \in Servers \ {n} : told[m] = 2 \/ Floor = 2
 
 maybe_upgrade_data_version(n) ==
   /\ AllCanRead(n)
@@ -106,7 +109,7 @@ append_batch(n) ==
 -----------------------------------------------------------------------------
 
 Init ==
-  /\ build = [n \in Servers |-> 1]
+  /\ build = [n \in Servers |-> Floor]
   /\ log = [n \in Servers |-> <<>>]
   /\ committed = <<>>
   /\ term = 0

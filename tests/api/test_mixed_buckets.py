@@ -11,8 +11,6 @@ from pathlib import Path
 import pytest
 
 import huton
-from huton._runtime.rpc import server
-from huton.core.kv.queries import COLLECTIONS_RPC_VERSION
 from tests.server.harness import Servers, in_thread, open_servers
 from tests.support.mixed_bucket import MIXED, fill
 from tests.support.waiting import DEADLINE_S
@@ -99,18 +97,6 @@ async def test_watches_and_mirrors(tmp_path: Path, backend: str) -> None:
                 assert (change.kind, change.value, change.previous, change.type, change.length) == expected
             await mirror.wait(batch.revision)
             assert dict(mirror) == {b"a": 1, b"zset": 3}
-
-
-async def test_an_old_client_sees_only_strings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "COLLECTIONS_RPC_VERSION", COLLECTIONS_RPC_VERSION + 1_000)
-    async with open_mixed(tmp_path, "remote") as (_, node):
-        bucket = node.bucket("0")
-        assert [entry.key for entry in await bucket.scan(limit=2)] == [key async for key in bucket] == list(STRINGS)
-        with pytest.raises(huton.WrongType):
-            await bucket.get_entry("hash")
-        async with bucket.watch() as watch:
-            kinds = [change.kind for change in (await anext(watch)).changes]
-            assert kinds == ["set" if key in STRINGS else "deleted" for key, _, _ in MIXED]
 
 
 @pytest.mark.slow

@@ -5,12 +5,14 @@ Every member must be able to read the data that it is sent, and all members must
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from huton.core.kv.commands import COMMAND_SINCE, decode_command
 from huton.core.raft.configurations import decode_configuration
 from huton.core.raft.effects import ChangeFinished, Persist
-from huton.core.raft.events import PeerRestarted, PeerUnreachable
+from huton.core.raft.events import PeerRestarted, PeerUnreachable, Timeout
+from huton.core.raft.membership import is_change_in_progress
 from huton.core.raft.messages import AppendEntriesReply
 from huton.core.raft.state import RaftState
 from huton.core.raft.types import Configuration, EntryKind, Index, NodeId, RecoveredState, Role, Term
@@ -28,6 +30,9 @@ if TYPE_CHECKING:
 ALL_COMMANDS_VERSION: Final = max(COMMAND_SINCE.values())
 """The first data format version that supports every command."""
 
+DELAYS_MAX: Final = 5
+"""Not every timeout of a leader is a heartbeat, at which it raises the version."""
+
 
 class DataVersionReadable(Check):
     """A leader appends only entries that all recently active members can read, and the data version never decreases.
@@ -35,6 +40,7 @@ class DataVersionReadable(Check):
     The data version is the version of the format in which the cluster writes its log entries and state. A member is
     recently active until the leader has waited ``absent_ns`` for a reply from it, on the leader's own clock. A held
     version rises only to one that was requested, and a request succeeds only once that is committed.
+    With the option ``assumes_build``, a leader that can change the configuration soon raises the version to that build.
 
     Attributes:
         requested: the versions that ``raise_version`` faults have asked for.
@@ -44,7 +50,7 @@ class DataVersionReadable(Check):
     source = "huton/core/raft/data_version.py"
     sent_types = (ForwardWrites,)
     received_types = (AppendEntriesReply,)
-    event_types = (PeerRestarted, PeerUnreachable)
+    event_types = (PeerRestarted, PeerUnreachable, Timeout)
 
     def __init__(self, world: BaseWorld, run_state: RunState) -> None:
         super().__init__(world, run_state)
@@ -53,6 +59,8 @@ class DataVersionReadable(Check):
         self._raised: dict[tuple[Index, Term], int] = {}
         # Per leader and follower, the reading of the leader's clock since which the leader has waited for a reply.
         self._silent_since: dict[str, dict[NodeId, int]] = {}
+        # Per leader, how many of its timeouts in a row could have raised the version to that of the oldest build.
+        self._delays = Counter[str]()
         self._supports_all_commands = world.options.data_version >= ALL_COMMANDS_VERSION
 
     def on_elected(self, member: SimMember, state: RaftState) -> None:
@@ -65,8 +73,11 @@ class DataVersionReadable(Check):
         if progress is not None and reply.term == state.current_term and reply.round >= progress.restart_round:
             self._silent_since[member.name][event.sender] = member.now()
 
-    def on_event(self, member: SimMember, state: RaftState, event: PeerRestarted | PeerUnreachable) -> None:
+    def on_event(self, member: SimMember, state: RaftState, event: PeerRestarted | PeerUnreachable | Timeout) -> None:
         """Start a new wait for a restarted follower. A broken connection counts as an election timeout of silence."""
+        if isinstance(event, Timeout):
+            self._check_delay(member, state)
+            return
         if state.role is not Role.LEADER or event.peer not in state.peers:
             return
         since = self._silent_since[member.name]
@@ -111,6 +122,16 @@ class DataVersionReadable(Check):
             state = member.replica.raft.state
             if self._version_before(state, Index(state.commit_index + 1)) < version:
                 raise self.violation(f"{member.name} confirms data version {version}, which is not committed")
+
+    def _check_delay(self, member: SimMember, state: RaftState) -> None:
+        options = self.world.options
+        if not options.assumes_build or options.holds_version:
+            return
+        is_due = state.role is Role.LEADER and state.configuration.version < options.build_version
+        is_able = is_due and not state.disk_full and not is_change_in_progress(state)
+        self._delays[member.name] = self._delays[member.name] + 1 if is_able else 0
+        if self._delays[member.name] > DELAYS_MAX:
+            raise self.violation(f"{member.name} keeps a data version below the one that every member can read")
 
     def _check_commands(self, member: SimMember, data: bytes, version: int) -> None:
         if data[:1] == b"\3" and version < 2:

@@ -17,27 +17,25 @@ from tests.runtime.backend.fake_backend import FakeBackend, run_now
 INF = float("inf")
 KEPT, BRIEF = [b"kept", b"1", 1, 1, 1, INF], [b"brief", b"2", 2, 2, 1, 5.0]
 
-RELEASED: list[tuple[Query[Any], int, list[object], object]] = [
-    # The query, its RPC version, its encoding, and the encoding of its result.
-    (queries.ValueQuery(b"b", b"kept"), 1, [1, b"b", b"kept"], b"1"),
-    (queries.EntriesQuery(b"b", (b"kept", b"none")), 1, [2, b"b", [b"kept", b"none"]], [KEPT, None]),
-    (queries.EntryQuery(b"b", (b"brief",)), 1, [2, b"b", [b"brief"]], [BRIEF]),
-    (queries.ScanQuery(b"b", b"", None, b"z", 5, True), 1, [3, b"b", b"", None, b"z", 5, True], [KEPT, BRIEF]),
-    (queries.CountQuery(b"b"), 1, [4, b"b"], 2),
-    (queries.TtlQuery(b"b", b"brief"), 1, [5, b"b", b"brief"], 5_000_000_000),
-    (queries.TtlQuery(b"b", b"kept"), 1, [5, b"b", b"kept"], 0),
-    (queries.TtlQuery(b"b", b"none"), 1, [5, b"b", b"none"], None),
-    (queries.BucketsQuery(), 1, [6], [b"b"]),
+RELEASED: list[tuple[Query[Any], list[object], object]] = [
+    # The query, its encoding, and the encoding of its result.
+    (queries.ValueQuery(b"b", b"kept"), [1, b"b", b"kept"], b"1"),
+    (queries.EntriesQuery(b"b", (b"kept", b"none")), [2, b"b", [b"kept", b"none"]], [KEPT, None]),
+    (queries.EntryQuery(b"b", (b"brief",)), [2, b"b", [b"brief"]], [BRIEF]),
+    (queries.ScanQuery(b"b", b"", None, b"z", 5, True), [3, b"b", b"", None, b"z", 5, True], [KEPT, BRIEF]),
+    (queries.CountQuery(b"b"), [4, b"b"], 2),
+    (queries.TtlQuery(b"b", b"brief"), [5, b"b", b"brief"], 5_000_000_000),
+    (queries.TtlQuery(b"b", b"kept"), [5, b"b", b"kept"], 0),
+    (queries.TtlQuery(b"b", b"none"), [5, b"b", b"none"], None),
+    (queries.BucketsQuery(), [6], [b"b"]),
     (
         queries.TransactionQuery((AtRevision(b"b", b"kept", (0,)),), queries.EntriesQuery(b"b", (b"kept",))),
-        2,
         [7, [[1, b"b", b"kept", [0], False]], [2, b"b", [b"kept"]]],
         [2, 0, 0, [KEPT]],
     ),
-    (queries.ChangesQuery(1, 0, 9), 2, [8, 1, 0, 9], [2, 0, None]),
+    (queries.ChangesQuery(1, 0, 9), [8, 1, 0, 9], [2, 0, None]),
     (
         queries.PageQuery(b"b", b"", b"c", None, False, False),
-        1,
         [9, b"b", b"", b"c", None, False, False],
         [[[b"kept", b"1"]], False],
     ),
@@ -52,13 +50,13 @@ def context() -> ReadContext:
     return ReadContext(backend.state(), backend.cluster_time, backend.revision)
 
 
-@pytest.mark.parametrize(("query", "since", "encoded", "result"), RELEASED)
+@pytest.mark.parametrize(("query", "encoded", "result"), RELEASED)
 def test_released_encodings_do_not_change(
-    context: ReadContext, query: Query[Any], since: int, encoded: object, result: object
+    context: ReadContext, query: Query[Any], encoded: object, result: object
 ) -> None:
     """A remote client also gets the same result as a caller that evaluates the query directly."""
     reply = evaluate_query(encode_query(query), context.state, context.now, context.revision)
-    assert (query.since, encode_query(query), reply) == (since, *map(msgspec.msgpack.encode, (encoded, result)))
+    assert (encode_query(query), reply) == tuple(map(msgspec.msgpack.encode, (encoded, result)))
     assert query.decode_result(reply) == query.evaluate(context)
 
 

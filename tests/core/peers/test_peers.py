@@ -8,7 +8,6 @@ from huton.core.peers.connections import DEFAULT_WARNING_KIND
 from huton.core.raft.messages import PreVote, RequestVoteReply
 from huton.core.raft.types import Index, Member, NodeId, Term
 from huton.core.wire.forwarding import PeerMessage
-from huton.core.wire.handshake import PROTOCOL_VERSION_MAX
 from huton.errors import DuplicateMember, OutdatedCopy, WrongCluster
 from tests.core.peers.world import CLUSTER, SECOND, FakeDisk, FakeNode, PeerWorld
 
@@ -368,14 +367,13 @@ def test_an_idle_link_is_closed_only_if_its_peer_no_longer_answers(has_vanished:
     assert any("lost the connection" in text for text in a.reports) == has_vanished
 
 
-def test_members_are_listed_only_for_a_protocol_version_that_they_support() -> None:
+def test_connected_members_are_listed() -> None:
     world = PeerWorld(names="ab")
     world.start()
     world.run(1)
     peers = world.nodes["a"].process.peers
 
-    assert peers.connected_members(PROTOCOL_VERSION_MAX) == [world.disks["b"].member.id]
-    assert peers.connected_members(PROTOCOL_VERSION_MAX + 1) == []
+    assert peers.connected_members() == [world.disks["b"].member.id]
     assert not peers.is_port_closed(world.now + 60 * SECOND)
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import attrs
 import pytest
 
-from huton.core.raft.types import Index, Member, NodeId, RequestId, Term
+from huton.core.raft.types import Member, NodeId
 from huton.core.storage.interface import Identity
 from huton.core.wire.bootstrap import (
     MEMBERS_MAX,
@@ -16,10 +16,8 @@ from huton.core.wire.bootstrap import (
     decode_bootstrap,
     encode_bootstrap,
 )
-from huton.core.wire.forwarding import OutcomeStatus, WriteAnswers, WriteOutcome
 from huton.core.wire.frames import HELLO_BYTES_MAX
 from huton.core.wire.handshake import Hello, common_version, decode_handshake, encode_handshake, member_name
-from huton.core.wire.messages import downgrade_message
 from huton.errors import FrameError, RemoteError
 
 NODE = Identity("node-1", bytes(range(16))).node_id
@@ -97,19 +95,3 @@ def test_no_common_version_raises_remote_error(least: int, most: int) -> None:
     """The error names the node and both version ranges."""
     with pytest.raises(RemoteError, match=f"node-1#.* versions {least} to {most}.* 1 to 5"):
         common_version(attrs.evolve(HELLO, version_min=least, version_max=most))
-
-
-def test_newer_fields_are_removed_for_older_peers() -> None:
-    """A field is sent only to peers whose protocol version includes it."""
-    answers = WriteAnswers(epoch=1, answers=(), applied=(Index(2), Term(3)))
-
-    assert downgrade_message(answers, 3, 1) == answers
-    assert downgrade_message(answers, 2, 4) == WriteAnswers(epoch=1, answers=())
-
-
-def test_relayed_reply_that_omits_a_result_keeps_its_index() -> None:
-    """Relayed messages use protocol version 2, but the receiver cannot look up the result without the index."""
-    omitted = ((RequestId(1), WriteOutcome(OutcomeStatus.APPLIED)),)
-    answers = WriteAnswers(epoch=1, answers=omitted, applied=(Index(2), Term(3)))
-
-    assert downgrade_message(answers, 2, 5) == answers

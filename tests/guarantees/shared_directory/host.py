@@ -196,7 +196,6 @@ class Host(World):
             "fork": _in_node("fork"),
             "exit_after": _in_node("exit_after"),
             "exit_at_once": _in_node("exit_at_once"),
-            "peer_pid": self.kernel.peer_pid,
             "tune_interpreter": lambda: None,
         }.items():
             patch.setattr(node_process, name, replacement)

@@ -156,7 +156,7 @@ class Kernel(trio.abc.Instrument):
 
     def __init__(self):
         self.processes, self.steps, self.nursery = [], 0, None
-        self._digest, self._alarms, self._peers = blake2b(digest_size=8), {}, {}
+        self._digest, self._alarms = blake2b(digest_size=8), {}
 
     @property
     def trace(self):
@@ -173,9 +173,6 @@ class Kernel(trio.abc.Instrument):
 
     def find(self, pid):
         return next((each for each in self.processes if each.pid == pid and each.is_running), None)
-
-    def peer_pid(self, connection):
-        return self._peers[connection.getpeername()]
 
     async def run(self, start, main):
         """Return the result of ``await main()``, in a process that *start* creates. Then kill all processes."""
@@ -270,8 +267,6 @@ class Kernel(trio.abc.Instrument):
 
         def connect(real, sock, address):
             assert sock.family == socket.AF_UNIX, "simulated processes have no network"
-            sock.bind("")  # Linux chooses a name, by which ``peer_pid`` recognizes the process.
-            self._peers[sock.getsockname()] = os.getpid()
             return real(sock, address)
 
         def receive(real, sock, *args):

@@ -17,7 +17,6 @@ from huton._api.node import Node
 from huton._api.open import open_node
 from huton._runtime.node import snapshot_transfer
 from huton.config import Address, Config
-from huton.core.peers import Peers
 from huton.core.raft.messages import AppendEntries
 from huton.core.raft.types import Configuration, Index, Member, NodeId, Snapshot, Term
 from huton.core.storage.interface import ClusterInfo, Identity
@@ -26,7 +25,6 @@ from huton.core.wire.handshake import Hello, encode_handshake
 from huton.core.wire.messages import encode_message
 from huton.core.wire.snapshots import (
     SNAPSHOT_FORMAT,
-    SNAPSHOT_RESUME_SINCE,
     SnapshotHeader,
     SnapshotMessage,
     SnapshotOffer,
@@ -420,7 +418,6 @@ async def test_resumed_transfer_must_match_digest_and_offset(
 ) -> None:
     """The receiver rejects a header for another snapshot or another offset."""
     header, data = snapshot
-    monkeypatch.setattr(Peers, "protocol_version", lambda peers, node: SNAPSHOT_RESUME_SINCE)
     async with follower(tmp_path / "n1") as node:
         async with sender_to(node) as sender:
             await accepted_offer(sender)

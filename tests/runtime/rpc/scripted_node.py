@@ -12,13 +12,20 @@ from trio.testing import MemoryReceiveStream, MemorySendStream, MockClock, wait_
 
 from huton._runtime.rpc.client import SharedNodeClient
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
-from huton.core.wire.rpc import BeginSession, ClientReply, ClientWelcome, decode_client_frame, encode_client_frame
+from huton.core.wire.rpc import (
+    RPC_VERSION,
+    BeginSession,
+    ClientReply,
+    ClientWelcome,
+    decode_client_frame,
+    encode_client_frame,
+)
 from huton.errors import HutonError
 
 REQUEST_S = 2
 """The client's request timeout."""
 
-WELCOME = ClientWelcome(1, 12, "a", "a:1", 100, (), "ours")
+WELCOME = ClientWelcome(RPC_VERSION, 12, "a", "a:1", 100, (), "ours", has_positions=True)
 
 
 def encode(*messages):

@@ -26,7 +26,7 @@ from huton.core.wire.rpc import (
     NodeRequest,
     decode_client_frame,
 )
-from huton.errors import NoLeader, NotUpgraded, Overloaded, ViewExpired
+from huton.errors import NoLeader, Overloaded, ViewExpired
 from tests.runtime.rpc.scripted_node import WELCOME, encode
 
 REQUEST_S = 4.0
@@ -186,8 +186,6 @@ def test_a_view_does_not_move_to_another_connection(script, method):
     assert PINNED_METHODS == ("look", "leave")
     node = script([WELCOME, reply(), reply(), b""], [WELCOME, reply()])
     node.client.call_node("view")
-    with pytest.raises(NotUpgraded):
-        node.client.call_node(method, min_version=2)
     assert node.client.call_node(method) == b"done"
 
     with pytest.raises(ViewExpired):
@@ -217,14 +215,6 @@ def test_a_subclass_can_give_up_a_slow_node_except_for_a_view(script):
     assert (client.query(b"q", None), node.now) == (b"done", pytest.approx(1, abs=0.01))
     assert client.call_node("look") == b"done"
     assert (events, node.closed()) == (["request", TimeoutError, "view"], [True, False])
-
-
-def test_a_read_that_needs_a_newer_node_looks_for_one_next_time(script):
-    node = script([WELCOME], [attrs.evolve(WELCOME, version=2), reply()])
-    with pytest.raises(NotUpgraded):
-        node.client.query(b"q", None, 2)
-
-    assert (node.client.query(b"q", None, 2), node.closed()) == (b"done", [True, False])
 
 
 @pytest.mark.parametrize("steps", [[], [WELCOME]], ids=["handshake", "request"])

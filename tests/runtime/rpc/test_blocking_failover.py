@@ -16,7 +16,7 @@ from huton._runtime.rpc.blocking_client import Connection
 from huton._runtime.rpc.dial_race import DialRace
 from huton._runtime.rpc.known_members import KnownMembers
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
-from huton.core.wire.rpc import ClientWelcome
+from huton.core.wire.rpc import RPC_VERSION, ClientWelcome
 from tests.runtime.rpc.nodes import Nodes, connect
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -49,7 +49,7 @@ def test_a_race_prefers_a_member_in_contact_and_closes_the_other_connections() -
     def dial(address: str) -> Connection:
         if address == "slow":
             race_ended.wait(DEADLINE_S)
-        welcome = ClientWelcome(2, 0, "", "", 100, (), "cluster", address != "cut off")
+        welcome = ClientWelcome(RPC_VERSION, 0, "", "", 100, (), "cluster", address != "cut off", True)
         return Connection(sockets[address], FrameReader(FRAME_BYTES_MAX), welcome)
 
     with sockets["healthy"]:

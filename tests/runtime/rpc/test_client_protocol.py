@@ -206,29 +206,6 @@ def test_session_request_is_retried_during_an_upgrade() -> None:
     assert write_ids(client.sent_messages()) == [(7, 1, b"a"), (7, 2, b"b")]
 
 
-def test_calls_are_not_sent_to_a_node_that_is_too_old() -> None:
-    """After a reconnect to an older member, pending calls that need a newer version fail."""
-    client = connected_client()
-    client.write(b"a")
-    client.grant_session()
-    client.sent_messages()
-    ends: list[object] = []
-    client.calls.write(0, b"later", ends.append, min_version=2)
-    client.sent_messages()
-    answers: list[object] = []
-    client.calls.request(0, lambda number: QueryRequest(number, b"later"), answers.append, min_version=2)
-    client.calls.on_disconnected()
-    client.calls.request(0, lambda number: QueryRequest(number, b"waits"), answers.append, min_version=2)
-
-    client.calls.on_connected(0, version=1)
-
-    assert write_ids(client.sent_messages()) == [(7, 1, b"a")]
-    assert [type(answer) for answer in answers] == [NotUpgraded, NotUpgraded]
-    assert [type(end) for end in ends] == [OutcomeUnknown]
-    with pytest.raises(NotUpgraded, match="upgrade"):
-        client.calls.check_version(2)
-
-
 def lending_client(**reply: object) -> tuple[ClientHarness, Loan]:
     client = ClientHarness()
     client.calls.on_connected(0)
@@ -630,25 +607,6 @@ def test_the_position_is_checked_again_on_the_next_connection() -> None:
     assert client.sent_calls() == [b"sent", b"read", b"changes", b"messages", b"status", b"later", b"unsent"]
 
 
-def test_a_call_for_a_newer_version_fails_only_on_an_older_node() -> None:
-    client = client_with_session()
-    client.calls.on_disconnected()
-    client.write(b"supported", min_version=2)
-    client.write(b"unsupported", min_version=3)
-    client.write(b"plain")
-    client.read(b"read")
-
-    client.calls.on_connected(0, version=2)
-    client.calls.check_version(2)
-    assert (client.sent_calls(), client.result_types()) == (
-        [b"read", b"supported", b"plain"],
-        {b"unsupported": NotUpgraded},
-    )
-
-    client.reconnect(version=1)
-    assert client.sent_calls() == [b"plain", b"read"]
-
-
 # ---------------------------------------------------------------------- lending the session
 
 
@@ -727,7 +685,7 @@ def test_a_returned_session_acknowledges_only_the_finished_writes_of_the_borrowe
     client.write(b"d")
     assert client.sent_messages() == []
 
-    client.calls.on_connected(0, version=1)
+    client.calls.on_connected(0)
 
     sent = [(message.sequence, message.answered_below) for message in client.sent_messages()]
     assert sent == ([(9, 9), (10, 9)] if is_pending else [(10, 10)])

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from functools import partial
 
 import attrs
-import msgspec
 import pytest
 
 from huton._runtime.rpc.client_protocol import PendingCalls
@@ -20,7 +19,6 @@ from huton._runtime.rpc.failover import (
     PROBE_TIMEOUT_NS,
     REDIAL_NS,
     STAGGER_NS,
-    STATUS_INTERVAL_NS,
     TICK_NS,
     Failover,
     MemberLink,
@@ -28,6 +26,7 @@ from huton._runtime.rpc.failover import (
 from huton._runtime.rpc.known_members import KnownMembers
 from huton.core.wire.frames import FRAME_BYTES_MAX, FrameReader
 from huton.core.wire.rpc import (
+    RPC_VERSION,
     BeginSession,
     ClientHello,
     ClientKeepAlive,
@@ -41,7 +40,7 @@ from huton.core.wire.rpc import (
     decode_client_frame,
     encode_client_frame,
 )
-from huton.errors import NoLeader, NotCertified, OutcomeUnknown, WrongCluster
+from huton.errors import NoLeader, NotCertified, NotUpgraded, OutcomeUnknown, WrongCluster
 
 SECOND = 1_000_000_000
 
@@ -53,13 +52,12 @@ class FakeMember:
     state: str = "serving"
     cluster: str = "ours"
     members: tuple[str, ...] = ("a", "b", "c")
-    is_older: bool = False
+    version: int = RPC_VERSION
     writes: list[tuple[int, int]] = attrs.field(factory=list)
     probes: int = 0
-    status_requests: int = 0
 
     def welcome(self, *, in_contact: bool = True) -> ClientWelcome:
-        return ClientWelcome(2, 0, "", "", 100, self.members, None if self.is_older else self.cluster, in_contact)
+        return ClientWelcome(self.version, 0, "", "", 100, self.members, self.cluster, in_contact, True)
 
     def reply(self, message: ClientMessage) -> ClientMessage | None:
         if self.state == "frozen":
@@ -67,10 +65,6 @@ class FakeMember:
         if isinstance(message, ClientHello):
             assert message.updates
             return ClientRefusal("NotCertified", "wrong token") if self.state == "refusing" else self.welcome()
-        if isinstance(message, NodeRequest) and message.what == "status":
-            self.status_requests += 1
-            status = {"cluster_id": self.cluster, "leader": "a", "members": [{"address": m} for m in self.members]}
-            return ClientReply(message.id, msgspec.msgpack.encode(status))
         if isinstance(message, WriteRequest):
             self.writes.append((message.session, message.sequence))
         self.probes += isinstance(message, QueryRequest)
@@ -164,10 +158,9 @@ class FakeNetwork:
 
 
 @pytest.mark.parametrize("state", ["cut off", "frozen"])
-@pytest.mark.parametrize("is_older", [False, True])
-def test_a_write_moves_to_a_serving_member_under_the_same_number(state: str, is_older: bool) -> None:
+def test_a_write_moves_to_a_serving_member_under_the_same_number(state: str) -> None:
     """The client passes over a member that cannot serve either, and is left with one connection."""
-    net = FakeNetwork("a", **{name: FakeMember(is_older=is_older) for name in "abc"})
+    net = FakeNetwork("a", **{name: FakeMember() for name in "abc"})
     net.write()
     net.run(0.1)
     net.members["a"].state = net.members["b"].state = state
@@ -257,22 +250,18 @@ def test_a_dial_has_a_deadline() -> None:
     assert net.current == "a"
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_the_member_list_follows_replacements(is_older: bool) -> None:
+def test_the_member_list_follows_replacements() -> None:
     """Removed members are forgotten, and given addresses are kept."""
-    net = FakeNetwork("a", a=FakeMember(is_older=is_older), d=FakeMember(members=("d",)))
+    net = FakeNetwork("a", a=FakeMember(), d=FakeMember(members=("d",)))
     net.members["a"].members = ("d",)
-    if not is_older:
-        net.deliver(net.failover.current, net.members["a"].welcome())
+    net.deliver(net.failover.current, net.members["a"].welcome())
     net.run(3)
     net.stop("a", "b", "c")
     net.run(0.2)
     assert (net.current, net.known.addresses()) == ("d", ["d", "a"])
 
 
-@pytest.mark.parametrize(
-    "other", [FakeMember(cluster="other"), FakeMember(cluster="other", is_older=True), FakeMember(cluster="")]
-)
+@pytest.mark.parametrize("other", [FakeMember(cluster="other"), FakeMember(cluster="")])
 def test_another_cluster_at_a_learned_address_is_never_used(other: FakeMember) -> None:
     """The same holds for a node that belongs to no cluster yet."""
     net = FakeNetwork("a", b=other)
@@ -488,14 +477,6 @@ def test_events_of_a_closed_link_are_ignored() -> None:
     assert (net.current, net.known.describe()) == ("b", "any member at a, b, c")
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_only_an_older_member_is_polled_for_its_status(is_older: bool) -> None:
-    net = FakeNetwork("a", a=FakeMember(is_older=is_older))
-    for number in (1, 2):
-        due = net.started_at + number * STATUS_INTERVAL_NS
-        assert net.changes_at(due, lambda: net.members["a"].status_requests) == is_older
-
-
 def test_a_connected_client_never_moves_to_another_cluster() -> None:
     net = FakeNetwork("a b", b=FakeMember(cluster="other"), c=FakeMember("down"))
     net.members["a"].state = "cut off"
@@ -511,3 +492,12 @@ def test_a_client_gives_up_once_each_address_has_another_cluster_than_the_requir
     net = FakeNetwork("a b", required_id="ours", a=FakeMember(cluster="other"), b=FakeMember(cluster=second))
     net.run(3)
     assert (type(net.failover.refusal), net.current) == (refusal, "b" if second == "ours" else None)
+
+
+@pytest.mark.parametrize("old", ["a", "ab"])
+def test_the_client_gives_up_only_if_every_member_is_too_old(old: str) -> None:
+    members = {name: FakeMember(version=RPC_VERSION - (name in old), members=("a", "b")) for name in "ab"}
+    net = FakeNetwork("a", "b", **members)
+    net.run(1)
+
+    assert isinstance(net.failover.refusal, NotUpgraded) == (net.failover.current is None) == (old == "ab")

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import msgspec
+import attrs
 import pytest
 
-from huton._runtime.rpc.handshake import STATUS_ID, STATUS_REQUEST, ClientHandshake
+from huton._runtime.rpc.handshake import ClientHandshake
 from huton.core.wire.rpc import (
+    RPC_VERSION,
     ClientChallenge,
     ClientKeepAlive,
     ClientProof,
@@ -17,18 +18,18 @@ from huton.core.wire.rpc import (
     encode_client_frame,
     encode_hello,
 )
-from huton.errors import FrameError, NotCertified, Overloaded
+from huton.errors import FrameError, NotCertified, NotUpgraded
 
-OLDER_WELCOME = ClientWelcome(1, 0, "a", "a:1", 100)
+WELCOME = ClientWelcome(RPC_VERSION, 0, "a", "a:1", 100, has_positions=True)
 
 
 def test_the_client_proves_its_token_and_waits_for_the_welcome():
     handshake, nonce = ClientHandshake("secret", 12), bytes(16)
-    assert (handshake.hello, handshake.is_legacy) == (encode_hello(12), False)
+    assert handshake.hello == encode_hello(12)
 
     assert handshake.receive(ClientChallenge(nonce)) == encode_client_frame(ClientProof(compute_proof("secret", nonce)))
     assert (handshake.receive(ClientKeepAlive(1)), handshake.welcome) == (b"", None)
-    assert (handshake.receive(OLDER_WELCOME), handshake.welcome) == (b"", OLDER_WELCOME)
+    assert (handshake.receive(WELCOME), handshake.welcome) == (b"", WELCOME)
 
 
 @pytest.mark.parametrize(
@@ -39,32 +40,10 @@ def test_a_refusal_or_an_unexpected_message_raises(message, error):
         ClientHandshake(None, 12).receive(message)
 
 
-def identifying_handshake():
-    handshake = ClientHandshake(None, 12, identify=True)
-    assert (handshake.receive(OLDER_WELCOME), handshake.welcome, handshake.is_legacy) == (STATUS_REQUEST, None, True)
-    return handshake
+@pytest.mark.parametrize("fields", [{"version": RPC_VERSION - 1}, {"has_positions": False}])
+def test_a_node_with_an_older_protocol_is_refused(fields):
+    handshake = ClientHandshake(None, 12)
 
-
-@pytest.mark.parametrize(("cluster_id", "leader"), [("ours", "a"), (None, None)])
-def test_an_older_member_is_asked_for_its_cluster(cluster_id, leader):
-    handshake = identifying_handshake()
-    status = {"cluster_id": cluster_id, "leader": leader, "members": [{"address": "a:1"}, {"address": "b:1"}]}
-
-    handshake.receive(ClientKeepAlive(0))
-    handshake.receive(ClientReply(STATUS_ID, msgspec.msgpack.encode(status)))
-
-    assert handshake.welcome == ClientWelcome(1, 0, "a", "a:1", 100, ("a:1", "b:1"), cluster_id or "", bool(leader))
-
-
-@pytest.mark.parametrize(
-    ("fields", "error"),
-    [
-        ({"error": "Overloaded"}, Overloaded),
-        ({"data": b"\xc1"}, FrameError),
-        ({"data": b"\x83\xaacluster_id\xc0\xa6leader\xa1\xff\xa7members\x90"}, FrameError),
-    ],
-    ids=["error", "malformed", "not UTF-8"],
-)
-def test_an_unusable_status_raises(fields, error):
-    with pytest.raises(error):
-        identifying_handshake().receive(ClientReply(STATUS_ID, **fields))
+    with pytest.raises(NotUpgraded, match=r"node a runs a release of huton before 0\.8\.0.*upgrade and restart it"):
+        handshake.receive(attrs.evolve(WELCOME, **fields))
+    assert handshake.welcome is None

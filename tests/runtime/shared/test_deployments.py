@@ -7,9 +7,8 @@ from pathlib import Path
 import attrs
 import pytest
 import trustme
-from huton._runtime.shared.legacy import inherit_settings
 
-from huton._runtime.shared.config import describe_deployment, describe_settings, node_environment
+from huton._runtime.shared.config import describe_deployment, node_environment
 from huton._runtime.shared.deployments import (
     LIMITS,
     RESTART_GRACE_S,
@@ -20,7 +19,6 @@ from huton._runtime.shared.deployments import (
 )
 from huton.config import load_tls, make_directory_config
 from huton.core.raft.types import DATA_VERSION
-from huton.errors import ConfigError
 
 
 def deployment(installation: str = "old", **settings: object) -> Deployment:
@@ -40,9 +38,9 @@ TOO_OLD = attrs.evolve(WEB, installation="older", data_version=DATA_VERSION - 1)
 NEWER = attrs.evolve(WEB, installation="newer", data_version=DATA_VERSION + 1)
 
 
-def first_move(choice: DeploymentChoice, *programs: Deployment, legacy: bool = False) -> tuple[Deployment, int] | None:
+def first_move(choice: DeploymentChoice, *programs: Deployment) -> tuple[Deployment, int] | None:
     for now in range(60):
-        if chosen := choice.update(1000 + now, programs, DATA_VERSION, has_legacy_programs=legacy):
+        if chosen := choice.update(1000 + now, programs, DATA_VERSION):
             return chosen, now
     return None
 
@@ -77,33 +75,28 @@ def test_node_moves_at_most_once(running: Deployment, programs: list[Deployment]
     assert expected is None or first_move(DeploymentChoice(expected[0]), *programs) is None
 
 
-def test_legacy_program_keeps_the_settings() -> None:
-    assert first_move(DeploymentChoice(WEB), OTHER_PORT, NEW_SHELL, legacy=True) is None
-
-
 def test_equal_deployment_that_arrives_later_does_not_restart_the_wait() -> None:
     choice = DeploymentChoice(WEB)
-    choice.update(0, [NEW_WEB], DATA_VERSION, has_legacy_programs=False)
+    choice.update(0, [NEW_WEB], DATA_VERSION)
 
-    assert choice.update(SETTLE_S, [NEW_WEB, OTHER_PORT], DATA_VERSION, has_legacy_programs=False) == NEW_WEB
+    assert choice.update(SETTLE_S, [NEW_WEB, OTHER_PORT], DATA_VERSION) == NEW_WEB
 
 
 @pytest.mark.parametrize(
-    ("running", "programs", "legacy", "obstacle"),
+    ("running", "programs", "obstacle"),
     [
-        (WEB, [TOO_OLD], False, "too old"),
-        (RESTORING, [TOO_OLD], False, "too old"),
-        (RESTORING, [WEB], False, "end the backups"),
-        (WEB, [TOO_OLD], True, ""),
-        (WEB, [TOO_OLD, WEB], False, ""),
-        (WEB, [NEW_WEB], False, ""),
-        (WEB, [], False, ""),
+        (WEB, [TOO_OLD], "too old"),
+        (RESTORING, [TOO_OLD], "too old"),
+        (RESTORING, [WEB], "end the backups"),
+        (WEB, [TOO_OLD, WEB], ""),
+        (WEB, [NEW_WEB], ""),
+        (WEB, [], ""),
     ],
 )
-def test_obstacle_is_named_once_no_program_can_have_the_node(running, programs, legacy, obstacle) -> None:
+def test_obstacle_is_named_once_no_program_can_have_the_node(running, programs, obstacle) -> None:
     choice = DeploymentChoice(running)
     for now, expected in ((0, ""), (RESTART_GRACE_S - 1, ""), (RESTART_GRACE_S, obstacle)):
-        choice.update(1000 + now, programs, DATA_VERSION, has_legacy_programs=legacy)
+        choice.update(1000 + now, programs, DATA_VERSION)
         assert expected in choice.obstacle if expected else not choice.obstacle
 
 
@@ -138,7 +131,7 @@ def test_short_scripts_change_nothing() -> None:
     choice = DeploymentChoice(SHELL)
     for now in range(60):
         programs = [SHELL, WEB] if now % 3 else [SHELL]
-        assert choice.update(now, programs, DATA_VERSION, has_legacy_programs=False) is None
+        assert choice.update(now, programs, DATA_VERSION) is None
 
 
 def test_failed_deployment_is_retried_only_after_its_programs_have_left() -> None:
@@ -159,16 +152,6 @@ def test_data_version_rises_only_after_current_programs_were_alone_for_a_while()
         assert hold.is_held
     hold.update(100 + RESTART_GRACE_S, has_older=False, has_current=True)
     assert not hold.is_held
-
-
-def test_successor_of_a_legacy_node_inherits_its_settings() -> None:
-    settings = {"bind": "127.0.0.1:1", "peers": "127.0.0.1:2", "resp": "127.0.0.1:3", "password": "p"}
-    running = describe_settings(make_directory_config("data", settings))
-    own = make_directory_config("data", {"password": "p", "max_value_bytes": 1000})
-
-    assert describe_settings(inherit_settings(own, running)) == running
-    with pytest.raises(ConfigError, match="password: the node has this secret"):
-        inherit_settings(make_directory_config("data", {}), running)
 
 
 @pytest.mark.parametrize(

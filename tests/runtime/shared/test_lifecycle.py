@@ -108,13 +108,6 @@ def test_node_repeats_its_request_for_a_successor_and_asks_anew_for_another() ->
     assert node.wait(10) == {SETTLE_S: AskForSuccessor(OTHER_PORT)}
 
 
-def test_program_that_states_no_version_keeps_the_node_as_it_is() -> None:
-    node = Node(UPGRADED)
-    node.attach("legacy", 0)
-
-    assert node.wait(20) == {}
-
-
 def test_obstacle_is_told_once_each_time_that_it_arises() -> None:
     node = Node(TOO_OLD)
     for _ in range(2):

@@ -17,10 +17,10 @@ import pytest
 from huton._server.http.messages import HeaderWhitespaceCheck, HttpProblem, split_target
 from huton._server.http.preconditions import parse_preconditions
 from huton._server.http.server import HEADER_BYTES_MAX
-from huton._server.redis.numbers import add_float
 from huton._server.redis.resp import CommandParser, split_inline
 from huton.config import parse_address
 from huton.core.kv.redis.patterns import compile_pattern
+from huton.core.kv.values.decimals import add_decimals
 from huton.errors import HutonError
 
 LONG = 100_000
@@ -59,7 +59,7 @@ INPUTS: dict[str, tuple[Callable[[bytes], object], bytes]] = {
     "pattern": (match, b"us?r:*[^a-z]\\*[abc]name"),
     "command": (command, b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$2\r\n\r\n\r\nPING  'a b' \"\\x00\"\r\n"),
     "inline": (split_inline, b"SET 'a b' \"c\\x0ad\" e\\'f"),
-    "float": (lambda data: add_float(data, b"1"), b"-12.50e+3 _"),
+    "float": (lambda data: add_decimals(data, b"1"), b"-12.50e+3 _"),
     "address": (lambda data: parse_address(data.decode()), b"[::1]:7420,db-1.example."),
 }
 

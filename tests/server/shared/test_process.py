@@ -26,7 +26,6 @@ from huton._runtime.shared.directory import (
     SOCKET_FILE,
     STANDBY_FILE,
     STOPPING_FILE,
-    SUCCESSOR_FILE,
     Role,
     SharedDirectory,
 )
@@ -35,9 +34,7 @@ from huton._server.shared import process, watchdog
 from huton._util.version import DATA_VERSION
 from huton.config import make_directory_config
 from huton.core.wire.rpc import RPC_VERSION, ClientHello, encode_client_frame
-from tests.guarantees.restore_on_start.world import call_loop
 from tests.guarantees.shared_directory.host import Host, NodeProcess
-from tests.guarantees.shared_directory.processes import in_loop
 from tests.guarantees.shared_directory.programs import messages, protected, read_restored, start_idle
 from tests.support.tls import make_tls
 
@@ -548,34 +545,6 @@ def test_handover_waits_for_a_view_but_without_a_limit_only_after_sigterm(host, 
             await trio.sleep(1)
 
             assert not owner.is_running
-
-
-@pytest.mark.parametrize("old", ["is killed", "is no longer there", "has a standby outside its group"])
-def test_successor_of_huton_0_3_kills_the_old_processes(host, faults, monkeypatch, old):
-    """It listens before that, because a program that found no listener would start its own version."""
-    monkeypatch.setattr(process, "SUCCESSOR_TIMEOUT_S", 2)
-    monkeypatch.setattr(process, "find_legacy_group", lambda _: None if old == "is no longer there" else "group")
-
-    def kill_group(_):
-        for each in previous[: 2 if old == "is killed" else 1]:
-            in_loop(each.kill)
-        call_loop(trio.sleep, 0.2)  # A remaining standby gets the lock first.
-
-    monkeypatch.setattr(process, "kill_group", kill_group)
-    directory, previous = SharedDirectory(host.data), []
-
-    @host.run
-    async def _():
-        async with host.open() as node:
-            await trio.sleep(1.5)
-            previous.extend(host.nodes)
-            directory.launch_successor(make_directory_config(host.data, {}), Role.LEGACY_SUCCESSOR)
-            successor = host.nodes[-1]
-            await trio.sleep(4)
-
-            assert await node.bucket("b").increment("n") == 1
-            assert (host.owner is successor) == successor.is_running == (old == "is killed")
-            assert directory.try_lock(SUCCESSOR_FILE) is not None
 
 
 def test_program_learns_why_the_node_cannot_move_to_its_settings(host):

@@ -28,7 +28,7 @@ class ScriptedDirectory(SharedDirectory):
         return self.on_launch()
 
     def launch_successor(self, config, stopping_s=0) -> bool:
-        self.launches.append((config, Role.SUCCESSOR, stopping_s))
+        self.launches.append((config, stopping_s))
         return self.on_launch()
 
     def serve(self, name: str, handler) -> None:

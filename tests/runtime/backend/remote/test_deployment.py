@@ -10,11 +10,10 @@ import pytest
 import trio
 from huton._runtime.shared.legacy import REPLACEABLE_RPC_VERSION
 
-from huton._runtime.backend.remote import deployment
 from huton._runtime.backend.remote.deployment import RECONNECT_DELAY_S, SettingsCheck, offer_deployment
 from huton._runtime.shared.config import describe_deployment, describe_node, describe_settings
-from huton._runtime.shared.deployments import ON_START, SETTLE_S
-from huton._runtime.shared.directory import AGENT_FILE, HANDOVER_FILE, Role
+from huton._runtime.shared.deployments import ON_START
+from huton._runtime.shared.directory import AGENT_FILE, HANDOVER_FILE
 from huton._runtime.shared.handover import MessageReader, Notice, Offer, encode_message
 from huton.config import make_directory_config
 from huton.errors import InvalidRequest, NoLeader, StorageError
@@ -112,7 +111,7 @@ def test_settings_are_requested_again_until_the_node_answers(directory, last) ->
     assert (check.running, backend.replies) == (last if isinstance(last, dict) else {}, ["unexpected"])
 
 
-def test_program_opens_although_an_older_node_reports_no_settings(directory) -> None:
+def test_program_opens_although_the_node_reports_no_settings(directory) -> None:
     directory.run((check := SettingsCheck(Backend(directory, InvalidRequest("an older node")), CONFIG)).run)
 
     assert check.running == {}
@@ -156,8 +155,8 @@ def test_program_starts_each_successor_that_it_can_and_logs_the_failures(directo
         assert offers == [Offer(describe_deployment(CONFIG, "installation"), process=os.getpid())]
 
     assert [(describe_settings(config), *rest) for config, *rest in directory.launches] == [
-        (describe_settings(CONFIG), Role.SUCCESSOR, 5),
-        (describe_settings(other), Role.SUCCESSOR, 0),
+        (describe_settings(CONFIG), 5),
+        (describe_settings(other), 0),
     ]
     assert [each.rpartition(": ")[2] for each in caplog.messages] == ["the port is taken", "no python", "no memory"]
 
@@ -199,53 +198,3 @@ def test_program_makes_no_offer_to_an_agent_or_after_its_end(directory, cause: s
 
 
 # ------------------------------------------------------------------ node processes of huton 0.3
-
-
-@pytest.fixture
-def legacy(directory, monkeypatch) -> Backend:
-    """A connection to an owner that has no socket for handovers."""
-    monkeypatch.setattr(deployment, "find_legacy_group", lambda _: 4711)
-    return Backend(directory, describe_settings(make_directory_config("data", {"view_age_max": 20})))
-
-
-def offer_for(seconds: float, backend: Backend, directory: ScriptedDirectory) -> None:
-    @directory.run
-    async def _() -> None:
-        backend.offer()
-        await trio.sleep(SETTLE_S - RECONNECT_DELAY_S / 2)
-        assert not directory.launches, "a short script replaces nothing"
-        await trio.sleep(seconds)
-
-
-def test_legacy_owner_is_replaced_once_with_its_own_settings(legacy: Backend, directory, caplog) -> None:
-    """The first attempt gets no reply, and the second finds that another program is starting a successor."""
-    legacy.replies.insert(0, NoLeader("not yet"))
-    directory.on_launch = lambda: len(directory.launches) > 1
-    offer_for(5, legacy, directory)
-
-    assert [(config.view_age_max, role) for config, role, _ in directory.launches] == [(20, Role.LEGACY_SUCCESSOR)] * 2
-    assert not caplog.messages
-
-
-@pytest.mark.parametrize("obstacle", ["version", "another container", "secret", "disconnected"])
-def test_legacy_owner_that_cannot_be_replaced_is_reported_once(legacy, directory, monkeypatch, caplog, obstacle):
-    legacy.client.welcome.version -= obstacle == "version"
-    legacy.client.is_connected = obstacle != "disconnected"
-    if obstacle == "another container":
-        monkeypatch.setattr(deployment, "find_legacy_group", lambda _: None)
-    elif obstacle == "secret":
-        legacy.replies = [describe_settings(make_directory_config("data", {"client_token": "x" * 20}))]
-    offer_for(5, legacy, directory)
-
-    assert (directory.launches, len(caplog.messages)) == ([], obstacle != "disconnected")
-
-
-def test_legacy_owner_that_another_program_has_just_replaced_is_left_alone(legacy: Backend, directory, caplog) -> None:
-    def reply() -> dict[str, str]:
-        offers.append(serve_notices(directory))
-        return {}
-
-    offers, legacy.replies = [], [reply]
-    offer_for(0.9, legacy, directory)
-
-    assert (directory.launches, caplog.messages, offers[0][-1].process) == ([], [], os.getpid())

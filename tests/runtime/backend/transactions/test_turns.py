@@ -564,10 +564,10 @@ async def test_callers_proceed_if_the_release_hangs_or_the_node_closes(cluster):
 async def test_a_poll_reports_only_other_processes_and_its_result_lingers(cluster):
     node, other = cluster.node(), cluster.node()
     turns = Turns.of(node.backend)
-    assert not (turns.are_supported or await poll(node) or turns.are_in_use)
+    assert not (await poll(node) or turns.are_in_use)
     own = cluster.start(use_turn, node, 0.1)
     await settle()
-    assert turns.are_supported and await poll(node)
+    assert await poll(node)
     await own.result()
     assert not turns.is_contended(NAME)
     for pause, is_contended in ((LINGER_NS // 2, True), (LINGER_NS, False), (POLL_VALID_NS, False)):
@@ -588,7 +588,6 @@ async def test_a_poll_reports_only_other_processes_and_its_result_lingers(cluste
         (0.1, None, False, 0.2),
         (0.1, None, True, 0.01),
         (0.005, huton.NoLeader, False, 0.04),
-        (0.005, huton.InvalidRequest, False, 5),
     ],
 )
 @on_fake_cluster
@@ -607,7 +606,6 @@ async def test_the_pause_between_two_polls(cluster, round_trip, error, is_conten
     await trio.sleep(0.2 * pause)
 
     assert (turns.is_poll_due, len(node.sent(TurnsQuery))) == (True, 2)
-    assert turns.are_supported == (error is not huton.InvalidRequest)
 
 
 # ------------------------------------------------------------------ real nodes
