@@ -18,7 +18,6 @@ from huton.sim.cli.bench import run_benchmark
 from huton.sim.cli.campaign import campaign
 from huton.sim.cli.demo import demo
 from huton.sim.cli.diff import diff
-from huton.sim.cli.reach import reach
 from huton.sim.cli.show import show
 from huton.sim.cli.shrink import shrink
 from huton.sim.cli.single import replay, run
@@ -70,7 +69,6 @@ main.add_command(shrink)
 main.add_command(show)
 main.add_command(diff)
 main.add_command(campaign)
-main.add_command(reach)
 main.add_command(exhaust)
 main.add_command(exhaust_mutants)
 

@@ -20,20 +20,16 @@ HANGUP_SIGNALS: tuple[signal.Signals, ...]
 
 PIPE_SIGNALS: tuple[signal.Signals, ...]
 
-CPU_LIMIT_EXIT_CODE: int | None
-"""The ``Popen.returncode`` of a process that ``limit_cpu_time`` has ended."""
 
 if sys.platform == "win32":
     STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
     TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGBREAK)
     HANGUP_SIGNALS = PIPE_SIGNALS = ()
-    CPU_LIMIT_EXIT_CODE = None
 else:
     STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
     TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
     HANGUP_SIGNALS = (signal.SIGHUP,)
     PIPE_SIGNALS = (signal.SIGPIPE,)
-    CPU_LIMIT_EXIT_CODE = -signal.SIGPROF
 
 _timers: Final[list[threading.Timer]] = []
 _no_change: Final = nullcontext()
@@ -58,12 +54,6 @@ def exit_after(seconds: int) -> None:
             timer.start()
     else:
         signal.alarm(seconds)
-
-
-def limit_cpu_time(seconds: float) -> None:
-    """End this process once it has used *seconds* more of CPU time, except on Windows. Each call replaces the last."""
-    if sys.platform != "win32":
-        signal.setitimer(signal.ITIMER_PROF, seconds)
 
 
 def block_signals(numbers: Collection[int]) -> set[int]:

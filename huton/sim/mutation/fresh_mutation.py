@@ -12,21 +12,18 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from statistics import median
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 import msgspec
 
 from huton.sim.campaign import reduce_gc_frequency
 from huton.sim.mix import fresh_schedule
-from huton.sim.mutation.generated import GeneratedMutant
 from huton.sim.mutation.mutant_probes import TRIGGERED, probed_sources
 from huton.sim.mutation.mutants import Mutant, mutated_package, package_copy
 from huton.sim.mutation.score import fails_without_mutant, run_in_copy
 from huton.sim.rng import KeyedRandom
 from huton.sim.runner import simulate
-
-MutantT = TypeVar("MutantT", Mutant, GeneratedMutant)
 
 BUDGET_EVENTS: Final = 1_000_000
 """The number of simulator events after which no further run is started for a mutant."""
@@ -69,7 +66,7 @@ def summarize(results: Sequence[FreshResult]) -> str:
     return f"{len(events)} of {len(results)} caught fresh{spent}"
 
 
-def sample_mutants(mutants: Sequence[MutantT], size: int, seed: int) -> list[MutantT]:
+def sample_mutants(mutants: Sequence[Mutant], size: int, seed: int) -> list[Mutant]:
     """Return *size* of *mutants*, chosen at random by *seed*, in their original order."""
     rng = KeyedRandom(seed)
     chosen = sorted(mutants, key=lambda mutant: rng.fraction("sample", mutant.name))[:size]

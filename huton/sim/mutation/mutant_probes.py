@@ -95,7 +95,7 @@ def _compare_statements(real: ast.stmt, mutated: ast.stmt, block: list[ast.stmt]
     if _header(real) != _header(mutated):
         field, template = ("test", "bool({}) != bool({})") if isinstance(real, ast.If) else ("value", "({}) != ({})")
         values = [getattr(statement, field, None) for statement in (real, mutated)]
-        expressions = [value for value in values if isinstance(value, ast.expr) and is_pure(value)]
+        expressions = [value for value in values if isinstance(value, ast.expr) and _is_pure(value)]
         if len(expressions) < 2 or _header(real, field) != _header(mutated, field):
             yield block, position, "True"
             return
@@ -106,7 +106,7 @@ def _compare_statements(real: ast.stmt, mutated: ast.stmt, block: list[ast.stmt]
 
 def _takes_effect(statement: ast.stmt) -> str:
     """Return the condition under which it matters whether *statement* is present."""
-    if isinstance(statement, ast.If) and not statement.orelse and is_pure(statement.test):
+    if isinstance(statement, ast.If) and not statement.orelse and _is_pure(statement.test):
         return f"({ast.unparse(statement.test)})"
     return "True"
 
@@ -118,7 +118,7 @@ def _header(statement: ast.stmt, *ignored: str) -> str:
     return repr([type(statement), *(ast.dump(part) if isinstance(part, ast.AST) else part for part in parts)])
 
 
-def is_pure(expression: ast.expr) -> bool:
+def _is_pure(expression: ast.expr) -> bool:
     """Return whether *expression* can be evaluated an extra time without changing the run."""
     for node in ast.walk(expression):
         if isinstance(node, ast.NamedExpr | ast.Await | ast.Yield | ast.YieldFrom):

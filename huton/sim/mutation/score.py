@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import sys
 from collections.abc import Callable, Container, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -46,15 +45,6 @@ MIX_RUNS_PER_ROUND: Final = 8
 """How many runs of the default mix, which are mostly short, precede each pair of a saved and a long run."""
 
 SAVED_SCHEDULES_DIR: Final = PACKAGE_DIR.parent / "sim" / "schedules"
-
-
-class CopyFailed(RuntimeError):
-    """A process that ran a copy of the package ended with *exit_code*, after it had written *output*."""
-
-    def __init__(self, process: subprocess.CompletedProcess[str]) -> None:
-        super().__init__(f"cannot run the mutated copy of huton:\n{process.stderr}")
-        self.exit_code = process.returncode
-        self.output = process.stdout
 
 
 @attrs.frozen
@@ -168,14 +158,14 @@ def run_in_copy(directory: Path, *arguments: str, stdin: str = "") -> str:
     """Run Python with *arguments* on the copy of the package in *directory*, and return its output.
 
     Raises:
-        CopyFailed: the process failed.
+        RuntimeError: the process failed.
     """
     # Disable coverage: it would measure only the copy, and would double the run time.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE_")}
     environment["PYTHONPATH"] = str(directory)
     process = run_python(arguments, directory, environment, stdin=stdin)
     if process.returncode:
-        raise CopyFailed(process)
+        raise RuntimeError(f"cannot run the mutated copy of huton:\n{process.stderr}")
     return process.stdout
 
 
