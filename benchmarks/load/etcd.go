@@ -7,7 +7,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
@@ -49,14 +48,6 @@ func (c *etcdClient) putMany(keys []string, value string) error {
 	answer, err := c.etcd.Txn(wait).Then(puts...).Commit()
 	if err == nil && len(answer.Responses) != len(keys) {
 		err = fmt.Errorf("%d of %d keys were put", len(answer.Responses), len(keys))
-	}
-	return err
-}
-
-func (c *etcdClient) backUp(to io.Writer) error {
-	snapshot, err := c.etcd.Snapshot(context.Background())
-	if err == nil {
-		_, err = io.Copy(to, snapshot)
 	}
 	return err
 }

@@ -10,7 +10,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"math/rand"
 	"net"
 	"os"
 	"sort"
@@ -40,13 +39,8 @@ type piper interface {
 	pipe(keys []string, value string, transaction bool) error
 }
 
-// A saver writes a backup.
-type saver interface {
-	backUp(to io.Writer) error
-}
-
 // The client constructor for each kind of cluster. A timeout of 0 disables the request timeout.
-var kinds = map[string]func(endpoint string, timeout time.Duration) (client, error){"resp": newRespClient, "wait": newWaitingClient}
+var kinds = map[string]func(endpoint string, timeout time.Duration) (client, error){"resp": newRespClient}
 
 // ---------------------------------------------------------------- RESP
 
@@ -55,17 +49,10 @@ type respClient struct {
 	timeout    time.Duration
 	connection net.Conn
 	reader     *bufio.Reader
-	waits      bool
 }
 
 func newRespClient(endpoint string, timeout time.Duration) (client, error) {
 	c := &respClient{endpoint: endpoint, timeout: timeout}
-	return c, c.dial()
-}
-
-// newWaitingClient sends WAIT with each write, so that a write counts only once a replica has it.
-func newWaitingClient(endpoint string, timeout time.Duration) (client, error) {
-	c := &respClient{endpoint: endpoint, timeout: timeout, waits: true}
 	return c, c.dial()
 }
 
@@ -95,20 +82,10 @@ func (c *respClient) ask(arguments ...string) (string, error) {
 func (c *respClient) exchange(arguments []string) (string, error) {
 	var request strings.Builder
 	pack(&request, arguments...)
-	waits := c.waits && arguments[0] != "GET"
-	if waits {
-		pack(&request, "WAIT", "1", "20000")
-	}
 	if _, err := io.WriteString(c.connection, request.String()); err != nil {
 		return "", err
 	}
-	answer, err := c.read()
-	if waits {
-		if replicas, failed := c.read(); failed != nil || replicas == "0" {
-			return "", fmt.Errorf("no replica has the write: %q, %v", replicas, failed)
-		}
-	}
-	return answer, err
+	return c.read()
 }
 
 func pack(request *strings.Builder, arguments ...string) {
@@ -205,15 +182,6 @@ func ask(c client, operation string, number, keys, batch int, value string) erro
 			err = fmt.Errorf("unexpected value: %q", found)
 		}
 		return err
-	case "hset":
-		_, err := c.(*respClient).ask("HSET", "hash", key(number), value)
-		return err
-	case "lpush":
-		_, err := c.(*respClient).ask("LPUSH", "list", value)
-		return err
-	case "zadd":
-		_, err := c.(*respClient).ask("ZADD", "zset", strconv.Itoa(rand.Intn(1000000)), key(number))
-		return err
 	case "put-128", "pipeline", "transaction":
 		if operation == "put-128" {
 			batch = many
@@ -235,22 +203,17 @@ type sample struct {
 	end, took time.Duration
 }
 
-type interval struct {
+type result struct {
 	Operations int                `json:"operations"`
 	Latency    map[string]float64 `json:"latency_ms"`
+	Pause      float64            `json:"pause_ms"`
+	Errors     int                `json:"errors"`
+	FirstError string             `json:"first_error"`
+	Seconds    float64            `json:"seconds"`
 }
 
-type result struct {
-	interval
-	Pause      float64    `json:"pause_ms"`
-	Errors     int        `json:"errors"`
-	FirstError string     `json:"first_error"`
-	Seconds    float64    `json:"seconds"`
-	Intervals  []interval `json:"intervals"`
-}
-
-// sum returns the number of samples and their percentiles.
-func sum(samples []sample) interval {
+// percentiles returns the latency at each percentile, in milliseconds.
+func percentiles(samples []sample) map[string]float64 {
 	sort.Slice(samples, func(a, b int) bool { return samples[a].took < samples[b].took })
 	latency := map[string]float64{}
 	for name, part := range map[string]float64{"p50": 0.5, "p99": 0.99, "p999": 0.999, "max": 1} {
@@ -262,7 +225,7 @@ func sum(samples []sample) interval {
 			latency[name] = float64(samples[at].took.Microseconds()) / 1000
 		}
 	}
-	return interval{len(samples), latency}
+	return latency
 }
 
 // longestPause returns the longest time without any success, in milliseconds.
@@ -279,17 +242,15 @@ func longestPause(samples []sample, end time.Duration) float64 {
 }
 
 func main() {
-	kind := flag.String("kind", "resp", "resp, wait (redis with replicas) or etcd")
+	kind := flag.String("kind", "resp", "resp or etcd")
 	endpoints := flag.String("endpoints", "", "host:port of each node, separated by commas")
 	clients := flag.Int("clients", 64, "number of clients; client n uses node n modulo the number of nodes")
 	seconds := flag.Float64("seconds", 5, "duration of the run")
-	operation := flag.String("op", "put", "put, get, put-128, pipeline, transaction, hset, lpush or zadd (run for -seconds); fill or fill-128 (put each key once); or backup")
-	scatter := flag.Bool("scatter", false, "choose keys at random instead of in order")
+	operation := flag.String("op", "put", "put, get, put-128, pipeline or transaction (run for -seconds); or fill (put each key once)")
 	batch := flag.Int("batch", 100, "keys per pipeline or transaction")
 	size := flag.Int("size", 100, "value size in bytes")
 	keys := flag.Int("keys", 2000, "number of keys")
 	timeout := flag.Duration("timeout", 0, "request timeout; 0 disables it")
-	every := flag.Duration("every", 0, "also report the results for each interval of this length")
 	flag.Parse()
 
 	connect, known := kinds[*kind]
@@ -309,16 +270,11 @@ func main() {
 		all[n] = made
 	}
 
-	if *operation == "backup" {
-		if err := all[0].(saver).backUp(os.Stdout); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(1)
-		}
-		return
-	}
 	// The number of requests needed to put each key once, or 0 for a timed run.
-	requests := map[string]int{"fill": *keys, "fill-128": (*keys + many - 1) / many}[*operation]
-	*operation = strings.Replace(*operation, "fill", "put", 1)
+	requests := 0
+	if *operation == "fill" {
+		requests, *operation = *keys, "put"
+	}
 
 	var wait sync.WaitGroup
 	var asked int64
@@ -331,7 +287,6 @@ func main() {
 		wait.Add(1)
 		go func(n int) {
 			defer wait.Done()
-			chance := rand.New(rand.NewSource(begun.UnixNano() + int64(n)))
 			for number := n; ; number += *clients {
 				if requests > 0 {
 					if number >= requests {
@@ -342,9 +297,7 @@ func main() {
 					return
 				}
 				key := number
-				if *scatter {
-					key = chance.Intn(*keys)
-				} else if requests == 0 {
+				if requests == 0 {
 					// A shared counter ensures that no key repeats before all other keys were used.
 					key = int(atomic.AddInt64(&asked, 1) - 1)
 				}
@@ -371,21 +324,7 @@ func main() {
 			done.FirstError = first[n]
 		}
 	}
-	if *every > 0 {
-		parts := make([][]sample, int((end.Sub(begun)+*every-1) / *every))
-		for _, one := range together {
-			// Requests that finish after the deadline count toward the last interval.
-			part := int(one.end / *every)
-			if part >= len(parts) {
-				part = len(parts) - 1
-			}
-			parts[part] = append(parts[part], one)
-		}
-		for _, part := range parts {
-			done.Intervals = append(done.Intervals, sum(part))
-		}
-	}
 	done.Pause = longestPause(together, took)
-	done.interval = sum(together)
+	done.Operations, done.Latency = len(together), percentiles(together)
 	json.NewEncoder(os.Stdout).Encode(done)
 }

@@ -11,29 +11,19 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from statistics import median
 from typing import Any
 
 import click
 import trio
 
 from huton._util.cli_output import OutputCheckedGroup
-from huton.bench.ageing import format_ageing, measure_ageing
-from huton.bench.backup import measure_backups_and_scrapes
 from huton.bench.clusters import parse_agent_command
-from huton.bench.compare import FAILURE_SIGNALS, compare, compare_with_redis
-from huton.bench.concurrent_transactions import format_concurrent_transactions, measure_concurrent_transactions
-from huton.bench.data_types import format_data_types, measure_data_types
+from huton.bench.compare import FAILURE_SIGNALS, compare
 from huton.bench.django_cache import format_django_cache, measure_django_cache
 from huton.bench.embedded import format_embedded, measure_embedded
-from huton.bench.growth import measure_growth
 from huton.bench.queues import IDLE_WORKERS, format_queues, measure_backlog, measure_idle_workers, measure_queues
 from huton.bench.reads import format_reads, measure_reads
-from huton.bench.report import REGRESSION_PERCENT, format_cases, format_regressions, plot_cases, plot_timeline
-from huton.bench.rpc import measure_rpc_clients
-from huton.bench.set_many import measure_set_many
-from huton.bench.size_limit import format_size_limit, measure_size_limit
-from huton.bench.soak import run_soak
+from huton.bench.report import REGRESSION_PERCENT, format_cases, format_regressions, plot_cases
 from huton.bench.tasks import format_tasks, measure_cluster, measure_sleepers, measure_tasks
 from huton.bench.transactions import measure_transactions
 from huton.bench.watch import measure_watches
@@ -154,23 +144,6 @@ def compare_(  # noqa: PLR0917  # click passes them by keyword
         plot_file.write_text(plot_cases(cases))
 
 
-@main.command("redis", epilog=f"\b\nExample:\n  python -m huton.bench redis --rounds 9\n{REDIS_REQUIREMENTS}")
-@rounds_option(default=5)
-@seconds_option(default=2.0)
-@directory_option
-@json_option
-def redis_(rounds: int, seconds: float, directory: Path | None, json_file: Path | None) -> None:
-    """Compare huton with a Redis primary and two replicas.
-
-    All three Redis servers sync each write, and clients WAIT until one replica has received it. Redis still gives
-    weaker guarantees: reads are not confirmed by a quorum, and a promoted replica may lack writes.
-    """
-    with _work_directory(directory) as work_dir:
-        cases = compare_with_redis(work_dir, rounds, seconds)
-    click.echo("\n".join(format_cases(cases)))
-    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
-
-
 @main.command("django", epilog="\b\nExample:\n  python -m huton.bench django --rounds 15")
 @rounds_option(default=9)
 @seconds_option(default=0.1)
@@ -201,50 +174,6 @@ def reads_(rounds: int, seconds: float, directory: Path | None, json_file: Path 
         cases = measure_reads(work_dir, rounds, seconds)
     click.echo("\n".join(format_reads(cases)))
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
-
-
-@main.command("set-many", epilog=f"\b\nExample:\n  python -m huton.bench set-many --rounds 9\n{ETCD_REQUIREMENTS}")
-@rounds_option(default=5)
-@seconds_option(default=2.0)
-@etcd_option
-@directory_option
-@json_option
-def set_many_(rounds: int, seconds: float, etcd: str, directory: Path | None, json_file: Path | None) -> None:
-    """Compare set_many with etcd transactions, 128 keys each.
-
-    huton's clients are tasks in a program that embeds one of the three members. etcd's clients connect to one server.
-    """
-    with _work_directory(directory) as work_dir:
-        cases = measure_set_many(work_dir, rounds, seconds, etcd=etcd)
-    click.echo("\n".join(format_cases(cases)))
-    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
-
-
-@main.command(
-    "collections",
-    epilog="""\b
-Example:
-  python -m huton.bench collections --rounds 3 --elements 100000
-
-Run this in a checkout of huton. Requires Go.""",
-)
-@rounds_option(default=5)
-@seconds_option(default=2.0)
-@click.option(
-    "--elements", type=click.IntRange(1000), default=1_000_000, show_default=True, help="Size of the large collections."
-)
-@directory_option
-@json_option
-def collections_(rounds: int, seconds: float, elements: int, directory: Path | None, json_file: Path | None) -> None:
-    """Measure hashes, lists and sorted sets.
-
-    Compares the CPU time of commands in large collections with that in collections of 1,000 elements. Then compares the
-    rates of HSET, LPUSH and ZADD from 64 clients with the rate of SET.
-    """
-    with _work_directory(directory) as work_dir:
-        results = measure_data_types(work_dir, rounds, seconds, elements)
-    click.echo("\n".join(format_data_types(results)))
-    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, **results})
 
 
 @main.command("queue", epilog="\b\nExample:\n  python -m huton.bench queue --rounds 3 --backlog 100000")
@@ -299,69 +228,6 @@ def tasks(
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "runs": runs, "systems": systems})
 
 
-@main.command("ageing", epilog="\b\nExample:\n  python -m huton.bench ageing --limit-mib 320")
-@rounds_option(default=5)
-@seconds_option(default=0.2)
-@click.option("--limit-mib", type=click.IntRange(1, 512), default=32, show_default=True, help="The cache's size limit.")
-@directory_option
-@json_option
-def ageing(rounds: int, seconds: float, limit_mib: int, directory: Path | None, json_file: Path | None) -> None:
-    """Measure the disk use of a full and a cleared cache, and scans after many deletes."""
-    with _work_directory(directory) as work_dir:
-        ratios = measure_ageing(work_dir, rounds, seconds, limit_mib << 20)
-    click.echo("\n".join(format_ageing(ratios)))
-    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "limit_mib": limit_mib, "ratios": ratios})
-
-
-@main.command("size-limit", epilog="\b\nExample:\n  python -m huton.bench size-limit --rounds 1 --limit-mib 4")
-@rounds_option(default=3)
-@click.option("--limit-mib", type=click.FloatRange(0.01), default=16.0, show_default=True, help="The size limit.")
-@directory_option
-@json_option
-def size_limit_(rounds: int, limit_mib: float, directory: Path | None, json_file: Path | None) -> None:
-    """Compare a bucket that has a size limit with one that has none.
-
-    64 tasks write new keys with 100-byte values to an embedded node, until they have written ten times the limit.
-    Reports the write rate, and the disk and memory use along the way.
-    """
-    with _work_directory(directory) as work_dir:
-        cases = measure_size_limit(work_dir, rounds, int(limit_mib * (1 << 20)))
-    click.echo("\n".join(format_size_limit(cases)))
-    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "limit_mib": limit_mib, "cases": cases})
-
-
-@main.command(
-    "growth", epilog=f"\b\nExample:\n  python -m huton.bench growth --keys 1000000 --etcd etcd\n{ETCD_REQUIREMENTS}"
-)
-@rounds_option(default=5)
-@seconds_option(default=5.0)
-@click.option(
-    "--keys", type=click.IntRange(128), default=10_000_000, show_default=True, help="Keys in the large cluster."
-)
-@click.option("--few", type=click.IntRange(128), default=100_000, show_default=True, help="Keys in the small cluster.")
-@click.option("--etcd", metavar="PROGRAM", help="Also measure this etcd executable, with --keys keys.")
-@directory_option
-@json_option
-def growth_(  # noqa: PLR0917  # click passes them by keyword
-    rounds: int, seconds: float, keys: int, few: int, etcd: str | None, directory: Path | None, json_file: Path | None
-) -> None:
-    """Measure a cluster with many keys.
-
-    Reports throughput, memory use, and the time of a restart, a backup and an empty member's catch-up.
-
-    64 clients read and write 100-byte values, in random and in sequential key order. Rounds alternate between a large
-    and a small cluster. Ten million keys need 15 GB of disk space.
-    """
-    with _work_directory(directory) as work_dir:
-        results = measure_growth(work_dir, rounds, seconds, keys=keys, few=few, etcd=etcd)
-    click.echo(" " * 24 + "".join(f"{'etcd' if name == 'etcd' else 'huton':>12}" for name in results))
-    for figure in results["huton"]:
-        click.echo(
-            f"{figure.replace('_', ' '):<24}" + "".join(f"{figures[figure]:>12,}" for figures in results.values())
-        )
-    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "clusters": results})
-
-
 @main.command(
     "transactions", epilog=f"\b\nExample:\n  python -m huton.bench transactions --rounds 9\n{REDIS_REQUIREMENTS}"
 )
@@ -385,90 +251,6 @@ def transactions_(rounds: int, seconds: float, directory: Path | None, json_file
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, **results})
 
 
-@main.command("concurrent-transactions", epilog="\b\nExample:\n  python -m huton.bench concurrent-transactions")
-@rounds_option(default=3)
-@seconds_option(default=3.0)
-@click.option("--round-trip", type=click.FloatRange(0), default=2.0, show_default=True, help="Network delay in ms.")
-@click.option("--baseline", metavar="PYTHON", help="Also measure plain reads with the huton of this interpreter.")
-@directory_option
-@json_option
-def concurrent_transactions_(  # noqa: PLR0917  # click passes them by keyword
-    rounds: int, seconds: float, round_trip: float, baseline: str | None, directory: Path | None, json_file: Path | None
-) -> None:
-    """Compare plain and awaited reads in transactions.
-
-    50 tasks or threads of one client each run transactions of five dependent reads. The results are their throughput,
-    and the delay of an unrelated task in the same event loop.
-    """
-    with _work_directory(directory) as work_dir:
-        results = measure_concurrent_transactions(work_dir, rounds, seconds, round_trip, baseline)
-    click.echo("\n".join(format_concurrent_transactions(results)))
-    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "runtimes": results})
-
-
-@main.command(
-    "soak", epilog=f"\b\nExample:\n  python -m huton.bench soak --minutes 10 --plot soak.svg\n{ETCD_REQUIREMENTS}"
-)
-@click.option("--minutes", type=click.FloatRange(0.01), default=10.0, show_default=True, help="Duration of the test.")
-@click.option("--clients", type=click.IntRange(1), default=64, show_default=True, help="Number of concurrent writers.")
-@click.option(
-    "--every", type=click.FloatRange(0.1), default=5.0, show_default=True, help="Sampling interval in seconds."
-)
-@directory_option
-@json_option
-@plot_option
-def soak_(  # noqa: PLR0917  # click passes them by keyword
-    minutes: float, clients: int, every: float, directory: Path | None, json_file: Path | None, plot_file: Path | None
-) -> None:
-    """Run a soak test. Writes at full load and tracks memory, disk use, elections and latency."""
-    with _work_directory(directory) as work_dir:
-        results = run_soak(work_dir, seconds=minutes * 60, clients=clients, interval_s=every)
-    writes, latency = results["writes_per_second"], results["latency_ms"]
-    click.echo(f"writes per second median {median(writes):,.0f}, slowest interval {min(writes):,.0f}")
-    click.echo(
-        f"latency           p50 {median(latency['p50']):.1f} ms, p99 {median(latency['p99']):.1f} ms, "
-        f"longest {max(latency['max']):.0f} ms"
-    )
-    for resource in ("memory", "disk"):
-        sizes = results[f"{resource}_mib"]
-        click.echo(
-            f"{resource:<17} {sizes[len(sizes) // 2]:.0f} MiB halfway, {sizes[-1]:.0f} at the end, "
-            f"{max(sizes):.0f} at peak"
-        )
-    click.echo(f"elections         {results['elections']}")
-    _write_json(json_file, {"machine": _machine_info(), **results})
-    if plot_file is not None:
-        plot_file.write_text(plot_timeline(results))
-
-
-@main.command(
-    "chores", epilog=f"\b\nExample:\n  python -m huton.bench chores --rounds 3 --json chores.json\n{ETCD_REQUIREMENTS}"
-)
-@rounds_option(default=3)
-@seconds_option(default=10.0)
-@click.option("--keys", type=click.IntRange(1), default=1_000_000, show_default=True, help="Number of keys.")
-@click.option("--clients", type=click.IntRange(1), default=64, show_default=True, help="Number of concurrent writers.")
-@directory_option
-@json_option
-def chores_(  # noqa: PLR0917  # click passes them by keyword
-    rounds: int, seconds: float, keys: int, clients: int, directory: Path | None, json_file: Path | None
-) -> None:
-    """Measure the cost of backups and of scraping /metrics.
-
-    Writes are measured with and without a running backup. The first backup is checked to be a point-in-time snapshot,
-    and is restored into another cluster.
-    """
-    with _work_directory(directory) as work_dir:
-        results = measure_backups_and_scrapes(work_dir, rounds, seconds, keys=keys, clients=clients)
-    click.echo(
-        f"writes per second {results['writes_per_second']['median']:,.0f}, and "
-        f"{results['beside_a_backup']['median']:,.0f} during a backup of "
-        f"{results['backup_seconds']['median']:.1f} s: ratio {results['ratio']:.2f}"
-    )
-    click.echo(f"1 scrape a second {results['scrape_percent']['median']:.2f} % of a core")
-    _write_json(json_file, {"machine": _machine_info(), "seconds": seconds, **results})
-
-
 @main.command("watch", epilog="\b\nExample:\n  python -m huton.bench watch --rounds 9 --seconds 5\n")
 @rounds_option(default=5)
 @click.option("--seconds", type=click.FloatRange(1), default=5.0, show_default=True, help="Duration of each round.")
@@ -489,23 +271,6 @@ def watch_(rounds: int, seconds: float, directory: Path | None, json_file: Path 
         )
     click.echo(f"ratio {results['ratio']:.2f}; peak memory {results['memory_mib']:.0f} MiB")
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, **results})
-
-
-@main.command("programs", epilog="\b\nExample:\n  python -m huton.bench programs --rounds 9\n\nNeeds redis-py.")
-@rounds_option(default=5)
-@seconds_option(default=2.0)
-@directory_option
-@json_option
-def programs_(rounds: int, seconds: float, directory: Path | None, json_file: Path | None) -> None:
-    """Measure 64 tasks that write to a local agent.
-
-    Compares shared=True, huton.connect and redis-py's asyncio client.
-    """
-    with _work_directory(directory) as work_dir:
-        results = measure_rpc_clients(work_dir, rounds, seconds)
-    for variant, rate in results.items():
-        click.echo(f"{variant:<14} {rate:>8,.0f} writes per second")
-    _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "per_second": results})
 
 
 @main.command(

@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import http.client
 import json
+import os
 import re
 import shlex
 import shutil
+import signal
 import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from functools import partial
+from contextlib import contextmanager, suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, Protocol
 
 import attrs
 
+from huton._runtime.shared.directory import OWNER_FILE
 from huton.cli.agent_process import AgentProcess, free_addresses, make_agents, stop_on_exit, wait_for
 from huton.config import Address, Config
 from huton.errors import HutonError
@@ -29,10 +31,6 @@ START_TIMEOUT_S = 30.0
 
 class BenchError(HutonError):
     """A benchmark could not run, or its result is invalid."""
-
-
-def _cannot_wipe(node: int) -> None:
-    raise BenchError("this cluster does not support replacing a node")
 
 
 class ServerProcess(Protocol):
@@ -53,13 +51,11 @@ class BenchCluster:
     """A running cluster to benchmark.
 
     Attributes:
-        kind: the protocol that the load generator must use: ``resp`` (Redis), ``wait`` (Redis, with a ``WAIT`` for one
-            replica after each write) or ``etcd``.
+        kind: the protocol that the load generator must use: ``resp`` (Redis) or ``etcd``.
         endpoints: the nodes' client addresses.
         servers: the nodes' processes, in the same order.
         is_leader: returns whether the node with the given index is the leader.
         agents: the same processes as ``AgentProcess`` objects, for a huton cluster.
-        wipe: stops a node and deletes its data, so that it joins as a new member when restarted.
     """
 
     kind: str
@@ -67,7 +63,6 @@ class BenchCluster:
     servers: tuple[ServerProcess, ...] = ()
     is_leader: Callable[[int], bool] = lambda _: False
     agents: tuple[AgentProcess, ...] = ()
-    wipe: Callable[[int], None] = _cannot_wipe
 
     def follower(self) -> int:
         """Return the index of a follower."""
@@ -133,7 +128,7 @@ def huton_cluster(directory: Path, command: tuple[str, ...] = ()) -> Iterator[Be
             child.wait_ready(START_TIMEOUT_S)
         agents = tuple(children)
         endpoints = tuple(str(child.resp) for child in children)
-        yield BenchCluster("resp", endpoints, agents, lambda n: _is_leader(agents[n]), agents, partial(_wipe, agents))
+        yield BenchCluster("resp", endpoints, agents, lambda n: _is_leader(agents[n]), agents)
 
 
 @contextmanager
@@ -152,11 +147,17 @@ def embedded_member_cluster(directory: Path) -> Iterator[tuple[Config, Sequence[
         yield config, agents
 
 
-def _wipe(agents: Sequence[AgentProcess], node: int) -> None:
-    agent = agents[node]
-    agent.kill()
-    shutil.rmtree(agent.directory / agent.name)
-    agent.joins, agent.seeds = True, (agents[node - 1].peer,)
+def stop_shared_node(data_dir: Path) -> None:
+    """Stop the background process that ``shared=True`` started for *data_dir*, if there is one.
+
+    The process would otherwise keep running for a while and disturb other measurements.
+    """
+    with suppress(FileNotFoundError, ProcessLookupError):
+        pid = int((data_dir / OWNER_FILE).read_text())
+        os.kill(pid, signal.SIGTERM)
+        while True:
+            os.kill(pid, 0)  # Raises ProcessLookupError once the process is gone.
+            time.sleep(0.01)
 
 
 def _is_leader(agent: AgentProcess) -> bool:
@@ -211,29 +212,11 @@ class _EtcdServer(_ExternalServer):
         status = self._request("POST", "/v3/maintenance/status")
         return "leader" in status and status["leader"] == status["header"]["member_id"]
 
-    def wipe(self, other: _EtcdServer) -> None:
-        """Stop this server and delete its data. Then ask the server *other* to add this one back as a new member."""
-        options = dict(zip(self._command[1::2], self._command[2::2], strict=True))
-        member = {"ID": self._request("POST", "/v3/maintenance/status").get("header", {}).get("member_id")}
-        self.stop()
-        shutil.rmtree(options["--data-dir"])
-        other._change_members("remove", member)
-        other._change_members("add", {"peerURLs": [options["--listen-peer-urls"]]})
-        self._command = [*self._command, "--initial-cluster-state", "existing"]
-
-    def _change_members(self, action: str, member: object) -> None:
-        # etcd rejects membership changes until all members have been connected for a few seconds.
-        if not wait_for(
-            lambda: "header" in self._request("POST", f"/v3/cluster/member/{action}", json.dumps(member)),
-            START_TIMEOUT_S,
-        ):
-            raise BenchError(f"etcd failed to {action} a member")
-
-    def _request(self, method: str, path: str, body: str = "{}") -> dict[str, Any]:
+    def _request(self, method: str, path: str) -> dict[str, Any]:
         """Return the server's JSON response, or an empty dict if the request fails."""
         connection = http.client.HTTPConnection(self.client.host, self.client.port, timeout=2)
         try:
-            connection.request(method, path, body if method == "POST" else None)
+            connection.request(method, path, "{}" if method == "POST" else None)
             document = json.loads(connection.getresponse().read())
         except (OSError, http.client.HTTPException, ValueError):
             return {}
@@ -269,31 +252,10 @@ def etcd_cluster(directory: Path, program: str = "etcd") -> Iterator[BenchCluste
             servers[-1].start()
         if not wait_for(lambda: all(server.is_healthy for server in servers), START_TIMEOUT_S):
             raise BenchError(f"etcd did not start: {(directory / f'{NAMES[0]}.log').read_text()[-500:]}")
-        yield BenchCluster(
-            "etcd",
-            tuple(map(str, clients)),
-            tuple(servers),
-            lambda n: servers[n].is_leader,
-            wipe=lambda n: servers[n].wipe(servers[n - 1]),
-        )
+        yield BenchCluster("etcd", tuple(map(str, clients)), tuple(servers), lambda n: servers[n].is_leader)
     finally:
         for server in servers:
             server.stop()
-
-
-@contextmanager
-def redis_cluster(directory: Path) -> Iterator[BenchCluster]:
-    """Run a Redis primary and two replicas for the duration of the ``with`` block.
-
-    After each write, the benchmark's clients send ``WAIT`` to wait for one replica.
-    """
-    first, second, third = data_dirs = [directory / f"redis-{name}" for name in NAMES]
-    for data_dir in data_dirs:
-        data_dir.mkdir()
-    with redis_server(first, "--repl-diskless-sync-delay", "0") as primary:
-        replica_options = ("--replicaof", *primary.endpoints[0].split(":"))
-        with redis_server(second, *replica_options), redis_server(third, *replica_options):
-            yield attrs.evolve(primary, kind="wait")
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Compare huton with etcd, Redis or another huton version in alternating rounds."""
+"""Compare huton with etcd or another huton version in alternating rounds."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from typing import Any, Final
 import attrs
 import click
 
-from huton.bench.clusters import BenchCluster, BenchError, cpu_seconds, etcd_cluster, huton_cluster, redis_cluster
+from huton.bench.clusters import BenchCluster, BenchError, cpu_seconds, etcd_cluster, huton_cluster
 from huton.bench.load import Measurement, build_generator, fill, is_serving, measure, measure_longest_gap
 from huton.bench.report import RoundResults, summarize
 from huton.cli.agent_process import wait_for
@@ -130,24 +130,6 @@ def compare(
             for failure, systems in pauses.items()
         },
     }
-
-
-def compare_with_redis(directory: Path, rounds: int, seconds: float) -> dict[str, Any]:
-    """Compare huton with Redis, skipping the ``CASES`` whose clients use a follower.
-
-    Those cases are skipped because the Redis replicas serve no requests in this benchmark.
-
-    Raises:
-        BenchError: a measurement failed.
-    """
-    generator = build_generator(directory)
-    with redis_cluster(directory) as redis, huton_cluster(directory) as huton:
-        clusters = {"huton": huton, "redis": redis}
-        for cluster in clusters.values():
-            fill(generator, cluster)
-        return summarize(
-            measure_interleaved(generator, clusters, [case for case in CASES if case.at != "follower"], rounds, seconds)
-        )
 
 
 def measure_interleaved(

@@ -23,9 +23,8 @@ import attrs
 
 import huton
 from huton.bench import embedded_stores as stores
-from huton.bench.clusters import BenchError, embedded_member_cluster, redis_server
+from huton.bench.clusters import BenchError, embedded_member_cluster, redis_server, stop_shared_node
 from huton.bench.embedded_stalls import measure_stalls
-from huton.bench.facades import stop_shared_node
 
 KEYS: Final = 10_000
 

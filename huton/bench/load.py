@@ -6,8 +6,7 @@ import json
 import os
 import shutil
 import subprocess
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,7 +20,6 @@ GENERATOR_SOURCE: Final = Path("benchmarks/load")
 REQUEST_TIMEOUT: Final = "250ms"
 """The client's request timeout during failover, as a Go duration."""
 
-DAY_S: Final = 86_400.0
 
 GO_PATH: Final = "/usr/share/gocode"
 """The GOPATH into which Debian's golang-etcd-server-dev installs its sources."""
@@ -77,60 +75,29 @@ def fill(generator: Path, cluster: BenchCluster) -> None:
     _run_generator(generator, cluster, "fill", clients=64, seconds=0)
 
 
-def fill_many(generator: Path, cluster: BenchCluster, keys: int) -> None:
-    """Write the given number of *keys*, in batches of 128."""
-    _run_generator(generator, cluster, "fill-128", 16, 0, "-keys", str(keys))
-
-
-def is_serving(generator: Path, cluster: BenchCluster, operation: str = "put", node: int | None = None) -> bool:
-    """Return whether *node* (default: every node) completes *operation* within ``REQUEST_TIMEOUT``."""
-    target = _restrict_to_node(cluster, node)
+def is_serving(generator: Path, cluster: BenchCluster) -> bool:
+    """Return whether every node completes a write within ``REQUEST_TIMEOUT``."""
     try:
         _run_generator(
-            generator, target, operation, len(target.endpoints), 0.05, "-timeout", REQUEST_TIMEOUT, "-keys", "1"
+            generator, cluster, "put", len(cluster.endpoints), 0.05, "-timeout", REQUEST_TIMEOUT, "-keys", "1"
         )
     except BenchError:
         return False
     return True
 
 
-def back_up_etcd(generator: Path, cluster: BenchCluster, file: Path) -> None:
-    """Back up an etcd cluster to *file* with etcd's own client.
-
-    Raises:
-        BenchError: the backup failed.
-    """
-    command = _generator_command(generator, cluster, "backup", 1, 0)
-    with file.open("wb") as output:
-        process = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, text=True, check=False)  # noqa: S603  # our generator
-    if process.returncode != 0:
-        raise BenchError(f"the backup failed: {process.stderr}")
-
-
 def measure(
-    generator: Path,
-    cluster: BenchCluster,
-    operation: str,
-    *,
-    clients: int,
-    seconds: float,
-    node: int | None = None,
-    keys: int = 0,
-    in_order: bool = False,
+    generator: Path, cluster: BenchCluster, operation: str, *, clients: int, seconds: float, node: int | None = None
 ) -> Measurement:
     """Measure throughput and latency while *clients* clients repeat *operation* (``put`` or ``get``) for *seconds*.
 
     Args:
         node: the index of the node that all clients use. By default they are spread over the nodes.
-        keys: the number of keys to choose from at random. By default, the clients use the keys that ``fill`` wrote, in
-            order.
-        in_order: go through the *keys* keys in order, starting with the first, instead of choosing at random.
 
     Raises:
         BenchError: a request failed, or none completed.
     """
-    key_options = ("-keys", str(keys), f"-scatter={not in_order}") if keys else ()
-    result = _run_generator(generator, _restrict_to_node(cluster, node), operation, clients, seconds, *key_options)
+    result = _run_generator(generator, _restrict_to_node(cluster, node), operation, clients, seconds)
     return Measurement(result["operations"] / result["seconds"], result["latency_ms"], result["operations"])
 
 
@@ -162,51 +129,6 @@ def measure_longest_gap(
     if not result.get("operations"):
         raise BenchError(f"{cluster.kind}: no write succeeded")
     return float(result["pause_ms"])
-
-
-def make_key(number: int) -> bytes:
-    """Return the key with this *number*, in the load generator's format."""
-    return b"key-%08d" % number
-
-
-@contextmanager
-def keep_writing(generator: Path, cluster: BenchCluster, *, clients: int, keys: int) -> Iterator[None]:
-    """Keep *clients* clients writing for the duration of the ``with`` block.
-
-    *keys* is the number of keys. The clients cycle through them in order.
-
-    Raises:
-        BenchError: the load generator exited early.
-    """
-    command = _generator_command(generator, cluster, "put", clients, DAY_S, "-keys", str(keys))
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as load:  # noqa: S603  # our generator
-        try:
-            yield
-            if load.poll() is not None:
-                raise BenchError("the load generator exited early")
-        finally:
-            load.kill()
-
-
-def measure_intervals(
-    generator: Path,
-    cluster: BenchCluster,
-    operation: str,
-    *,
-    clients: int,
-    seconds: float,
-    interval_s: float,
-    keys: int,
-) -> list[dict[str, Any]]:
-    """Like ``measure``, but return ``operations`` and ``latency_ms`` for each interval of *interval_s* seconds.
-
-    Raises:
-        BenchError: a request failed, or none completed.
-    """
-    intervals: list[dict[str, Any]] = _run_generator(
-        generator, cluster, operation, clients, seconds, "-every", f"{interval_s}s", "-keys", str(keys)
-    )["intervals"]
-    return intervals
 
 
 def _generator_command(

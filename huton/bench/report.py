@@ -109,52 +109,6 @@ def plot_cases(cases: Mapping[str, Any]) -> str:
     return _wrap_svg(y, lines)
 
 
-CURVES: Final = (
-    ("writes per second", (("writes_per_second", "", "#2a7f62"),)),
-    (
-        "latency in ms",
-        (("p50", "median", "#2a7f62"), ("p99", "p99", "#c58b1b"), ("max", "longest", "#b3412e")),
-    ),
-    (
-        "MiB",
-        (("memory_mib", "memory of the largest agent", "#2a7f62"), ("disk_mib", "largest data directory", "#8a8f98")),
-    ),
-)
-"""The panels of a timeline chart, as (title, curves) pairs. Each curve is a (result key, label, colour) tuple."""
-
-PANEL_HEIGHT: Final = 150
-MARGIN: Final = 60
-
-
-def plot_timeline(results: Mapping[str, Any]) -> str:
-    """Return an SVG timeline of the results of ``run_soak``, with one panel for each of ``CURVES``."""
-    lines = []
-    interval_s, seconds = results["every"], results["seconds"]
-    for number, (title, curves) in enumerate(CURVES):
-        top = number * (PANEL_HEIGHT + 40) + 30
-        values = {key: results.get(key) or results["latency_ms"][key] for key, _, _ in curves}
-        y_max = max(value for curve in values.values() for value in curve) or 1.0
-        legend = "".join(f'<tspan dx="12" fill="{colour}">{name}</tspan>' for _, name, colour in curves if name)
-        lines.append(f'<text x="{MARGIN}" y="{top - 8}" font-weight="bold">{title}{legend}</text>')
-        for fraction in (0, 0.5, 1):
-            y = top + PANEL_HEIGHT * (1 - fraction)
-            lines.append(
-                f'<line x1="{MARGIN}" x2="{WIDTH - 20}" y1="{y:.1f}" y2="{y:.1f}" stroke="#ccc"/>'
-                f'<text x="{MARGIN - 6}" y="{y + 4:.1f}" text-anchor="end" font-size="11">'
-                f"{y_max * fraction:,.0f}</text>"
-            )
-        step = (WIDTH - 20 - MARGIN) * interval_s / seconds
-        for key, _, colour in curves:
-            points = " ".join(
-                f"{MARGIN + step * position:.1f},{top + PANEL_HEIGHT * (1 - value / y_max):.1f}"
-                for position, value in enumerate(values[key])
-            )
-            lines.append(f'<polyline points="{points}" fill="none" stroke="{colour}" stroke-width="1.3"/>')
-    height = len(CURVES) * (PANEL_HEIGHT + 40) + 20
-    lines.append(f'<text x="{WIDTH - 20}" y="{height - 6}" text-anchor="end" font-size="11">{seconds:g} seconds</text>')
-    return _wrap_svg(height, lines)
-
-
 def _wrap_svg(height: int, lines: Sequence[str]) -> str:
     body = "\n".join(lines)
     return (

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 import xml.etree.ElementTree as ET
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,21 +18,10 @@ import pytest
 from click.testing import CliRunner
 
 from huton.bench.__main__ import main
-from huton.bench.backup import check_point_in_time
-from huton.bench.clusters import (
-    BenchCluster,
-    BenchError,
-    etcd_cluster,
-    parse_agent_command,
-    redis_cluster,
-    redis_server,
-)
+from huton.bench.clusters import BenchCluster, BenchError, etcd_cluster, parse_agent_command, redis_server
 from huton.bench.compare import CASES, measure_interleaved
 from huton.bench.load import GO_PATH, Measurement, build_generator, fill, measure
-from huton.bench.report import PANEL_HEIGHT, format_cases, format_regressions, plot_cases, plot_timeline, summarize
-from huton.core.kv.backup import backup_blocks, restored_records
-from huton.core.raft.types import DATA_VERSION
-from huton.core.storage.memory import MemoryState
+from huton.bench.report import format_cases, format_regressions, plot_cases, summarize
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.releases import installed
 from tests.support.waiting import DEADLINE_S
@@ -269,45 +258,6 @@ def test_generator_sends_pipelines_and_transactions(program: Path, tmp_path: Pat
             assert measure(program, redis, operation, clients=2, seconds=0.1).per_second > 0
 
 
-@pytest.mark.long
-@pytest.mark.real_time
-@needs_go
-def test_unreplicated_redis_write_is_an_error(program: Path) -> None:
-    """WAIT returns the number of replicas that have the write."""
-    with (
-        fixed_reply_server(b"+OK\r\n:0\r\n") as (address, _),
-        pytest.raises(BenchError, match="no replica has the write"),
-    ):
-        measure(program, BenchCluster("wait", (address,)), "put", clients=1, seconds=0.1)
-
-
-@pytest.mark.long
-@pytest.mark.real_time
-@needs_go
-@pytest.mark.skipif(shutil.which("redis-server") is None, reason="needs redis-server")
-def test_generator_drives_replicated_redis(program: Path, tmp_path: Path) -> None:
-    with redis_cluster(tmp_path) as redis:
-        fill(program, redis)
-        for operation in ("put", "get", "put-128"):
-            assert measure(program, redis, operation, clients=2, seconds=0.1).per_second > 0
-
-
-@pytest.mark.real_time
-@pytest.mark.long
-@needs_go
-def test_growth_end_to_end(tmp_path: Path) -> None:
-    """Random reads find every key, and a wiped member catches up."""
-    result = tmp_path / "result.json"
-
-    bench("growth", "--rounds", "1", "--seconds", "0.2", "--keys", "3000", "--few", "200", "--json", str(result))
-
-    found = json.loads(result.read_text())["clusters"]
-    assert [one["keys"] for one in found.values()] == [200, 3000]
-    assert found["huton"]["get_per_second"] > 0
-    assert found["huton"]["put_in_order_per_second"] > 0
-    assert found["huton"]["catch_up_seconds"] > 0
-
-
 @pytest.mark.real_time
 @pytest.mark.long
 @needs_go
@@ -322,13 +272,6 @@ def test_generator_drives_etcd(tmp_path: Path) -> None:
         assert measure(program, cluster, "put-128", clients=2, seconds=0.2).per_second > 0
 
 
-@pytest.mark.long
-@pytest.mark.real_time
-def test_size_limit_end_to_end() -> None:
-    printed = bench("size-limit", "--rounds", "1", "--limit-mib", "0.01")
-    assert printed.count("of the write rate without a limit") == 3
-
-
 @pytest.mark.real_time
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="needs redis-server")
@@ -338,89 +281,6 @@ def test_queue_end_to_end() -> None:
     printed = bench("queue", "--rounds", "1", "--jobs", "32", "--backlog", "2000")
     assert (printed.count(" ms |"), printed.count("with a backlog of")) == (8, 2)
     assert printed.endswith("idle workers: 0\n")
-
-
-@pytest.mark.real_time
-@pytest.mark.long
-@needs_go
-def test_collections_end_to_end() -> None:
-    printed = bench("collections", "--rounds", "1", "--seconds", "0.2", "--elements", "2000")
-    assert (printed.count(" us "), printed.count("of the rate of SET")) == (20, 4)
-
-
-@pytest.mark.long
-@pytest.mark.real_time
-@needs_go
-@pytest.mark.skipif(not HAS_ETCD, reason="needs etcd-server and golang-etcd-server-dev")
-def test_set_many_end_to_end(tmp_path: Path) -> None:
-    result = tmp_path / "result.json"
-    printed = bench("set-many", "--rounds", "1", "--seconds", "0.2", "--json", str(result))
-    cases = json.loads(result.read_text())["cases"]
-    assert len(cases) == 3
-    for case, found in cases.items():
-        assert min(found[system]["per_second"] for system in ("huton", "etcd")) > 0
-        assert case in printed
-
-
-@pytest.mark.real_time
-@pytest.mark.long
-def test_programs_end_to_end(tmp_path: Path) -> None:
-    result = tmp_path / "result.json"
-    bench("programs", "--rounds", "1", "--seconds", "0.2", "--json", str(result))
-    found = json.loads(result.read_text())["per_second"]
-    assert set(found) == {"shared=True", "huton.connect", "redis-py"}
-    assert min(found.values()) > 0
-
-
-@pytest.mark.timing
-@pytest.mark.long
-@needs_go
-def test_soak_end_to_end(tmp_path: Path) -> None:
-    """Each interval has the clients' throughput and latency and the agents' resource use."""
-    result, picture = tmp_path / "result.json", tmp_path / "picture.svg"
-
-    printed = bench("soak", "--minutes", "0.05", "--every", "1", "--json", str(result), "--plot", str(picture))
-
-    found = json.loads(result.read_text())
-    assert len(found["writes_per_second"]) == 3
-    assert min(found["writes_per_second"]) > 10
-    assert all(0 < p50 <= p99 for p50, p99 in zip(found["latency_ms"]["p50"], found["latency_ms"]["p99"], strict=True))
-    assert min(found["memory_mib"]) > 5
-    assert f"elections         {found['elections']}" in printed
-    ET.parse(picture)
-
-
-def write_backup(path: Path, revisions: Iterable[int], last: int) -> Path:
-    """Write a backup at revision *last* with one key for each of *revisions*."""
-    keys = [(b"%05d" % revision, b"", revision, revision, 1, 0) for revision in revisions]
-    state = MemoryState(dict(restored_records([(b"0", keys)], DATA_VERSION)))
-    path.write_bytes(b"".join(backup_blocks(state, revision=last, cluster_time=0, cluster_id=bytes(16), written_ns=0)))
-    return path
-
-
-def test_inconsistent_backup_is_detected(tmp_path: Path) -> None:
-    """The check fails if a revision is missing, or if one is later than the backup's own."""
-    check_point_in_time(write_backup(tmp_path / "whole", range(3, 9), 8), 5, 10)
-    for number, revisions in enumerate(([5, 6, 8], range(5, 10))):
-        with pytest.raises(BenchError, match="revision 8"):
-            check_point_in_time(write_backup(tmp_path / str(number), revisions, 8), 5, 10)
-
-
-@pytest.mark.real_time
-@pytest.mark.long
-@needs_go
-def test_chores_end_to_end(tmp_path: Path) -> None:
-    """A short run makes and restores a backup, and measures scrapes."""
-    result = tmp_path / "result.json"
-
-    printed = bench("chores", "--rounds", "1", "--seconds", "0.2", "--keys", "30000", "--json", str(result))
-
-    found = json.loads(result.read_text())
-    assert found["beside_a_backup"]["median"] > 0
-    assert found["ratio"] == pytest.approx(
-        found["beside_a_backup"]["median"] / found["writes_per_second"]["median"], abs=0.01
-    )
-    assert f"ratio {found['ratio']:.2f}" in printed
 
 
 def test_docs_chart_matches_stored_results() -> None:
@@ -439,22 +299,3 @@ def test_docs_match_stored_etcd_results() -> None:
     table = (ROOT / "docs/reference/performance.md").read_text()
 
     assert [case for case, pair in rates.items() if f"| {case} | {' | '.join(pair)} |" not in table] == []
-
-
-def test_timeline_has_one_curve_per_metric() -> None:
-    """The largest value is at the top of its panel, and half that value is halfway down."""
-    found = {
-        "every": 1,
-        "seconds": 2,
-        "writes_per_second": [100, 50],
-        "latency_ms": {"p50": [1, 1], "p99": [2, 2], "max": [4, 4]},
-        "memory_mib": [10, 10],
-        "disk_mib": [20, 20],
-    }
-
-    picture = ET.fromstring(plot_timeline(found))
-
-    curves = [curve.attrib["points"].split() for curve in picture.iter("{http://www.w3.org/2000/svg}polyline")]
-    assert len(curves) == 6
-    (_, top), (_, middle) = (map(float, point.split(",")) for point in curves[0])
-    assert middle - top == pytest.approx(PANEL_HEIGHT / 2)

@@ -17,13 +17,14 @@ from typing import Final
 import attrs
 import lmdb
 
-from huton.bench.soak import MIB, memory_mib
 from huton.config import Config
 from huton.errors import HutonError
 from tests.system.soak.cluster import Cluster
 from tests.system.soak.report import Report
 
 __all__ = ["GrowthMonitor", "Sample", "Verdict", "check_growth"]
+
+MIB: Final = 1 << 20
 
 SAMPLES: Final = 120
 """The number of measurements per run."""
@@ -91,6 +92,13 @@ class GrowthMonitor(threading.Thread):
                 except (HutonError, OSError, ValueError, lmdb.Error):
                     continue  # The process has just exited.
                 self.samples.append(Sample(member.name, at, entries, memory, disk, files))
+
+
+def memory_mib(pid: int) -> float:
+    """Return a process's anonymous resident memory in MiB, which excludes memory-mapped files."""
+    status = Path(f"/proc/{pid}/status").read_text()
+    [anonymous] = [int(line.split()[1]) for line in status.splitlines() if line.startswith("RssAnon:")]
+    return anonymous * 1024 / MIB
 
 
 def used_mib(directory: Path) -> float:
