@@ -116,7 +116,7 @@ LONG_TESTS = {
 }
 """The directories of each check of the long and deferred tests. A failure repeats only its own check."""
 
-TOOL_TESTS = "bench guarantees/boundaries system/power_loss system/soak"
+TOOL_TESTS = "benchmarks guarantees/boundaries system/power_loss system/soak"
 """The long tests of these directories test benchmarks and checks, so the nightly searches run them."""
 
 
@@ -284,7 +284,7 @@ define("tests", "Unit, property and process tests.", f"-e . {groups('tests', 'qu
     ),
     "benchmarks": Check(
         "Runs a benchmark; the nightly rounds take those that long-tools lacks.",
-        "python -m huton.bench",
+        "python -m benchmarks",
         nightly=Form(in_turn(["transactions --rounds 1", "watch --rounds 1"]), 1.5),
     ),
 })
@@ -293,8 +293,8 @@ define("lint", "Style, banned imports and layers.", f"-e . {groups('lint')}", {
     "format": Check("Checks the formatting.", "ruff format", commit="--check ."),
     "layers": Check("Checks that each package imports only lower layers.", "lint-imports", commit=""),
 })
-define("types", "mypy --strict on the package.", f"-e . {groups('types')}", {
-    "mypy": Check("Checks the types of the package.", "mypy", commit="huton"),
+define("types", "mypy --strict on the package and the benchmarks.", f"-e . {groups('types')}", {
+    "mypy": Check("Checks the types of the package and the benchmarks.", "mypy", commit="huton benchmarks"),
 })
 define("sim", "The simulator, its mutants and the exhaustive search.", "-e .", {
     "campaigns": Check(

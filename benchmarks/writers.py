@@ -1,20 +1,13 @@
-"""Compare a shared huton directory with SQLite when several processes write, as those of a web application do.
-
-    python benchmarks/writers.py [--sync-ms 1]
-
-The data goes below the current directory. ``--sync-ms`` makes each sync of both systems take at least that long. It
-preloads a small library, so it needs Linux and a C compiler.
-"""
+"""Compare a shared huton directory with SQLite when several processes write, as those of a web application do."""
 
 from __future__ import annotations
 
-import argparse
 import multiprocessing
 import os
+import shutil
 import sqlite3
 import subprocess
-import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from multiprocessing.connection import Connection
 from pathlib import Path
@@ -22,6 +15,7 @@ from statistics import median, quantiles
 from time import perf_counter
 
 import huton.sync
+from benchmarks.clusters import BenchError, stop_shared_node
 
 SYSTEMS = ("huton", "SQLite")
 ROUND_S = 0.5
@@ -106,25 +100,27 @@ def measure(directory: Path, processes: int, rounds: int) -> str:
     return f"| {' | '.join(cells)} |"
 
 
-def main() -> None:
-    """Print a Markdown table."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--processes", type=int, nargs="+", default=[1, 4, 16])
-    parser.add_argument("--rounds", type=int, default=7)
-    parser.add_argument("--sync-ms", type=float, default=0)
-    options = parser.parse_args()
-    with tempfile.TemporaryDirectory(dir=Path.cwd()) as name:
-        directory = Path(name)
-        if options.sync_ms:
-            library = str(directory / "slow_sync.so")
-            command = ["cc", "-shared", "-fPIC", f"-DSYNC_NS={round(options.sync_ms * 1e6)}", "-xc", "-", "-o", library]
-            subprocess.run(command, input=SLOW_SYNC, text=True, check=True)
-            os.environ["LD_PRELOAD"] = library
-        print("| processes |", *(f"{system}, per second | p50 / p99 / longest, ms |" for system in SYSTEMS))
-        print("|---" * 5 + "|")
-        for processes in options.processes:
-            print(measure(directory, processes, options.rounds), flush=True)
+def slow_down_syncs(directory: Path, sync_ms: float) -> None:
+    """Make each sync take at least *sync_ms* in the processes that start from now on, with a preloaded library.
+
+    Raises:
+        BenchError: there is no C compiler.
+    """
+    compiler = shutil.which("cc")
+    if compiler is None:
+        raise BenchError("--sync-ms needs a C compiler: apt-get install gcc")
+    library = str(directory.absolute() / "slow_sync.so")
+    command = [compiler, "-shared", "-fPIC", f"-DSYNC_NS={round(sync_ms * 1e6)}", "-xc", "-", "-o", library]
+    subprocess.run(command, input=SLOW_SYNC, text=True, check=True)
+    os.environ["LD_PRELOAD"] = library
 
 
-if __name__ == "__main__":
-    main()
+def measure_writers(directory: Path, processes: Sequence[int], rounds: int) -> Iterator[str]:
+    """Yield the lines of a Markdown table, with a row for each number of *processes*."""
+    yield "| processes |" + "".join(f" {system}, per second | p50 / p99 / longest, ms |" for system in SYSTEMS)
+    yield "|---" * 5 + "|"
+    try:
+        for count in processes:
+            yield measure(directory, count, rounds)
+    finally:
+        stop_shared_node(directory / "huton")

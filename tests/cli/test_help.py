@@ -131,7 +131,7 @@ def texts(path: Path) -> Iterator[str]:
 def test_messages_mention_only_existing_options_and_commands() -> None:
     """Advice in messages must work. In particular, redis-cli without a port would reach an unrelated Redis."""
     # These packages have their own command lines, or mention the options of Django and pytest.
-    skipped = ("sim", "bench", "contrib", "testing")
+    skipped = ("sim", "contrib", "testing")
     modules = [path for path in find_files(SOURCE, "**/*.py") if path.relative_to(SOURCE).parts[0] not in skipped]
     assert len(modules) > 100
     for path in modules:

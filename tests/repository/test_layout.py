@@ -12,7 +12,17 @@ ROOT = Path(__file__).parents[2]
 
 TEST_MODULE = re.compile(r"test_\w+|\w+_check")
 
-OTHER_DIRECTORIES = {"compatibility", "examples", "guarantees", "mutants", "repository", "specs", "support", "system"}
+OTHER_DIRECTORIES = {
+    "benchmarks",
+    "compatibility",
+    "examples",
+    "guarantees",
+    "mutants",
+    "repository",
+    "specs",
+    "support",
+    "system",
+}
 
 
 def test_each_directory_mirrors_a_package_and_is_on_the_map():

@@ -19,11 +19,10 @@ REPLACEMENTS: Final = ("file_locks", "identity", "socket_patches", "sockets", "t
 
 EXEMPT: Final = (
     "_util/system",
-    "bench",
     "testing/real_nodes",
     *(f"testing/runtime/{name}.py" for name in REPLACEMENTS),
 )
-"""The benchmarks and the simulation of real nodes do not run on Windows."""
+"""The simulation of real nodes does not run on Windows."""
 
 PORTABLE_NAMES: Final = {
     **dict.fromkeys(("fcntl", "grp", "msvcrt", "pty", "pwd", "resource", "select", "termios", "_winapi"), ""),

@@ -39,7 +39,7 @@ def test_released_names_can_be_imported(module: str) -> None:
     assert [name for name in IMPORTS[module] if not hasattr(imported, name)] == []
 
 
-@pytest.mark.parametrize("module", ["huton.__main__", "huton.sim.__main__", "huton.bench.__main__", "huton.cli.demo"])
+@pytest.mark.parametrize("module", ["huton.__main__", "huton.sim.__main__", "huton.cli.demo"])
 def test_released_entry_points_exist(module: str) -> None:
     """Scripts and other versions of huton start these with ``python -m``."""
     assert find_spec(module) is not None

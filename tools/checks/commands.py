@@ -255,7 +255,7 @@ def compiled(command: str | Callable[..., None]) -> Callable[..., None]:
     def run(session: nox.Session, *arguments: str) -> None:
         install_compiled(session)
         with tempfile.TemporaryDirectory(dir=session.create_tmp()) as name:
-            copy_into(directory := Path(name).resolve(), "docs", "examples", "tests", "tools")
+            copy_into(directory := Path(name).resolve(), "benchmarks", "docs", "examples", "tests", "tools")
             # Journals and failing schedules must outlive the copy.
             for link, target in (("sim", ROOT / "sim"), ("failures", FAILURES)):
                 target.mkdir(parents=True, exist_ok=True)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from huton.bench.clusters import stop_shared_node
+from benchmarks.clusters import stop_shared_node
 from tests.support.waiting import DEADLINE_S
 
 UNNEEDED = ("huton.core.raft", "huton.core.replica.replica", "huton.core.peers", "huton.core.lua", "lmdb")

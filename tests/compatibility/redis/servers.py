@@ -14,7 +14,7 @@ from typing import Final
 
 import click
 
-from huton.bench.clusters import redis_server
+from benchmarks.clusters import redis_server
 from huton.config import Address
 from tests.support.agents import make_agents, stop_on_exit
 

@@ -20,7 +20,7 @@ import trio
 import huton
 import huton.aio
 import huton.sync
-from huton.bench import clusters
+from benchmarks import clusters
 from tests.support.waiting import DEADLINE_S, wait_until
 
 RUNTIMES = ("trio", "asyncio", "threads", "asyncio")

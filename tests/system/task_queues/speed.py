@@ -14,7 +14,7 @@ from typing import Final
 import attrs
 import click
 
-from huton.bench.clusters import cpu_seconds, parse_agent_command, redis_server
+from benchmarks.clusters import cpu_seconds, parse_agent_command, redis_server
 from huton.config import parse_address
 from tests.support.waiting import wait_until
 from tests.system.task_queues.applications import Application

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import click
 
-from huton.bench.clusters import huton_cluster
+from benchmarks.clusters import huton_cluster
 from huton.tasks import TaskFailed, Tasks
 from tests.support.waiting import DEADLINE_S, wait_until
 from tests.system.task_queues.exactly_once import BATCH, CONCURRENCY, KILLS_PER_LEADER_KILL, until_available

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Any, Final
 
-from huton.bench.load import Measurement
+from benchmarks.load import Measurement
 
 RoundResults = Mapping[str, Mapping[str, Sequence[Measurement]]]
 """The measurement of each round, by case and system."""

@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 import huton
-from huton.bench.clusters import BenchError
+from benchmarks.clusters import BenchError
 from huton.config import Config
 
 KEYS: Final = 1_000

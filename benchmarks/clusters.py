@@ -187,7 +187,7 @@ class _ExternalServer:
 
     def start(self) -> None:
         with self._log.open("ab") as log:
-            self._process = subprocess.Popen(self._command, stdout=log, stderr=log)  # noqa: S603  # found on PATH
+            self._process = subprocess.Popen(self._command, stdout=log, stderr=log)
 
     def stop(self) -> None:
         if self._process is not None:

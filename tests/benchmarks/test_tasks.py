@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from huton.bench.tasks import format_tasks, measure_sleepers
+from benchmarks.tasks import format_tasks, measure_sleepers
 
 pytestmark = [pytest.mark.real_time, pytest.mark.long]
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from huton.bench.__main__ import main
-from huton.bench.embedded import TARGETS, Case, Target
-from huton.bench.embedded_stalls import delay_percentiles, measure_stalls
+from benchmarks.__main__ import main
+from benchmarks.embedded import TARGETS, Case, Target
+from benchmarks.embedded_stalls import delay_percentiles, measure_stalls
 
 
 def test_ratios_are_taken_within_each_round() -> None:
@@ -32,8 +32,8 @@ def test_a_long_stall_counts_for_every_timer_that_it_delays() -> None:
 @pytest.mark.timing
 def test_stalls_during_checkpoints_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The benchmark recognizes checkpoints by the node's log messages."""
-    monkeypatch.setattr("huton.bench.embedded_stalls.LOADS", [("load", 1, 1000, True)])
-    monkeypatch.setattr("huton.bench.embedded_stalls.VALUE", bytes(10_000))  # Each write causes a checkpoint.
+    monkeypatch.setattr("benchmarks.embedded_stalls.LOADS", [("load", 1, 1000, True)])
+    monkeypatch.setattr("benchmarks.embedded_stalls.VALUE", bytes(10_000))  # Each write causes a checkpoint.
 
     assert list(measure_stalls(tmp_path, 2.0)) == ["load", "load: during checkpoints"]
 

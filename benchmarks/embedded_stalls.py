@@ -17,7 +17,7 @@ from time import perf_counter
 from typing import Final
 
 import huton
-from huton.bench.embedded_stores import VALUE, key_name
+from benchmarks.embedded_stores import VALUE, key_name
 
 TICK_S: Final = 0.001
 

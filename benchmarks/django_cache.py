@@ -11,7 +11,7 @@ from statistics import median
 from time import perf_counter
 from typing import Any, Final
 
-from huton.bench.clusters import BenchError, redis_server
+from benchmarks.clusters import BenchError, redis_server
 
 PEERS: Final = ("diskcache", "Redis")
 

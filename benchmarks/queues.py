@@ -15,8 +15,8 @@ from typing import Any, Final
 import trio
 
 import huton
-from huton.bench.clusters import START_TIMEOUT_S, BenchError, huton_cluster, redis_server
-from huton.bench.queue_clients import LATENCY, run_producer, run_worker
+from benchmarks.clusters import START_TIMEOUT_S, BenchError, huton_cluster, redis_server
+from benchmarks.queue_clients import LATENCY, run_producer, run_worker
 from huton.cli.agent_process import make_agents, stop_on_exit, wait_for
 
 PRODUCERS: Final = 4

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from huton.bench.django_cache import CASES, format_django_cache
+from benchmarks.django_cache import CASES, format_django_cache
 
 ROOT = Path(__file__).parents[2]
 
@@ -20,7 +20,7 @@ ROOT = Path(__file__).parents[2]
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="needs redis-server")
 def test_end_to_end(tmp_path: Path) -> None:
     result = tmp_path / "result.json"
-    command = [sys.executable, "-m", "huton.bench", "django", "--rounds", "1", "--json", str(result)]
+    command = [sys.executable, "-m", "benchmarks", "django", "--rounds", "1", "--json", str(result)]
 
     printed = subprocess.run(command, capture_output=True, text=True, check=True).stdout
 

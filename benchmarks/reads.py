@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 import attrs
 
 import huton.sync
-from huton.bench.clusters import BenchError, embedded_member_cluster, redis_server, stop_shared_node
+from benchmarks.clusters import BenchError, embedded_member_cluster, redis_server, stop_shared_node
 
 KEYS: Final = tuple(b"k%05d" % number for number in range(10_000))
 VALUE: Final = bytes(100)

@@ -12,10 +12,9 @@ from typing import Any, Final
 
 import attrs
 
-from huton.bench.clusters import BenchCluster, BenchError
+from benchmarks.clusters import BenchCluster, BenchError
 
-GENERATOR_SOURCE: Final = Path("benchmarks/load")
-"""The generator's source directory, relative to a checkout of huton."""
+GENERATOR_SOURCE: Final = Path(__file__).with_name("generator")
 
 REQUEST_TIMEOUT: Final = "250ms"
 """The client's request timeout during failover, as a Go duration."""
@@ -50,17 +49,15 @@ def build_generator(directory: Path, *, etcd: bool = False) -> Path:
         etcd: whether to include the etcd client, which is slow to compile.
 
     Raises:
-        BenchError: Go or the source is missing, or the build failed.
+        BenchError: Go is missing, or the build failed.
     """
-    if not GENERATOR_SOURCE.exists():
-        raise BenchError(f"{GENERATOR_SOURCE} not found: run this in a checkout of huton")
     go = shutil.which("go")
     if go is None:
         raise BenchError(f"Go is not installed: apt-get install golang-go{' golang-etcd-server-dev' * etcd}")
-    generator = directory / "load"
+    generator = directory.absolute() / "load"
     environment = {**os.environ, "GO111MODULE": "off", "GOPATH": GO_PATH}
-    command = [go, "build", "-tags", "etcd" if etcd else "", "-o", str(generator), f"./{GENERATOR_SOURCE}"]
-    built = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)  # noqa: S603  # runs go
+    command = [go, "build", "-tags", "etcd" if etcd else "", "-o", str(generator)]
+    built = subprocess.run(command, cwd=GENERATOR_SOURCE, env=environment, capture_output=True, text=True, check=False)
     if built.returncode != 0:
         raise BenchError(f"cannot build the load generator:\n{built.stderr}")
     return generator
@@ -122,7 +119,7 @@ def measure_longest_gap(
     command = _generator_command(
         generator, _restrict_to_node(cluster, node), "put", 1, seconds, "-timeout", REQUEST_TIMEOUT
     )
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as load:  # noqa: S603  # our generator
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as load:
         action()
         output, _ = load.communicate()
     result = json.loads(output) if load.returncode == 0 else {}
@@ -142,7 +139,7 @@ def _run_generator(
     generator: Path, cluster: BenchCluster, operation: str, clients: int, seconds: float, *options: str
 ) -> dict[str, Any]:
     command = _generator_command(generator, cluster, operation, clients, seconds, *options)
-    process = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603  # our generator
+    process = subprocess.run(command, capture_output=True, text=True, check=False)
     if process.returncode != 0:
         raise BenchError(f"the load generator failed: {process.stderr.strip()}")
     result: dict[str, Any] = json.loads(process.stdout)

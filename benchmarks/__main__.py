@@ -16,17 +16,18 @@ from typing import Any
 import click
 import trio
 
+from benchmarks.clusters import parse_agent_command
+from benchmarks.compare import FAILURE_SIGNALS, compare
+from benchmarks.django_cache import format_django_cache, measure_django_cache
+from benchmarks.embedded import format_embedded, measure_embedded
+from benchmarks.queues import IDLE_WORKERS, format_queues, measure_backlog, measure_idle_workers, measure_queues
+from benchmarks.reads import format_reads, measure_reads
+from benchmarks.report import REGRESSION_PERCENT, format_cases, format_regressions, plot_cases
+from benchmarks.tasks import format_tasks, measure_cluster, measure_sleepers, measure_tasks
+from benchmarks.transactions import measure_transactions
+from benchmarks.watch import measure_watches
+from benchmarks.writers import measure_writers, slow_down_syncs
 from huton._util.cli_output import OutputCheckedGroup
-from huton.bench.clusters import parse_agent_command
-from huton.bench.compare import FAILURE_SIGNALS, compare
-from huton.bench.django_cache import format_django_cache, measure_django_cache
-from huton.bench.embedded import format_embedded, measure_embedded
-from huton.bench.queues import IDLE_WORKERS, format_queues, measure_backlog, measure_idle_workers, measure_queues
-from huton.bench.reads import format_reads, measure_reads
-from huton.bench.report import REGRESSION_PERCENT, format_cases, format_regressions, plot_cases
-from huton.bench.tasks import format_tasks, measure_cluster, measure_sleepers, measure_tasks
-from huton.bench.transactions import measure_transactions
-from huton.bench.watch import measure_watches
 from huton.core.raft import core
 from huton.errors import HutonError
 
@@ -34,13 +35,13 @@ CONTEXT_SETTINGS = {"help_option_names": ["-h", "--help"]}
 ETCD_REQUIREMENTS = """
 
 \b
-Run this in a checkout of huton. Requires Go, and etcd's client and server:
+Requires Go, and etcd's client and server:
   apt-get install golang-go golang-etcd-server-dev etcd-server"""
 
 REDIS_REQUIREMENTS = """
 
 \b
-Run this in a checkout of huton. Requires Go and Redis:
+Requires Go and Redis:
   apt-get install golang-go redis-server"""
 
 rounds_option = partial(
@@ -79,11 +80,11 @@ def main() -> None:
     "compare",
     epilog=f"""\b
 Examples:
-  python -m huton.bench compare --rounds 5 --json result.json --plot result.svg
-  python -m huton.bench compare --rounds 1 --seconds 1 --alone
-  python -m huton.bench compare --with ../before/.venv/bin/python
-  python -m huton.bench compare --with "PYTHONPATH=../before python"
-  python -m huton.bench compare --etcd ../etcd-3.5/etcd
+  python -m benchmarks compare --rounds 5 --json result.json --plot result.svg
+  python -m benchmarks compare --rounds 1 --seconds 1 --alone
+  python -m benchmarks compare --with ../before/.venv/bin/python
+  python -m benchmarks compare --with "PYTHONPATH=../before python"
+  python -m benchmarks compare --etcd ../etcd-3.5/etcd
 {ETCD_REQUIREMENTS}""",
 )
 @rounds_option(default=5)
@@ -144,7 +145,7 @@ def compare_(  # noqa: PLR0917  # click passes them by keyword
         plot_file.write_text(plot_cases(cases))
 
 
-@main.command("django", epilog="\b\nExample:\n  python -m huton.bench django --rounds 15")
+@main.command("django", epilog="\b\nExample:\n  python -m benchmarks django --rounds 15")
 @rounds_option(default=9)
 @seconds_option(default=0.1)
 @directory_option
@@ -160,7 +161,7 @@ def django_(rounds: int, seconds: float, directory: Path | None, json_file: Path
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
 
 
-@main.command("reads", epilog="\b\nExample:\n  python -m huton.bench reads --rounds 15")
+@main.command("reads", epilog="\b\nExample:\n  python -m benchmarks reads --rounds 15")
 @rounds_option(default=9)
 @seconds_option(default=0.1)
 @directory_option
@@ -176,7 +177,7 @@ def reads_(rounds: int, seconds: float, directory: Path | None, json_file: Path 
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, "cases": cases})
 
 
-@main.command("queue", epilog="\b\nExample:\n  python -m huton.bench queue --rounds 3 --backlog 100000")
+@main.command("queue", epilog="\b\nExample:\n  python -m benchmarks queue --rounds 3 --backlog 100000")
 @rounds_option(default=5)
 @click.option("--jobs", type=click.IntRange(16), default=1000, show_default=True, help="Jobs in each round.")
 @click.option("--backlog", type=click.IntRange(2000), default=1_000_000, show_default=True, help="The large backlog.")
@@ -202,7 +203,7 @@ def queue_(rounds: int, jobs: int, backlog: int, directory: Path | None, json_fi
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "jobs": jobs, **results})
 
 
-@main.command(epilog="\b\nExample:\n  python -m huton.bench tasks --sleepers 100000")
+@main.command(epilog="\b\nExample:\n  python -m benchmarks tasks --sleepers 100000")
 @rounds_option(default=3)
 @click.option("--runs", type=click.IntRange(1), default=300, show_default=True, help="Runs in each round.")
 @click.option("--sleepers", type=click.IntRange(1), help="Instead, measure huton with this many sleeping workflows.")
@@ -229,7 +230,7 @@ def tasks(
 
 
 @main.command(
-    "transactions", epilog=f"\b\nExample:\n  python -m huton.bench transactions --rounds 9\n{REDIS_REQUIREMENTS}"
+    "transactions", epilog=f"\b\nExample:\n  python -m benchmarks transactions --rounds 9\n{REDIS_REQUIREMENTS}"
 )
 @rounds_option(default=5)
 @seconds_option(default=2.0)
@@ -251,7 +252,7 @@ def transactions_(rounds: int, seconds: float, directory: Path | None, json_file
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, **results})
 
 
-@main.command("watch", epilog="\b\nExample:\n  python -m huton.bench watch --rounds 9 --seconds 5\n")
+@main.command("watch", epilog="\b\nExample:\n  python -m benchmarks watch --rounds 9 --seconds 5\n")
 @rounds_option(default=5)
 @click.option("--seconds", type=click.FloatRange(1), default=5.0, show_default=True, help="Duration of each round.")
 @directory_option
@@ -297,6 +298,32 @@ def embedded(
     _write_json(json_file, {"machine": _machine_info(), "rounds": rounds, "seconds": seconds, **results})
 
 
+@main.command(epilog="\b\nExample:\n  python -m benchmarks writers --processes 4 --sync-ms 1")
+@rounds_option(default=7)
+@click.option(
+    "--processes",
+    type=click.IntRange(1),
+    multiple=True,
+    default=(1, 4, 16),
+    show_default=True,
+    help="Number of writer processes. Repeat it for several rows.",
+)
+@click.option(
+    "--sync-ms", type=click.FloatRange(0), default=0, help="Make each sync take at least this long. Needs a C compiler."
+)
+@directory_option
+def writers(rounds: int, processes: tuple[int, ...], sync_ms: float, directory: Path | None) -> None:
+    """Compare several writer processes on huton and on SQLite.
+
+    Each process makes one call at a time, as those of a web application do. Both systems sync every write.
+    """
+    with _work_directory(directory) as work_dir:
+        if sync_ms:
+            slow_down_syncs(work_dir, sync_ms)
+        for line in measure_writers(work_dir, processes, rounds):
+            click.echo(line)
+
+
 @contextmanager
 def _work_directory(directory: Path | None) -> Iterator[Path]:
     """Yield a temporary data directory. If the block raises a ``HutonError``, print it and exit with code 1."""
@@ -323,4 +350,4 @@ def _write_json(file: Path | None, results: dict[str, Any]) -> None:
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m huton.bench")
+    main(prog_name="python -m benchmarks")

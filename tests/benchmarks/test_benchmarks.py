@@ -17,11 +17,11 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from huton.bench.__main__ import main
-from huton.bench.clusters import BenchCluster, BenchError, etcd_cluster, parse_agent_command, redis_server
-from huton.bench.compare import CASES, measure_interleaved
-from huton.bench.load import GO_PATH, Measurement, build_generator, fill, measure
-from huton.bench.report import format_cases, format_regressions, plot_cases, summarize
+from benchmarks.__main__ import main
+from benchmarks.clusters import BenchCluster, BenchError, etcd_cluster, parse_agent_command, redis_server
+from benchmarks.compare import CASES, measure_interleaved
+from benchmarks.load import GO_PATH, Measurement, build_generator, fill, measure
+from benchmarks.report import format_cases, format_regressions, plot_cases, summarize
 from tests.support.long_timeouts import long_timeout_variables
 from tests.support.releases import installed
 from tests.support.waiting import DEADLINE_S
@@ -53,8 +53,8 @@ def test_cpu_time_covers_all_servers(monkeypatch: pytest.MonkeyPatch) -> None:
         used.update({pid: seconds + pid / 10 for pid, seconds in used.items()})
         return Measurement(900, {"p50": 1, "p99": 2}, operations=2000)
 
-    monkeypatch.setattr("huton.bench.compare.measure", load)
-    monkeypatch.setattr("huton.bench.compare.cpu_seconds", used.get)
+    monkeypatch.setattr("benchmarks.compare.measure", load)
+    monkeypatch.setattr("benchmarks.compare.cpu_seconds", used.get)
     cluster = BenchCluster("resp", (), tuple(SimpleNamespace(pid=pid) for pid in used))
 
     cases = summarize(measure_interleaved(Path(), {"huton": cluster}, CASES[:1], rounds=3, seconds=2))
@@ -97,7 +97,7 @@ def test_chart_bars_are_proportional() -> None:
 @pytest.fixture(autouse=True)
 def long_agent_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """A request that times out would fail a benchmark."""
-    monkeypatch.setattr("huton.bench.clusters.START_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr("benchmarks.clusters.START_TIMEOUT_S", DEADLINE_S)
     for name, value in long_timeout_variables().items():
         monkeypatch.setenv(name, value)
 
@@ -214,7 +214,7 @@ def test_with_option_rejects_missing_program(text: str) -> None:
 
 def bench(*arguments: str) -> str:
     """Run the benchmark as a user would, and return what it prints."""
-    command = [sys.executable, "-m", "huton.bench", *arguments]
+    command = [sys.executable, "-m", "benchmarks", *arguments]
     # Some benchmarks take a minute of CPU time.
     done = subprocess.run(command, capture_output=True, text=True, timeout=4 * DEADLINE_S, check=False)
     assert done.returncode == 0, done.stderr

@@ -25,7 +25,7 @@ import lmdb
 import trio
 
 import huton
-from huton.bench.clusters import START_TIMEOUT_S, BenchError
+from benchmarks.clusters import START_TIMEOUT_S, BenchError
 
 VALUE: Final = b"v" * 100
 

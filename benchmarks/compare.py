@@ -15,9 +15,9 @@ from typing import Any, Final
 import attrs
 import click
 
-from huton.bench.clusters import BenchCluster, BenchError, cpu_seconds, etcd_cluster, huton_cluster
-from huton.bench.load import Measurement, build_generator, fill, is_serving, measure, measure_longest_gap
-from huton.bench.report import RoundResults, summarize
+from benchmarks.clusters import BenchCluster, BenchError, cpu_seconds, etcd_cluster, huton_cluster
+from benchmarks.load import Measurement, build_generator, fill, is_serving, measure, measure_longest_gap
+from benchmarks.report import RoundResults, summarize
 from huton.cli.agent_process import wait_for
 
 SETTLE_S: Final = 1.0

@@ -11,10 +11,10 @@ from typing import Any, Final
 import trio
 
 import huton
-from huton.bench.clusters import NAMES, START_TIMEOUT_S, embedded_member_cluster, huton_cluster, redis_server
-from huton.bench.compare import BenchCase, measure_interleaved
-from huton.bench.load import build_generator
-from huton.bench.report import summarize
+from benchmarks.clusters import NAMES, START_TIMEOUT_S, embedded_member_cluster, huton_cluster, redis_server
+from benchmarks.compare import BenchCase, measure_interleaved
+from benchmarks.load import build_generator
+from benchmarks.report import summarize
 from huton.cli.agent_process import AgentProcess
 
 CASES: Final = tuple(

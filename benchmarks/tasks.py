@@ -15,8 +15,8 @@ from typing import Final
 
 import attrs
 
-from huton.bench.clusters import BenchError, huton_cluster
-from huton.bench.task_systems import STEPS, SYSTEMS, start_huton
+from benchmarks.clusters import BenchError, huton_cluster
+from benchmarks.task_systems import STEPS, SYSTEMS, start_huton
 
 PRODUCERS: Final = 4
 WARM_UP_RUNS: Final = 8

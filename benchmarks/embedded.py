@@ -22,9 +22,9 @@ from typing import Any, Final
 import attrs
 
 import huton
-from huton.bench import embedded_stores as stores
-from huton.bench.clusters import BenchError, embedded_member_cluster, redis_server, stop_shared_node
-from huton.bench.embedded_stalls import measure_stalls
+from benchmarks import embedded_stores as stores
+from benchmarks.clusters import BenchError, embedded_member_cluster, redis_server, stop_shared_node
+from benchmarks.embedded_stalls import measure_stalls
 
 KEYS: Final = 10_000
 
@@ -219,7 +219,7 @@ def _measure(case: Case, workers: Sequence[stores.Worker], seconds: float) -> fl
     """
     if case.store == PYTHON:
         started_at = perf_counter()
-        subprocess.run([sys.executable, "-c", case.operation], check=True)  # noqa: S603  # a fixed statement
+        subprocess.run([sys.executable, "-c", case.operation], check=True)
         return (perf_counter() - started_at) * 1e6
     for worker in workers[: case.processes]:
         worker.start(case.operation, seconds)

@@ -1,1 +1,0 @@
-"""``python -m huton.bench``: benchmarks that compare huton with etcd and Redis on this machine."""
