@@ -105,7 +105,7 @@ def parse_agent_command(text: str) -> tuple[str, ...]:
     if not command or shutil.which(command[0]) is None:
         raise ValueError(f"program not found: {command[0] if command else text!r}")
     if len(command) == 1 and Path(command[0]).name.startswith("python"):
-        command += "-m", "huton.demo"
+        command += "-m", "huton.cli.demo"
     # Without PYTHONSAFEPATH, Python would import huton from the current checkout.
     return ("/usr/bin/env", "PYTHONSAFEPATH=1", *assignments, *command)
 

@@ -23,7 +23,7 @@ from benchmarks.compare import CASES, measure_interleaved
 from benchmarks.load import GO_PATH, Measurement, build_generator, fill, measure
 from benchmarks.report import format_cases, format_regressions, plot_cases, summarize
 from tests.support.long_timeouts import long_timeout_variables
-from tests.support.releases import installed
+from tests.support.releases import LAST_RELEASE, extract_release
 from tests.support.waiting import DEADLINE_S
 
 ROOT = Path(__file__).parents[2]
@@ -164,9 +164,9 @@ def test_fill_writes_every_key(program: Path) -> None:
 def test_compare_with_released_version(tmp_path: Path) -> None:
     """The released code must run, although the checkout has a newer package of the same name."""
     released, ran, result = tmp_path / "released", tmp_path / "ran", tmp_path / "result.json"
-    installed("877e56a", released)
-    with (released / "huton" / "agent.py").open("a") as agent:
-        agent.write(f"\nopen({str(ran)!r}, 'w').close()\n")
+    extract_release(LAST_RELEASE, released, "huton")
+    with (released / "huton" / "__init__.py").open("a") as package:
+        package.write(f"\nopen({str(ran)!r}, 'w').close()\n")
     options = ["--with", f"PYTHONPATH='{released}' {sys.executable}", "--rounds", "1", "--seconds", "0.1"]
 
     done = CliRunner().invoke(
@@ -185,9 +185,9 @@ def test_compare_with_released_version(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "started"),
     [
-        ("python3", ["python3", "-m", "huton.demo"]),
+        ("python3", ["python3", "-m", "huton.cli.demo"]),
         ("python3 -m huton", ["python3", "-m", "huton"]),
-        ("A=1 B='2 3' python3", ["A=1", "B=2 3", "python3", "-m", "huton.demo"]),
+        ("A=1 B='2 3' python3", ["A=1", "B=2 3", "python3", "-m", "huton.cli.demo"]),
         ("{0}/a b/huton", ["{0}/a b/huton"]),
         ("'{0}/a b/huton' --log-format json", ["{0}/a b/huton", "--log-format", "json"]),
     ],

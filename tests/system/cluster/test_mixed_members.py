@@ -64,7 +64,9 @@ def test_mixed_members_agree_after_a_rolling_upgrade(commit: str, tmp_path: Path
         children[0].client.set_size_limit("1", 40_000)
         for number, child in enumerate(children):
             write_all_kinds(child, random)
-            replace(child, (*settings, f"PYTHONHASHSEED={number}", pythons[number % len(pythons)], "-m", "huton.demo"))
+            replace(
+                child, (*settings, f"PYTHONHASHSEED={number}", pythons[number % len(pythons)], "-m", "huton.cli.demo")
+            )
         wait_until(lambda: {data_version(child) for child in children} == {DATA_VERSION})
         for child in children:
             write_all_kinds(child, random)
