@@ -16,7 +16,7 @@ SECTIONS = {
     "start": "trio simulator embed tasks cluster ../../examples/README",
     "guide": "programs data cache locks events tasks queues django redis testing guarantees raft",
     "operate": "cluster deploy security backup monitor shell upgrade",
-    "reference": "cli redis http metrics limits clusters tasks backups reads versions core performance evidence"
+    "reference": "cli redis http metrics limits clusters tasks backups reads core performance evidence"
     " glossary ../../CHANGELOG ../README",
     "reference/python": "README nodes buckets collections transactions coordination tasks queues django errors testing",
     "internals": "../../CONTRIBUTING ../../tests/README architecture decisions raft disk formats buffers simulator"

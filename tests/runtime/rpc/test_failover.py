@@ -497,7 +497,7 @@ def test_a_client_gives_up_once_each_address_has_another_cluster_than_the_requir
 @pytest.mark.parametrize("old", ["a", "ab"])
 def test_the_client_gives_up_only_if_every_member_is_too_old(old: str) -> None:
     members = {name: FakeMember(version=RPC_VERSION - (name in old), members=("a", "b")) for name in "ab"}
-    net = FakeNetwork("a", "b", **members)
+    net = FakeNetwork("a b", **members)
     net.run(1)
 
     assert isinstance(net.failover.refusal, NotUpgraded) == (net.failover.current is None) == (old == "ab")
