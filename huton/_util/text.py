@@ -3,39 +3,25 @@
 from __future__ import annotations
 
 import base64
-import codecs
+import re
 import unicodedata
 from typing import Final
 
-BYTE_ORDER_MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
-"""The byte order marks and their encodings. A file without a mark is read as UTF-8, regardless of the locale."""
-
-MARKDOWN_FENCE: Final = "```"
-"""A Markdown code fence, which users may copy along with an example."""
-
-
-def encoding_from_bom(data: bytes) -> str | None:
-    """Return the encoding that the byte order mark at the start of *data* indicates, or None if there is no mark."""
-    return next((name for bom, name in BYTE_ORDER_MARKS if data.startswith(bom)), None)
+NOT_TEXT: Final = re.compile(r"[\x00\udc80-\udcff]")
+"""Matches an invalid byte in "surrogateescape" form, or NUL. UTF-16 can be valid UTF-8, but then has NULs."""
 
 
 def decode_text(data: bytes) -> str:
-    """Decode *data* as UTF-8, or according to its byte order mark, and normalize line endings to line feeds.
+    """Decode *data* as UTF-8, without its byte order mark, and normalize line endings to line feeds.
 
     Raises:
-        ValueError: *data* cannot be decoded. The message does not reveal any of its content.
+        ValueError: *data* is not UTF-8 text. The message does not reveal any of its content.
     """
-    encoding = encoding_from_bom(data) or "utf-8"
-    try:
-        text = data.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise ValueError(f"invalid text encoding (line {line}): save the file as UTF-8") from None
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+    text = data.decode("utf-8-sig", "surrogateescape").replace("\r\n", "\n").replace("\r", "\n")
+    if match := NOT_TEXT.search(text):
+        line = text.count("\n", 0, match.start()) + 1
+        raise ValueError(f"line {line} is not UTF-8 text: save the file as UTF-8")
+    return text
 
 
 def clean_setting(text: str) -> str:

@@ -1,4 +1,4 @@
-"""Find and read the files that users name: paths in settings, text files, and data that may be compressed."""
+"""Find and read the files that users name: paths in settings, and data that may be compressed."""
 
 from __future__ import annotations
 
@@ -9,14 +9,10 @@ import re
 import zlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
 from huton._util.object_url import ARCHIVE_NAME
-from huton._util.text import MARKDOWN_FENCE, clean_setting, decode_text
-
-if TYPE_CHECKING:
-    from importlib.resources.abc import Traversable
-
+from huton._util.text import clean_setting, decode_text
 
 GZIP_MAGIC: Final = b"\x1f\x8b"
 
@@ -71,15 +67,9 @@ def is_backup_folder(path: Path) -> bool:
     return os.path.isdir(path.parent if ARCHIVE_NAME.fullmatch(path.name) else path)  # noqa: PTH112  # hides all errors
 
 
-def read_text(file: Path | Traversable) -> str:
-    """Return the text in *file*. Lines that open or close a Markdown code block are replaced by empty lines.
-
-    Raises:
-        ValueError: see ``huton._util.text.decode_text``.
-        OSError: the file cannot be read.
-    """
-    lines = decode_text(file.read_bytes()).split("\n")
-    return "\n".join("" if line.startswith(MARKDOWN_FENCE) else line for line in lines)
+def read_text(file: Path) -> str:
+    """Return the text in *file*; see ``decode_text``."""
+    return decode_text(file.read_bytes())
 
 
 def open_decompressed(file: io.BufferedIOBase) -> io.BufferedReader:

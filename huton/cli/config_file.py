@@ -6,7 +6,6 @@ The file's values become click's defaults, so the command line and the environme
 
 from __future__ import annotations
 
-import re
 import tomllib
 from difflib import get_close_matches
 from pathlib import Path
@@ -15,7 +14,7 @@ from typing import Any, Final
 import click
 
 from huton._util.cli_output import exit_with_error
-from huton._util.text import MARKDOWN_FENCE, decode_text, escape_controls
+from huton._util.text import decode_text, escape_controls
 from huton.cli.options import EXIT_USAGE, EnvOption, PathType, env_option
 from huton.cli.output import format_table, print_json
 from huton.cli.setting_options import SOURCE_NAMES, source_of
@@ -82,12 +81,7 @@ def _parse(path: Path) -> dict[str, Any]:
             data = file.read(FILE_BYTES_MAX + 1)
         if len(data) > FILE_BYTES_MAX:
             raise ConfigError(f"expected a settings file of at most {FILE_BYTES_MAX:,} bytes")
-        lines = decode_text(data).split("\n")
-        for number, line in enumerate(lines, start=1):
-            # Text copied from a web page may have no-break spaces, which look like spaces but are invalid in TOML.
-            if re.match(r"[^\"'#]*\xa0", line):
-                raise ConfigError(f"line {number} contains a no-break space: replace it with a normal space")
-        return tomllib.loads("\n".join("" if line.startswith(MARKDOWN_FENCE) else line for line in lines))
+        return tomllib.loads(decode_text(data))
     except OSError as error:
         raise ConfigError(error.strerror or str(error)) from None
     except tomllib.TOMLDecodeError as error:

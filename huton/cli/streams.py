@@ -1,7 +1,8 @@
-"""Binary standard input and output, and input files that may be compressed or in any encoding."""
+"""Binary standard input and output, and input files that may be compressed."""
 
 from __future__ import annotations
 
+import codecs
 import io
 import sys
 from collections.abc import Iterator
@@ -10,7 +11,6 @@ from pathlib import Path
 from typing import TextIO, cast
 
 from huton._util.cli_output import exit_with_error
-from huton._util.text import encoding_from_bom
 from huton._util.user_files import open_decompressed
 from huton.cli.options import EXIT_USAGE
 from huton.cli.progress import Progress
@@ -55,13 +55,13 @@ def open_text(path: Path, encoding: str, progress: Progress | None = None) -> It
 
     Args:
         path: the file, or ``-`` for standard input.
-        encoding: used unless the file has a byte-order mark. Invalid bytes are decoded with "surrogateescape", so
-            that the reader can report their line.
+        encoding: used unless the file has UTF-8's byte-order mark. Invalid bytes are decoded with "surrogateescape",
+            so that the reader can report their line.
 
     Raises:
         OSError: the file cannot be read.
     """
     with open_binary(path, progress) as stream:
-        bom_encoding = encoding_from_bom(stream.peek(4))
-        with io.TextIOWrapper(stream, bom_encoding or encoding, errors="surrogateescape", newline="") as text:
+        encoding = "utf-8" if stream.peek().startswith(codecs.BOM_UTF8) else encoding
+        with io.TextIOWrapper(stream, encoding, errors="surrogateescape", newline="") as text:
             yield text

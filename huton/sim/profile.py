@@ -29,8 +29,6 @@ from typing import Any, Final
 
 import attrs
 
-from huton._util.user_files import read_text
-
 PROFILES_DIR: Final = files("huton.sim") / "profiles"
 
 PROFILE_NAMES: Final = tuple(
@@ -134,7 +132,7 @@ def load_profile(name: str) -> Profile:
     """
     if name not in PROFILE_NAMES:
         raise ValueError(f"unknown profile {name!r}: expected one of {', '.join(PROFILE_NAMES)}")
-    data = tomllib.loads(read_text(PROFILES_DIR / f"{name}.toml"))
+    data = tomllib.loads((PROFILES_DIR / f"{name}.toml").read_text(encoding="utf-8"))
     included = [load_profile(other) for other in data.pop("include", ())]
     options: dict[tuple[str, ...], Any] = {}
     features: dict[str, Feature] = {}

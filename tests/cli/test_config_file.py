@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any, Final
 
@@ -43,12 +44,20 @@ def test_options_override_variables_which_override_the_file(tmp_path: Path) -> N
     assert found["log-level"] == ("info", "default")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_file_saved_on_windows_with_a_relative_path(encoding: str, tmp_path: Path) -> None:
     found = settings(check(tmp_path, (BASE + "bootstrap = true\n").replace("\n", "\r\n").encode(encoding)))
 
     assert [found[name][0] for name in ("name", "data-dir", "bootstrap")] == ["a", str(tmp_path / "données"), True]
     assert not (tmp_path / "données").exists()
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "windows-1252"])
+def test_file_in_another_encoding_is_refused(encoding: str, tmp_path: Path) -> None:
+    result = check(tmp_path, BASE.encode(encoding))
+
+    assert result.exit_code == 2
+    assert re.search(r"huton.toml: line \d is not UTF-8", result.stderr)
 
 
 def test_every_option_of_the_agent_is_a_setting(tmp_path: Path) -> None:
@@ -70,7 +79,7 @@ def test_every_option_of_the_agent_is_a_setting(tmp_path: Path) -> None:
         ("http = 7422", "huton.toml: http: "),
         ('data-dir = "other"', "data-dir: this setting appears twice"),
         ('[tls]\ncert = "a"', "[tls]: the file has no sections"),
-        ("expect =\xa03", "line 3 contains a no-break space"),
+        ("expect =\xa03", "(at line 3, column 9)"),
         ("bind = 127.0.0.1:7420", "(at line 3, "),
         ('token-file = "missing"', "--token-file"),
         ('tls-ca = "ca.crt"', "--tls-cert, --tls-key and --tls-ca must be given together"),

@@ -20,8 +20,6 @@ SECRET_FILE_VARIANTS = {
     "with a newline": "tökén €\n".encode(),
     "on Windows": "tökén €\r\n".encode(),
     "with a byte-order mark": "\ufefftökén €\r\n".encode(),
-    "in UTF-16": "\ufefftökén €\r\n".encode("utf-16-le"),
-    "in UTF-16, big-endian": "\ufefftökén €\n".encode("utf-16-be"),
     "after a blank line": "\n \ntökén €\n".encode(),
     "with a second line": "tökén €\nof the test cluster\n".encode(),
 }
@@ -42,7 +40,8 @@ def test_secret_is_independent_of_file_format(data: bytes, tmp_path: Path) -> No
         (b"", "is empty"),
         (b"\xef\xbb\xbf \r\n", "is empty"),
         (b"t\xf6k\xe9n\n", "UTF-8"),
-        ("token".encode("utf-16-le"), "unprintable"),
+        ("token".encode("utf-16"), "not UTF-8"),
+        ("token".encode("utf-16-le"), "not UTF-8"),
         (b"to\x1bken", "unprintable"),
     ],
 )

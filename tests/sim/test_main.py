@@ -343,17 +343,19 @@ def test_invalid_campaign_file_is_a_usage_error(line: str, message: str, tmp_pat
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_files_may_have_a_bom_and_a_code_fence(encoding: str, tmp_path: Path) -> None:
-    """Campaign files and schedules may have a byte order mark and a Markdown code fence."""
-    for name, text in (
-        ("campaign.toml", '```toml\nabout = "für uns"\nseeds = 1.0\ntime = "100ms"\n```\n'),
-        ("schedule.jsonl", '```json\n{"v": 2, "seed": 5, "duration": "100ms", "profile": "für uns"}\n```\n'),
+@pytest.mark.parametrize(("encoding", "code"), [("utf-8-sig", 0), ("utf-16", 2)])
+def test_files_must_be_utf_8(encoding: str, code: int, tmp_path: Path) -> None:
+    """Campaign files and schedules may have a byte order mark."""
+    for command, text, options in (
+        ("campaign", 'about = "für uns"\nseeds = 1.0\ntime = "100ms"\n', ("--profile", "calm")),
+        ("replay", '{"v": 2, "seed": 5, "duration": "100ms", "profile": "für uns"}\n', ()),
     ):
-        (tmp_path / name).write_text(text, encoding=encoding)
+        (tmp_path / command).write_text(text, encoding=encoding)
 
-    assert run_cli("campaign", tmp_path / "campaign.toml", "--profile", "calm").exit_code == 0
-    assert run_cli("replay", tmp_path / "schedule.jsonl").exit_code == 0
+        result = run_cli(command, tmp_path / command, *options)
+
+        assert result.exit_code == code
+        assert ("not UTF-8" in result.output) == bool(code)
 
 
 def test_paths_of_a_campaign_are_relative_to_its_file(tmp_path: Path) -> None:

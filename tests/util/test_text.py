@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from huton._util.text import decode_text
-from huton._util.user_files import read_text
 
 TEXT = "größer\nals 7 €\n"
 
@@ -19,12 +16,10 @@ TEXT = "größer\nals 7 €\n"
         TEXT.replace("\n", "\r\n").encode(),
         TEXT.replace("\n", "\r").encode(),
         ("\ufeff" + TEXT).encode(),
-        ("\ufeff" + TEXT).encode("utf-16-le"),
-        ("\ufeff" + TEXT).encode("utf-16-be"),
     ],
-    ids=["UTF-8", "Windows", "old Mac", "byte-order mark", "UTF-16", "UTF-16, big-endian"],
+    ids=["UTF-8", "Windows", "old Mac", "byte-order mark"],
 )
-def test_encodings_and_line_endings_decode_to_the_same_text(data: bytes) -> None:
+def test_byte_order_mark_and_line_endings_decode_to_the_same_text(data: bytes) -> None:
     """Decoding does not depend on the locale."""
     assert decode_text(data) == TEXT
 
@@ -35,9 +30,9 @@ def test_invalid_utf_8_is_rejected_with_its_line_number() -> None:
         decode_text(b"one\ntw\xf6")
 
 
-def test_markdown_fences_are_blanked(tmp_path: Path) -> None:
-    """Line numbers are preserved for error messages."""
-    file = tmp_path / "copied"
-    file.write_text("```toml\nseeds = 7\n```\n", encoding="utf-8")
-
-    assert read_text(file) == "\nseeds = 7\n\n"
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("text", ["secret", "пароль\n"])
+def test_utf_16_is_rejected(text: str, encoding: str) -> None:
+    """Without a byte-order mark, both texts are valid UTF-8."""
+    with pytest.raises(ValueError, match="not UTF-8"):
+        decode_text(text.encode(encoding))

@@ -20,7 +20,7 @@ from typing import Any, Final, Self
 
 from huton._util.security.secret_files import read_regular_file
 from huton._util.system.files import private_file
-from huton._util.text import MARKDOWN_FENCE, clean_setting, decode_text
+from huton._util.text import clean_setting, decode_text
 from huton._util.user_files import clean_path, find_key_in_path
 from huton.errors import ConfigError
 
@@ -96,7 +96,7 @@ def decode_keys(kind: str, keys: Keys) -> list[bytes]:
 
 
 def _split(keys: Keys) -> list[str]:
-    lines = [line.partition("#")[0] for line in keys.splitlines() if not line.startswith(MARKDOWN_FENCE)]
+    lines = [line.partition("#")[0] for line in keys.splitlines()]
     return re.findall(r"""[^\s,"'\ufeff\u200b]+""", " ".join(lines))
 
 
@@ -186,8 +186,8 @@ def _read_file(path: Path) -> Keys | str:
     content = read_regular_file(path, FILE_BYTES_MAX)
     try:
         return content if isinstance(content, str) else Keys(decode_text(content))
-    except ValueError:
-        return "expected a text file"
+    except ValueError as error:
+        return str(error)
 
 
 # ------------------------------------------------------------------ TLS

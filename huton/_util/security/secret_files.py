@@ -1,4 +1,4 @@
-"""Read passwords and tokens from files, tolerating the whitespace and encodings that editors add."""
+"""Read passwords and tokens from files, tolerating the whitespace and byte order mark that editors add."""
 
 from __future__ import annotations
 

@@ -12,7 +12,9 @@ from weakref import WeakKeyDictionary
 import attrs
 
 from huton._util.public import public
+from huton._util.security.secret_files import read_regular_file
 from huton._util.system.loggers import get_logger
+from huton._util.text import decode_text
 from huton._util.user_files import find_key_in_path
 from huton.errors import ConfigError
 
@@ -230,11 +232,22 @@ def _check_path(setting: str, path: Path) -> None:
         raise ConfigError(f"{setting}: {problem}")
 
 
+def _check_text(setting: str, path: Path) -> None:
+    """Raise ``ConfigError`` if *path*, which OpenSSL has rejected, is not UTF-8. OpenSSL's error does not say so."""
+    content = read_regular_file(path, bytes_max=1 << 20)
+    try:
+        if isinstance(content, bytes):
+            decode_text(content)
+    except ValueError as error:
+        raise ConfigError(f"{setting}: {path}: {error}, in PEM format") from None
+
+
 def _load_ca(context: ssl.SSLContext, ca: Path) -> None:
     _check_path("tls_ca", ca)
     try:
         context.load_verify_locations(ca)
     except OSError as error:
+        _check_text("tls_ca", ca)
         raise ConfigError(f"tls_ca: {ca}: {_reason(error)}") from error
 
 
@@ -248,6 +261,8 @@ def _load_cert(context: ssl.SSLContext, cert: Path, key: Path) -> None:
     try:
         context.load_cert_chain(cert, key, password=lambda: "")  # Never prompt for a password.
     except OSError as error:
+        _check_text("tls_cert", cert)
+        _check_text("tls_key", key)
         raise ConfigError(
             f"tls_cert, tls_key: {cert} and {key} are not a valid certificate and matching key: {_reason(error)}"
         ) from error
@@ -283,6 +298,7 @@ def _load_crl(context: ssl.SSLContext, revoked: Path) -> None:
         _load_crl_file(probe_context, revoked)
     stats = probe_context.cert_store_stats()
     if not stats["crl"] or stats["x509"]:
+        _check_text("revoked_certificates", revoked)
         problem = "also contains certificates" if stats["crl"] else "contains no CRL"
         raise ConfigError(
             f"revoked_certificates: {revoked} {problem}: expected only a certificate revocation list "

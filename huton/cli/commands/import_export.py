@@ -372,7 +372,7 @@ first 500,000 keys cause a warning. The import waits up to 30 seconds for a lead
     help="Whether quotes enclose cells (csv) or are part of the text (none).  [default: csv with , and ; otherwise "
     "detected]",
 )
-@encoding_option(help="Text encoding of FILE, unless it has a byte-order mark.")
+@encoding_option(help="Text encoding of FILE, such as windows-1252 or utf-16.")
 @click.option("--no-header", is_flag=True, help="The first row is data. Columns 1, 2 and 3 are key, value and TTL.")
 @click.option("--key-column", "--key-field", metavar="NAME", help="The column or JSON field with the keys.")
 @click.option("--value-column", "--value-field", metavar="NAME", help="The column or JSON field with the values.")

@@ -18,7 +18,7 @@ from huton.cli.tables.table_records import (
     Quoting,
     Record,
 )
-from huton.cli.tables.table_writer import COLLECTIONS_HEADER, HEADER
+from huton.cli.tables.table_writer import COLLECTIONS_HEADER, HEADER, is_export_header
 
 if TYPE_CHECKING:
     import _csv
@@ -47,8 +47,6 @@ def read_csv_records(
     """
     csv.field_size_limit(LINE_MAX)
     sample = _read_sample(lines)
-    if sample[0].count("\0") * 3 >= len(sample[0]):
-        raise BadRow(line, "the text is full of NUL characters: if it is UTF-16 or UTF-32, pass --encoding")
     delimiter = dialect.delimiter or ("\t" if dialect.format == "tsv" else None)
     if sample[0].rstrip("\r\n") in [f"sep={candidate}" for candidate in DELIMITERS]:
         # Excel's way to declare the delimiter.
@@ -314,8 +312,7 @@ def _header_implies_quoting(header: str, delimiter: str) -> bool:
     This is the case if a column name is quoted. It is also the case if ``huton export`` wrote the header, because that
     command always uses CSV quoting.
     """
-    names = header.rstrip("\r\n").split(delimiter)
-    return tuple(names) in (HEADER, COLLECTIONS_HEADER) or any(name.lstrip(" ").startswith('"') for name in names)
+    return is_export_header(header) or any(name.lstrip(" ").startswith('"') for name in header.split(delimiter))
 
 
 def _check_first_row(line: int, cells: list[str], report: ImportReport) -> None:

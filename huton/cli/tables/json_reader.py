@@ -8,11 +8,22 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, TextIO
 
-from huton.cli.tables.table_records import LINE_MAX, REVISION_FIELDS, BadRow, Columns, Dialect, ImportReport, Record
+from huton.cli.tables.table_records import (
+    LINE_MAX,
+    REVISION_FIELDS,
+    BadRow,
+    Columns,
+    Dialect,
+    ImportReport,
+    Record,
+    check_text,
+    count_line_breaks,
+    encoding_error,
+)
 
 CHUNK_CHARACTERS: Final = 1 << 16
 
@@ -59,13 +70,13 @@ _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
 
 
 def read_json_records(
-    start: str, read: Callable[[int], str], line: int, *, columns: Columns, dialect: Dialect, report: ImportReport
+    start: str, table: TextIO, line: int, *, columns: Columns, dialect: Dialect, report: ImportReport
 ) -> Iterator[tuple[int, Record]]:
     """Yield (line number, record) for each row of a JSON input.
 
     Args:
         start: the beginning of the input, which the caller has already read.
-        read: ``read(n)`` returns up to n further characters of the input.
+        table: the rest of the input.
         line: the line number of *start*.
         columns: the fields to use.
         dialect: may specify whether a top-level object is a record or maps keys to values.
@@ -74,7 +85,7 @@ def read_json_records(
     Raises:
         BadRow: the JSON is malformed, or has an unsupported structure.
     """
-    scanner = _Scanner(start, read, line, report)
+    scanner = _Scanner(start, table, line, report)
     may_be_mapping = scanner.peek() == "{" and dialect.format != "jsonl"
     if may_be_mapping and (yield from _read_first_object(scanner, columns, dialect, report)):
         return
@@ -147,9 +158,9 @@ class _Scanner:
         line: the line number of the character that ``peek`` last returned.
     """
 
-    def __init__(self, start: str, read: Callable[[int], str], line: int, report: ImportReport) -> None:
+    def __init__(self, start: str, table: TextIO, line: int, report: ImportReport) -> None:
         self.line = line
-        self._read = read
+        self._table = table
         self._report = report
         self._buffer = start
         self._offset = 0
@@ -170,7 +181,7 @@ class _Scanner:
             if not self._fill():
                 return ""
         self._offset = match.start()
-        self.line += _count_line_breaks(self._buffer[self._lines_counted_to : self._offset])
+        self.line += count_line_breaks(self._buffer[self._lines_counted_to : self._offset])
         self._lines_counted_to = self._offset
         return match[0]
 
@@ -183,7 +194,7 @@ class _Scanner:
             except RecursionError:
                 raise BadRow(self.line, "invalid JSON: it is nested too deeply") from None
             except json.JSONDecodeError as error:
-                line = self.line + _count_line_breaks(self._buffer[self._offset : error.pos])
+                line = self.line + count_line_breaks(self._buffer[self._offset : error.pos])
                 truncated = error.msg.startswith("Unterminated") or error.pos + TOKEN_MAX > len(self._buffer)
                 if not (truncated and self._fill()):
                     raise BadRow(line, f"invalid JSON: {error.msg.removesuffix(' at')}") from None
@@ -242,15 +253,12 @@ class _Scanner:
         if pending > LINE_MAX:
             raise BadRow(self.line, f"JSON value is too long: expected fewer than {LINE_MAX:,} characters")
         try:
-            more = self._read(max(CHUNK_CHARACTERS, min(pending, LINE_MAX - pending)))
+            more = self._table.read(max(CHUNK_CHARACTERS, min(pending, LINE_MAX - pending)))
         except UnicodeError:
-            raise BadRow(self.line, "cannot decode the text at or after this line: check --encoding") from None
+            raise encoding_error(self.line, self._table.encoding) from None
         self._buffer = self._buffer[self._lines_counted_to :] + more
+        check_text(self._buffer, self.line, self._table.encoding)
         self._discarded += self._lines_counted_to
         self._offset -= self._lines_counted_to
         self._lines_counted_to = 0
         return bool(more)
-
-
-def _count_line_breaks(text: str) -> int:
-    return text.count("\n") + text.count("\r") - text.count("\r\n")

@@ -26,7 +26,10 @@ from huton.cli.tables.table_records import (
     Dialect,
     ImportReport,
     Record,
+    check_text,
+    encoding_error,
 )
+from huton.cli.tables.table_writer import is_export_header
 
 TRACKED_COLUMNS_MAX: Final = 200
 """Maximum number of distinct column names that an import remembers.
@@ -108,12 +111,14 @@ def _read_records(
     table: TextIO, columns: Columns, dialect: Dialect, report: ImportReport
 ) -> Iterator[tuple[int, Record]]:
     line = 1
-    while (first := _read_line(table, line)) and not first.strip():
+    while (first := _read_line(table, line)) and not first.removeprefix("\ufeff").strip():
         line += 1
     if not first:
         return iter(())
+    first = first.removeprefix("\ufeff")
+    check_text(first, line, table.encoding)
     if dialect.format in ("json", "jsonl") or (dialect.format is None and _looks_like_json(first.lstrip())):
-        return read_json_records(first, table.read, line, columns=columns, dialect=dialect, report=report)
+        return read_json_records(first, table, line, columns=columns, dialect=dialect, report=report)
     return read_csv_records(_read_lines(first, table, line), line, columns, dialect, report)
 
 
@@ -122,9 +127,11 @@ def _looks_like_json(text: str) -> bool:
 
 
 def _read_lines(text: str, table: TextIO, line: int) -> Iterator[str]:
+    may_have_nul = is_export_header(text)  # An export writes a NUL like any other character.
     while text:
         if len(text) == LINE_MAX:
             raise BadRow(line, f"line is too long: expected fewer than {LINE_MAX:,} characters")
+        check_text(text.replace("\0", "") if may_have_nul else text, line, table.encoding)
         yield text
         line += 1
         text = _read_line(table, line)
@@ -134,7 +141,7 @@ def _read_line(table: TextIO, line: int) -> str:
     try:
         return table.readline(LINE_MAX)
     except UnicodeError:
-        raise BadRow(line, f"the text at or after this line is not {table.encoding}: check --encoding") from None
+        raise encoding_error(line, table.encoding) from None
 
 
 def _to_row(line: int, record: Record, columns: Columns) -> tuple[KeyValuePair, Record]:
@@ -244,7 +251,7 @@ def _encode(line: int, name: str, value: Any, *, as_json: bool) -> bytes:
     try:
         return (to_json(value) if as_json else str(value)).encode()
     except UnicodeEncodeError:
-        raise BadRow(line, f"cannot decode {name}: pass the file's encoding with --encoding") from None
+        raise BadRow(line, f"{name} has half of a surrogate pair, which is not valid Unicode") from None
     except ValueError:
         raise BadRow(line, f"{name} contains NaN or Infinity, which JSON does not allow") from None
     except RecursionError:

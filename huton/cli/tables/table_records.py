@@ -7,7 +7,7 @@ from typing import Any, Final, Literal
 
 import attrs
 
-from huton._util.text import escape_controls
+from huton._util.text import NOT_TEXT, escape_controls
 
 LINE_MAX: Final = 32 << 20
 """The maximum number of characters in a line, cell or JSON record.
@@ -38,6 +38,26 @@ class BadRow(Exception):
     def __init__(self, line: int, reason: str) -> None:
         super().__init__(escape_controls(reason))
         self.line = line
+
+
+def check_text(text: str, line: int, encoding: str) -> None:
+    """Raise ``BadRow`` if *text*, which begins on *line*, shows that the file is not in *encoding*."""
+    if ("\0" in text or not text.isascii()) and (match := NOT_TEXT.search(text)):
+        raise encoding_error(line + count_line_breaks(text[: match.start()]), encoding, is_nul=match[0] == "\0")
+
+
+def encoding_error(line: int, encoding: str, *, is_nul: bool = False) -> BadRow:
+    """Return the error for a file that is not in *encoding*."""
+    problem = f"the file is not {encoding.upper()} text"
+    if is_nul:
+        advice = "if it is UTF-16, pass --encoding utf-16-le or utf-16-be; binary data belongs in value_base64"
+        return BadRow(line, f"{problem}, because it has a NUL character: {advice}")
+    return BadRow(line, f"{problem}: pass its encoding, as in --encoding windows-1252 or --encoding utf-16")
+
+
+def count_line_breaks(text: str) -> int:
+    """Return the number of LF, CRLF and CR line endings in *text*."""
+    return text.count("\n") + text.count("\r") - text.count("\r\n")
 
 
 @attrs.frozen

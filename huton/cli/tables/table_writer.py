@@ -37,6 +37,12 @@ A spreadsheet may split the cell at that character. A list of signed numbers doe
 """
 
 
+def is_export_header(line: str) -> bool:
+    """Return whether *line* is the first line of an export, with any delimiter."""
+    delimiter = line.removeprefix(HEADER[0])[:1] or ","
+    return tuple(line.rstrip("\r\n").split(delimiter)) in (HEADER, COLLECTIONS_HEADER)
+
+
 def csv_lines(
     rows: Iterable[KeyValuePair], *, delimiter: str, encoding: str, raw: bool = False, header: tuple[str, ...] = HEADER
 ) -> Iterator[str]:

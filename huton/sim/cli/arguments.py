@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from huton._util.user_files import read_text
+from huton._util.text import decode_text
 from huton.sim.options import TIERS, OptionsError, coerce_int, parse_duration
 
 EXIT_OK: Final = 0
@@ -98,7 +98,7 @@ def read_campaign_file(context: click.Context, argument: click.Parameter, path: 
     options = {name.lstrip("-"): param for param in context.command.params for name in param.opts}
     defaults: dict[str, Any] = {}
     try:
-        definition = tomllib.loads(read_text(path))
+        definition = tomllib.loads(decode_text(path.read_bytes()))
     except ValueError as error:
         raise click.UsageError(f"{path}: {error}") from None
     definition.pop("about", None)

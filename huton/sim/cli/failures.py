@@ -8,7 +8,7 @@ from pathlib import Path
 import attrs
 import click
 
-from huton._util.user_files import read_text
+from huton._util.text import decode_text
 from huton.sim.campaign import CampaignConfig
 from huton.sim.mix import fresh_settings
 from huton.sim.options import SECOND, format_duration
@@ -19,7 +19,7 @@ from huton.sim.schedule import Schedule, read_schedule, write_schedule
 def load_schedule(file: Path) -> Schedule:
     """Read the schedule in *file*. Raise a usage error if the file is unreadable or invalid."""
     try:
-        return read_schedule(read_text(file))
+        return read_schedule(decode_text(file.read_bytes()))
     except (ValueError, OSError) as error:  # ValueError also covers a file that is not text.
         raise click.UsageError(f"{file}: {error}") from None
 

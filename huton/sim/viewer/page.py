@@ -8,12 +8,11 @@ from html import escape
 from importlib.resources import files
 from typing import Any
 
-from huton._util.user_files import read_text
-
 
 def render_page(data: dict[str, Any]) -> str:
     """Return the HTML page for *data*, which ``page_data`` builds."""
-    template, style, script = (read_text(files("huton.sim.viewer") / f"page.{kind}") for kind in ("html", "css", "js"))
+    folder = files("huton.sim.viewer")
+    template, style, script = ((folder / f"page.{kind}").read_text(encoding="utf-8") for kind in ("html", "css", "js"))
     # The data contains arbitrary client input. Inside a script element, only "<" could close the element.
     text = json.dumps(data, separators=(",", ":")).replace("<", "\\u003c")
     parts = {"title": escape(data["title"].partition("\n")[0]), "style": style, "program": script, "data": text}

@@ -6,6 +6,7 @@ import csv
 import gzip
 import io
 import json
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -84,7 +85,12 @@ UNBALANCED_QUOTES = 'key\tvalue\na\t"Rolling\nb\ttwo\nd\tscreen of 12"\n'
             {b"=a": b'"x"', b" b": b"1\nc\t2"},
         ),
         (gzip.compress(b"key,value\na,1\n", mtime=0) + gzip.compress(b"b,2\n", mtime=0), "", AB),
-        (gzip.compress("key,value\na,1\nb,2\n".encode("utf-16"), mtime=0), "", AB),
+        (gzip.compress("key,value\na,1\nb,2\n".encode("utf-16"), mtime=0), "--encoding utf-16", AB),
+        ("\ufeffa,1\nb,2\n".encode("utf-16-le"), "--no-header --encoding utf-16-le", AB),
+        ("\ufeffa,1\r\nb,2\r\n", "--no-header", AB),
+        ("\ufeff\r\n" + '{"a": 1, "b": 2}', "", AB),
+        ("\ufeffü,1\n", "--no-header --encoding windows-1252", {"ü".encode(): b"1"}),
+        ("key,value,ttl,key_base64,value_base64\na,\0,,,\n", "", {b"a": b"\0"}),
         ('[{"key": "a", "value": 1},\n {"key": "b", "value": "2"}]', "", AB),
         ('{\n  "key": "a",\n  "value": 1\n}\n{\n  "key": "b",\n  "value": 2\n}\n', "", AB),
         ('{"a": 1,\r\n "b": "2"}', "", AB),
@@ -178,6 +184,34 @@ def test_doubtful_files_import_with_a_warning(
 
     assert (outcome.code, outcome.values, outcome.ttls) == (0, values, {})
     assert warning in outcome.stderr
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "windows-1251"])
+@pytest.mark.parametrize(
+    ("text", "options"),
+    [
+        ("привет,мир\n", "--no-header"),
+        ("привет\nдом\n", "--no-header --whole-record"),
+        ("Цены\nkey,value\na,1\n", ""),
+        ("ключ,value\na,1\n", "--key-column ключ"),
+        ('{"key": "a",\n"value": "1", "note": "мир"}', ""),
+    ],
+)
+def test_a_file_that_is_not_utf_8_needs_its_encoding(run: Run, text: str, options: str, encoding: str) -> None:
+    """Cyrillic text in UTF-16 is valid UTF-8, and has few NULs."""
+    outcome = run(text.encode(encoding), *options.split())
+
+    assert (outcome.code, outcome.values) == (2, {})
+    assert re.search(r"standard input, line \d: the file is not UTF-8.*--encoding", outcome.stderr)
+    assert run(text.encode(encoding), *options.split(), "--encoding", encoding) == run(text, *options.split())
+
+
+def test_utf_16_that_was_appended_to_utf_8_is_refused(run: Run) -> None:
+    """Windows PowerShell's ``>>`` writes such files."""
+    outcome = run(b"key,value\na,1\n" + "b,2".encode("utf-16-le"))
+
+    assert outcome.code == 2
+    assert "line 3: the file is not UTF-8" in outcome.stderr
 
 
 def test_third_column_is_read_as_ttl_with_a_warning(run: Run) -> None:

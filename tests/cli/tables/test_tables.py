@@ -111,7 +111,7 @@ def test_columns_can_be_renamed_or_numbered() -> None:
         ("key,value,value_base64\nada,a,YQ==\n", 2, "expected either value or value_base64"),
         ('{"key":"ada","value":"1815"}\n{"key":"ada"}\n', 2, "expected 'value'"),
         ('{"key":{"year":1815},"value":"ada"}\n', 1, "key must be a string or a number"),
-        ('{"key":"ada","value":"\\ud800"}\n', 1, "cannot decode value"),
+        ('{"key":"ada","value":"\\ud800"}\n', 1, "value has half of a surrogate pair"),
         ('[["ada","1815"]]\n', 1, "expected a JSON object"),
         ('{"key":"ada",\n"value":"1815",}\n', 2, "invalid JSON"),
         pytest.param("[" * 100_000, 1, "invalid JSON", id="nested"),
@@ -131,7 +131,7 @@ def test_wrong_encoding_is_rejected() -> None:
     with pytest.raises(BadRow, match="--encoding") as caught:
         read(b"key,value\nada,1815\ngrace,caf\xe9\n")
     assert caught.value.line == 3
-    with pytest.raises(BadRow, match="not utf-16"):
+    with pytest.raises(BadRow, match="not UTF-16"):
         read("key,value\nada,1".encode("utf-16")[:-1], "utf-16")
 
     assert read(b"key,value\ngrace,caf\xe9\n", "windows-1252") == [KeyValuePair(b"grace", "café".encode())]

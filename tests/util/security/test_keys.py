@@ -124,7 +124,7 @@ def test_keys_may_be_text_bytes_or_a_list_with_unset_variables() -> None:
 
 
 @pytest.mark.parametrize(
-    ("content", "message"), [(None, "No such file"), (b"\xff\xff", "expected a text file"), (b"# Keys\n", "nothing")]
+    ("content", "message"), [(None, "No such file"), (b"\xff\xff", "line 1 is not UTF-8"), (b"# Keys\n", "nothing")]
 )
 def test_an_unusable_file_is_named(tmp_path: Path, content: bytes | None, message: str) -> None:
     if content is not None:
@@ -196,7 +196,7 @@ def test_a_path_that_resembles_a_key_is_accepted(tmp_path: Path) -> None:
         assert find_key_in_path(path) == ""
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_file_may_have_comments_quotes_and_windows_line_ends(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "key").write_text(f'# Keys\r\n"{NEW}"  # since May\r\n\r\n{OLD}\r\n', encoding)
 

@@ -119,3 +119,12 @@ def test_a_shared_directory_warns_of_custom_contexts_only_while_it_is_open(tls: 
     caplog.clear()
     with warning_of_custom_contexts(Tls(other.accept, other.dial), tmp_path):
         assert re.findall(r"Tls\.(\w+)", caplog.text) == ["accept", "dial"]
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("name", ["a.crt", "a.key", "ca.crt"])
+def test_a_file_in_utf_16_is_named(directory: Path, name: str) -> None:
+    (directory / name).write_text((directory / name).read_text(), "utf-16")
+
+    with pytest.raises(ConfigError, match=f"{name}: line 1 is not UTF-8"):
+        load_tls(directory / "a.crt", directory / "a.key", directory / "ca.crt")
